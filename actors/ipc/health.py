@@ -5,6 +5,9 @@ A replicated server has a *fault* while its router, its replicator or a shard ha
 while a stuck worker is not replaced. PING, write admission, a replica's acknowledgements and the
 cluster bus all follow this state.
 
+Without replication nothing can take over, so healthy shards keep serving and writes keep waiting.
+Only a hung disk is a fault then, and only PING and the health reports follow it.
+
 Every process evaluates it on its own timer and publishes the result, so it depends on none of them.
 """
 
@@ -32,7 +35,8 @@ LOOK_MS_MIN: Final = 100
 CULPRIT_BITS: Final = 16
 CULPRIT_MASK: Final = (1 << CULPRIT_BITS) - 1
 
-_GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _WORKER, _FIELDS = range(7)
+_GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _WORKER = range(6)
+_REPLICATED, _FIELDS = range(6, 8)
 
 
 class Health:
@@ -63,15 +67,20 @@ class Health:
 
     @property
     def faults(self) -> int:
-        """How many have begun."""
+        """How many have begun while the server was replicated."""
         return self.state[0] >> CULPRIT_BITS
+
+    @property
+    def is_replicated(self) -> bool:
+        return bool(self._fields[_REPLICATED])
 
     # What the router and the replicator publish
 
-    def configure(self, grace_ms: int, shards: int) -> None:
+    def configure(self, grace_ms: int, shards: int, *, is_replicated: bool = True) -> None:
         """With a grace period of 0 there are no faults."""
-        if (grace_ms, shards) != (self._fields[_GRACE_MS], self._fields[_SHARDS]):
-            self._fields[_GRACE_MS], self._fields[_SHARDS] = grace_ms, shards
+        fields, wanted = self._fields, (grace_ms, shards, int(is_replicated))
+        if wanted != (fields[_GRACE_MS], fields[_SHARDS], fields[_REPLICATED]):
+            fields[_GRACE_MS], fields[_SHARDS], fields[_REPLICATED] = wanted
             self._evaluate()
 
     def set_failing(self, process: int, is_failing: bool) -> None:
@@ -119,7 +128,7 @@ class Health:
         culprit = self._find_culprit(grace_ms) if grace_ms else None
         if culprit is not None:
             self._fields[_FAULT_SEEN_AT] = now
-            after = (faults + (not had_fault)) << CULPRIT_BITS | culprit + 1
+            after = (faults + (self.is_replicated and not had_fault)) << CULPRIT_BITS | culprit + 1
         elif grace_ms and now - self._fields[_FAULT_SEEN_AT] < RECOVERY_MS:
             return
         else:
@@ -135,6 +144,8 @@ class Health:
         if worker := self._fields[_WORKER]:
             needed.append(worker - 1)
         vitals.observe(needed)
+        if not self.is_replicated:
+            needed = list(filter(vitals.waits_for_disk, needed))
         for process in needed:
             since = self._failing_since[process]
             failing_ms = vitals.clock() - since if since else 0

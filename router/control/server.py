@@ -342,8 +342,9 @@ async def _run_until(
         watchdog = Watchdog(
             supervisor,
             lambda: stuck_timeouts(config),
-            lambda: config["health-grace-period"] if admin.replication.is_replicated else 0,
+            lambda: config["health-grace-period"],
             lambda: admin.moves.holds.held is not None,
+            lambda: admin.replication.is_replicated,
         )
         admin.replication.on_update = watchdog.configure_health
         upkeep = (

@@ -91,7 +91,7 @@ class Guard:
             return
         dispatcher, faults = self._reactor.dispatcher, self._health.faults
         if fault := self._health.fault:
-            for name in ("writes", "ping"):
+            for name in ("writes", "ping") if self._health.is_replicated else ("ping",):
                 if not refusals.get(name, b"").startswith(LASTING_ERRORS):
                     refusals[name] = STUCK + fault.encode()
         if refusals != self._applied:
@@ -102,7 +102,7 @@ class Guard:
             # These writes may still be executed, so an error would be as wrong as a late OK.
             if count := dispatcher.disconnect_writers():
                 logger.warning("Disconnected %d clients whose writes were in flight", count)
-        if fault and time.monotonic() >= self._dismiss_at:
+        if fault and self._health.is_replicated and time.monotonic() >= self._dismiss_at:
             self._dismiss_clients(dispatcher)
 
     def _dismiss_clients(self, dispatcher: Dispatcher) -> None:

@@ -53,12 +53,14 @@ class Watchdog:
         timeouts: Callable[[], dict[str, int]],
         grace: Callable[[], int],
         holds_requests: Callable[[], bool] = bool,
+        is_replicated: Callable[[], bool] = lambda: True,
     ) -> None:
         self._supervisor = supervisor
         self._health = supervisor.plan.health
         self._timeouts = timeouts
         self._grace = grace
         self._holds_requests = holds_requests
+        self._is_replicated = is_replicated
         self._records: dict[Child, Record] = {}
         self._is_running = False
         self._fault = ""
@@ -78,7 +80,8 @@ class Watchdog:
 
     def configure_health(self) -> None:
         shards = sum(shard.joined for shard in self._supervisor.shards)
-        self._health.configure(self._grace() * 1000 if self._is_running else 0, shards)
+        grace_ms = self._grace() * 1000 if self._is_running else 0
+        self._health.configure(grace_ms, shards, is_replicated=self._is_replicated())
 
     def look(self) -> None:
         """Look at all processes once. O(processes)."""
@@ -157,6 +160,7 @@ class Watchdog:
     def _log_fault(self) -> None:
         before, self._fault = self._fault, self._health.fault
         if self._fault and self._fault != before:
-            _log.warning("%s. Refusing PING and writes until it recovers", self._fault)
+            refused = "PING and writes" if self._health.is_replicated else "PING"
+            _log.warning("%s. Refusing %s until it recovers", self._fault, refused)
         elif before and not self._fault:
             _log.warning("The server has recovered and accepts PING and writes again")

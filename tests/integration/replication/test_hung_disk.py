@@ -71,3 +71,19 @@ def test_a_slow_disk_is_no_fault(disk, primary):
         assert call(primary, "BGSAVE").startswith(b"+")
         assert call(primary, "MSET", "a", 2, "b", 3) == OK
         await_info(primary, "persistence", rdb_bgsave_in_progress=0, rdb_last_bgsave_status="ok")
+
+
+def test_without_replication_ping_fails_but_writes_wait(disk):
+    server = disk.attach(Shardis(Configuration(2, 1, extra=OPTIONS)))
+    try:
+        with server.start().client(PATIENCE_SECONDS) as writer:
+            for _ in ("on the loop", "on the thread"):
+                with disk.hung("shard-1"):
+                    writer.send(encode("SET", "a", 1))
+                    await_fault(server, "Shard 1 is waiting for the disk")
+                    await_info(server, "server", shardis_health="stuck")
+                    await_info(server, "replication", stuck=1)
+                assert writer.read_reply() == OK
+                until(lambda: call(server, "PING") == PONG)
+    finally:
+        server.kill()
