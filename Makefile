@@ -28,17 +28,22 @@ test test-distributed asan-unit asan-server debug: export PYTHONHASHSEED = 0
 PACKAGES := $(filter-out bench tests,$(patsubst %/__init__.py,%,$(wildcard */__init__.py)))
 KERNELS := $(shell find $(PACKAGES) -name '*.pyx' -o -name '*.pxd')
 BUILT := .stamps/built-$(SHARDIS_BUILD)
+PROBES := $(BUILT)-probes
+# A separate build folder keeps the probes out of a later `pip install .`.
+BUILD_PROBES = SHARDIS_PROBES=1 SHARDIS_JOBS=$(JOBS) $(ABSOLUTE_PY) setup.py -q build_ext --inplace --build-lib build/probes
 PY = $(shell cat .stamps/python)
 ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
 
-.PHONY: help build serve man docs release oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
+.PHONY: help build probes serve man docs release oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
 .PHONY: test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 help:
 	@echo "make build | serve | man | docs | release | oracles | test | test-distributed | check | bench | limits | asan | debug | soak | clean"
 
 build: $(BUILT)
+
+probes: $(PROBES)
 
 serve: $(BUILT)
 	@exec $(PY) -m router.main $(wildcard $(CONFIG)) --dashboard-port $(DASHBOARD) $(ARGS)
@@ -59,20 +64,20 @@ release: .stamps/release
 oracles: .stamps/python
 	@$(PY) -m scripts.oracles $(ORACLES)
 
-test: $(BUILT) .stamps/test oracles
+test: $(PROBES) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) -m "not slow and not distributed" $(TESTS) $(ARGS)
 
 # These mostly wait for timeouts, so idle processes take over single tests.
-test-distributed: $(BUILT) .stamps/test oracles
+test-distributed: $(PROBES) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) --dist worksteal -m "distributed and not slow" $(TESTS) $(ARGS)
 
 # Build a wheel from the sdist, install it in an empty environment and start the server: with the
 # newest supported Python if it can be installed, otherwise with this one.
-test-wheel: $(BUILT) .stamps/test
+test-wheel: $(PROBES) .stamps/test
 	@$(PY) -m scripts.oracles python314
 	@$(PY) -m pytest -q -m slow --timeout=1800 tests/meta/test_packaging.py $(ARGS)
 
-soak: $(BUILT) .stamps/test oracles
+soak: $(PROBES) .stamps/test oracles
 	@SHARDIS_EXAMPLES=soak $(PY) -m pytest -m "" --timeout=7200 $(TESTS) $(ARGS)
 
 # `make -k check` goes on after the first part that fails.
@@ -96,14 +101,14 @@ check-stubs: $(BUILT) .stamps/check
 	    --ignore-unused-allowlist --ignore-missing-stub --ignore-positional-only \
 	    --ignore-disjoint-bases $$modules
 
-check-tree: $(BUILT) .stamps/test
+check-tree: $(PROBES) .stamps/test
 	@$(PY) -m pytest -q tests/meta/test_layers.py tests/meta/test_tree.py
 
 bench: $(BUILT)
 	@$(PY) -m scripts.oracles redis72 redis8 valkey9
 	@$(PY) -m bench.macro $(ARGS)
 
-limits: $(BUILT) .stamps/test
+limits: $(PROBES) .stamps/test
 	@$(PY) -m bench.limits $(ARGS)
 
 # Other build modes get a fresh copy of the tree. Unchanged extensions come from the cache.
@@ -116,6 +121,7 @@ copy-asan copy-debug: copy-%:
 
 build-asan build-debug: build-%: copy-% .stamps/run
 	@cd build/$* && SHARDIS_BUILD=$* SHARDIS_JOBS=$(JOBS) $(ABSOLUTE_PY) setup.py -q build_ext --inplace
+	@cd build/$* && SHARDIS_BUILD=$* $(BUILD_PROBES)
 
 SANITIZED = env PYTHONPATH=$(CURDIR)/build/asan PYTHONMALLOC=malloc \
     LD_PRELOAD=$(shell cc -print-file-name=libasan.so):$(shell cc -print-file-name=libubsan.so) \
@@ -137,7 +143,7 @@ asan-unit: build-asan .stamps/test oracles
 
 # Only the servers are sanitized here. A sanitizer report in a server's log fails the run.
 # greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
-asan-server: build-asan $(BUILT) .stamps/test oracles
+asan-server: build-asan $(PROBES) .stamps/test oracles
 	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=1" \
 	    SHARDIS_PIPELINES=4 $(PY) -m pytest $(SHARED) --no-loadscope-reorder -q -p no:cacheprovider \
 	    -k "not lookups and not spoilt" $(ASAN_SERVER) $(ARGS)
@@ -151,6 +157,7 @@ debug: build-debug .stamps/test oracles
 clean:
 	rm -rf build dist .stamps .venv .mypy_cache .ruff_cache .pytest_cache *.egg-info
 	find $(PACKAGES) -name '*.so' -delete
+	rm -f tests/probes/*.so tests/probes/*.c
 	find . -name __pycache__ -prune -exec rm -rf {} +
 	for kernel in $(filter %.pyx,$(KERNELS)); do rm -f "$${kernel%.pyx}.c"; done
 
@@ -187,4 +194,8 @@ clean:
 $(BUILT): .stamps/run setup.py scripts/extensions.py scripts/pruning.py $(KERNELS)
 	@rm -f .stamps/built-*
 	@SHARDIS_BUILD=$(SHARDIS_BUILD) SHARDIS_JOBS=$(JOBS) $(PY) setup.py -q build_ext --inplace
+	@touch $@
+
+$(PROBES): $(BUILT) $(wildcard tests/probes/*.pyx)
+	@SHARDIS_BUILD=$(SHARDIS_BUILD) $(BUILD_PROBES)
 	@touch $@

@@ -6,6 +6,7 @@ SHARDIS_BUILD selects the mode:
   asan     debug under AddressSanitizer and UBSan; run with LD_PRELOAD=libasan
   trace    debug with line tracing, for coverage
 SHARDIS_JOBS limits the parallel jobs (default: all CPUs). scripts/extensions.py has the cache.
+SHARDIS_PROBES=1 builds the test-only extensions in tests/probes instead of the packages.
 
 What is installed has one name, `shardis`: all other packages are in a folder of it
 (shardis/entry.py).
@@ -24,6 +25,7 @@ from setuptools.command.install_lib import install_lib
 ROOT = Path(__file__).parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 PACKAGES = PROJECT["tool"]["setuptools"]["packages"]["find"]["include"]
+PROBES = os.environ.get("SHARDIS_PROBES") == "1"
 MODE = os.environ.get("SHARDIS_BUILD", "release")
 FLAGS = {
     # CYTHON_SMALL_CODE marks module initialization, a fifth of the code, which runs once.
@@ -85,7 +87,7 @@ def kernels() -> list[Extension]:
     """One extension for each .pyx, named by its path, and Cython's shared utility module."""
     sources = {
         ".".join(path.relative_to(ROOT).with_suffix("").parts): [str(path.relative_to(ROOT))]
-        for package in PACKAGES
+        for package in (["tests/probes"] if PROBES else PACKAGES)
         for path in sorted((ROOT / package.removesuffix("*")).rglob("*.pyx"))
     }
     return [

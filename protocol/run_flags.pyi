@@ -3,7 +3,6 @@ from typing import Final
 PLAIN: Final[int]
 NO_TOUCH: Final[int]
 LOCKS: Final[int]
-PREPARE: Final[int]
 COMMIT: Final[int]
 RELEASE: Final[int]
 QUIET: Final[int]

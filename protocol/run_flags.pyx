@@ -5,7 +5,6 @@ from protocol cimport envelope
 PLAIN = 0
 NO_TOUCH = envelope.RUN_NO_TOUCH
 LOCKS = envelope.RUN_LOCKS
-PREPARE = envelope.RUN_PREPARE
 COMMIT = envelope.RUN_COMMIT
 RELEASE = envelope.RUN_RELEASE
 QUIET = envelope.RUN_QUIET

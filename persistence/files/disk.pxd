@@ -12,7 +12,7 @@ Contract
 2. Giving a job never blocks. Bytes that wait are counted: who produces many (a snapshot) stops when
    `is_full`, and goes on when one of its jobs is done. Nothing is refused.
 3. All file calls, here and of those who write by themselves (the log of changes), go through
-   `file_calls`, so that tests can record them and let them fail (persistence/files/disk_trace).
+   `file_calls`, so that tests can record them and let them fail (tests/probes/disk_trace).
 
 `replace_file` and its like are the same jobs done at once, for processes without threads.
 """

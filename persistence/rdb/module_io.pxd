@@ -10,8 +10,6 @@ from persistence.rdb.reader cimport Text
 from shards.types.datatype cimport Decoder, Encoder
 
 cdef void save_unsigned(Encoder *encoder, uint64_t number) noexcept nogil
-cdef void save_signed(Encoder *encoder, int64_t number) noexcept nogil
-cdef void save_float(Encoder *encoder, float number) noexcept nogil
 cdef void save_double(Encoder *encoder, double number) noexcept nogil
 cdef void save_string(Encoder *encoder, const void *data, size_t n) noexcept nogil
 # An uncompressed string that spans parts: its header, then exactly `n` bytes in several calls.
@@ -19,8 +17,6 @@ cdef void save_string_header(Encoder *encoder, size_t n) noexcept nogil
 cdef void save_bytes(Encoder *encoder, const void *data, size_t n) noexcept nogil
 
 cdef uint64_t load_unsigned(Decoder *decoder) noexcept nogil
-cdef int64_t load_signed(Decoder *decoder) noexcept nogil
-cdef float load_float(Decoder *decoder) noexcept nogil
 cdef double load_double(Decoder *decoder) noexcept nogil
 # True: the caller calls text_free afterwards.
 cdef bint load_string(Decoder *decoder, Text *text) noexcept nogil

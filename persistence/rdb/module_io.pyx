@@ -1,11 +1,11 @@
 """The fields of module values; see module_io.pxd."""
 
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
 
 from persistence.rdb.encode cimport Compression, encode_length, encode_string
 from persistence.rdb.module_format cimport (
-    MODULE_DOUBLE, MODULE_FLOAT, MODULE_SIGNED, MODULE_STRING, MODULE_UNSIGNED, ModuleOpcode,
+    MODULE_DOUBLE, MODULE_STRING, MODULE_UNSIGNED, ModuleOpcode,
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, take
 from protocol.buffer cimport buffer_append
@@ -15,16 +15,6 @@ from shards.types.datatype cimport Decoder, Encoder
 cdef void save_unsigned(Encoder *encoder, uint64_t number) noexcept nogil:
     encode_length(encoder.out, MODULE_UNSIGNED)
     encode_length(encoder.out, number)
-
-
-cdef void save_signed(Encoder *encoder, int64_t number) noexcept nogil:
-    # Redis tags signed numbers as unsigned, and reads no others.
-    save_unsigned(encoder, <uint64_t>number)
-
-
-cdef void save_float(Encoder *encoder, float number) noexcept nogil:
-    encode_length(encoder.out, MODULE_FLOAT)
-    buffer_append(encoder.out, &number, sizeof(number))
 
 
 cdef void save_double(Encoder *encoder, double number) noexcept nogil:
@@ -62,20 +52,6 @@ cdef void load_raw(Decoder *decoder, ModuleOpcode opcode, void *number, size_t n
 cdef uint64_t load_unsigned(Decoder *decoder) noexcept nogil:
     cdef Reader *reader = <Reader *>decoder.reader
     return read_length(reader) if expect(reader, MODULE_UNSIGNED) else 0
-
-
-cdef int64_t load_signed(Decoder *decoder) noexcept nogil:
-    cdef Reader *reader = <Reader *>decoder.reader
-    cdef uint64_t opcode = read_length(reader)
-    if opcode != MODULE_SIGNED and opcode != MODULE_UNSIGNED:
-        reader.failed = True
-    return 0 if reader.failed else <int64_t>read_length(reader)
-
-
-cdef float load_float(Decoder *decoder) noexcept nogil:
-    cdef float number = 0
-    load_raw(decoder, MODULE_FLOAT, &number, sizeof(number))
-    return number
 
 
 cdef double load_double(Decoder *decoder) noexcept nogil:

@@ -286,18 +286,6 @@ cdef class Permissions:
         return id >= 0 and self._check_all(
             &self.table.specs[id], given.data, given.spans, given.count, True, &at) == PERMITTED
 
-    def permits_key(self, bytes key not None, int access):
-        """Whether one selector allows this access to a key."""
-        cdef uint32_t i
-        cdef const char *data = PyBytes_AS_STRING(key)
-        cdef size_t n = PyBytes_GET_SIZE(key)
-        if not self.limited:
-            return True
-        for i in range(self.count):
-            if key_permitted(&self.selectors[i], data, n, <uint8_t>access):
-                return True
-        return False
-
     def permits_channel(self, bytes channel not None, bint pattern):
         cdef uint32_t i
         cdef const char *data = PyBytes_AS_STRING(channel)

@@ -246,16 +246,6 @@ cdef class Feed:
         return lines, until_ns, overrun
 
 
-    # -- for tests
-
-    def retract_all(self):
-        """`retract`"""
-        self.retract()
-
-    def retract_all_but_last(self):
-        """`keep_last`"""
-        self.keep_last()
-
     def check(self):
         """Raise AssertionError if an invariant is broken. O(bytes)"""
         cdef LineHeader header

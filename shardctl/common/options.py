@@ -23,7 +23,6 @@ from shardctl.common.client import TIMEOUT_SECONDS, ProtocolError, ServerError, 
 from shardctl.common.escaping import printable
 
 EXIT_NO: Final = 1
-EXIT_USAGE: Final = 2
 EXIT_UNREACHABLE: Final = 3
 EXIT_REFUSED: Final = 4
 

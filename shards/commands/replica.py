@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from protocol.reply import Reply
     from shards.lane.context import Context
 
-SINCE = "7.2.0"
 READS: Final = F.READONLY | F.INTERNAL
 WRITES: Final = F.WRITE | F.INTERNAL
 

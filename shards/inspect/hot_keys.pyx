@@ -1,7 +1,7 @@
 """See hot_keys.pxd."""
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.math cimport exp, isfinite
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -70,23 +70,6 @@ cdef class HotKeys:
                 found.append((rate, *self.names[at]))
         found.sort(reverse=True)
         return found[:count]
-
-    # -- for tests
-
-    def note_key(self, uint32_t database, bytes key not None, uint64_t hash):
-        """A command has this key."""
-        self.note(database, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), hash)
-
-    def pass_time(self, double seconds, double stands_for):
-        """`age`"""
-        self.age(seconds, stands_for)
-
-    def entries(self):
-        """{(database, key): (weight, error)}, in operations that count now. O(KEYS)"""
-        return {
-            self.names[at]: (self.weights[at] / self.scale, self.errors[at] / self.scale)
-            for at in range(self.count)
-        }
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(KEYS)"""

@@ -13,7 +13,6 @@ class Survey:
     """What the slots and single keys of a shard take and get; see survey.pxd."""
 
     def __init__(self, keyspace: Keyspace) -> None: ...
-    def note_key(self, database: int, key: bytes) -> bool: ...  # for tests
     def fold(self, commands: int, seconds: float) -> None: ...  # they ran since the last call
     def walk(self, budget_us: int) -> None: ...
     def slot_lines(self) -> bytes: ...  # INFO slotstats

@@ -1,7 +1,7 @@
 """See survey.pxd."""
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.math cimport exp
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
@@ -76,11 +76,6 @@ cdef class Survey:
         if n <= NAME_BYTES_MAX:
             self.hot.note(database, key, n, store_hash(self.keyspace.store, key, n) + database)
         return self.samples < SAMPLES_MAX
-
-    def note_key(self, uint32_t database, bytes key not None):
-        """A command has this first key; False: enough until the next `fold`."""
-        cdef size_t n = PyBytes_GET_SIZE(key)
-        return self.note(database, PyBytes_AS_STRING(key), n, key_slot(PyBytes_AS_STRING(key), n))
 
     def fold(self, uint64_t commands, double seconds):
         """Make rates of the samples; so many commands ran since the last call. O(slots)"""

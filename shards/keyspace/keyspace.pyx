@@ -5,7 +5,6 @@ from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
 from protocol.slots cimport SLOTS, key_slot
-from shards.keyspace.entry cimport part_of
 from shards.keyspace.fenwick cimport fenwick_add
 from shards.keyspace.hidden cimport is_hidden, set_hidden
 from shards.keyspace.invariants cimport store_check
@@ -487,20 +486,6 @@ cdef class Keyspace:
         cdef Key native = self.key(key, database)
         return self.string_bytes(self.string_entry(&native, False))
 
-    def read_part(self, int database, bytes key, int64_t first, int64_t last) -> bytes:
-        """The bytes of a string between two positions, as GETRANGE has it. WRONGTYPE. O(part)"""
-        cdef Key native = self.key(key, database)
-        cdef Entry *entry = self.string_entry(&native, False)
-        cdef char scratch[24]
-        cdef const char *data
-        cdef size_t n
-        if entry == NULL:
-            return b""
-        data = entry_string(entry, scratch, &n)
-        if not part_of(<int64_t>n, &first, &last):
-            return b""
-        return PyBytes_FromStringAndSize(data + first, last - first + 1)
-
     def write_string(self, int database, bytes key) -> bytes | None:
         """A string's value for a command that will change it. Raises WRONGTYPE. O(n)"""
         cdef Key native = self.key(key, database)
@@ -517,39 +502,11 @@ cdef class Keyspace:
         store_set_string(self.store, &native, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value),
                          expire_ms, form)
 
-    def set_integer(self, int database, bytes key, int64_t value,
-                    int64_t expire_ms=EXPIRE_KEEP) -> None:
-        """Set a string to a number, its TTL kept unless another is given. O(1)"""
-        cdef Key native = self.key(key, database)
-        store_set_integer(self.store, &native, value, expire_ms)
-
     def append(self, int database, bytes key, bytes value not None) -> int:
         """Append to a string; returns its new length. Raises WRONGTYPE. Amortised O(len(value))"""
         cdef Key native = self.key(key, database)
         self.string_entry(&native, True)
         return store_append(self.store, &native, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
-
-    def set_range(self, int database, bytes key, Py_ssize_t offset, bytes value not None) -> int:
-        """Overwrite a part of a string, zeros before it if need be; returns the new length.
-
-        Raises WRONGTYPE. O(len(value)) and what the string grows by.
-        """
-        cdef Key native = self.key(key, database)
-        if offset < 0:
-            raise ValueError("offset is negative")
-        self.string_entry(&native, True)
-        return store_set_range(self.store, &native, offset, PyBytes_AS_STRING(value),
-                               PyBytes_GET_SIZE(value))
-
-    def string_length(self, int database, bytes key, bint write=False) -> int:
-        """The length of a string, 0 without the key. Raises WRONGTYPE. O(1)"""
-        cdef Key native = self.key(key, database)
-        cdef Entry *entry = self.string_entry(&native, write)
-        cdef char scratch[24]
-        cdef size_t n = 0
-        if entry != NULL:
-            entry_string(entry, scratch, &n)
-        return n
 
     def delete(self, int database, bytes key) -> bool:
         """Delete a key; False if there was none, or it had expired. O(1), and its size"""

@@ -327,22 +327,6 @@ cdef class Channels:
             TO_SHARD_CHANNEL if sharded else TO_CHANNEL, PyBytes_AS_STRING(channel),
             PyBytes_GET_SIZE(channel), PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
 
-    def subscribe(self, uint32_t member, uint8_t kind, bytes name not None, int64_t by):
-        """`change`, for tests."""
-        self.change(member, kind, name, by)
-
-    def take(self, uint32_t member):
-        """What a member has yet to be sent, for tests."""
-        cdef Member *found = self._member(member)
-        data = PyBytes_FromStringAndSize(found.out.data, found.out.used)
-        found.out.used = 0
-        found.due = False
-        return data
-
-    def leave(self, uint32_t member):
-        """`forget`, for tests."""
-        self.forget(member)
-
     def names(self, bint sharded=False):
         """The channels that somebody has subscribed to. O(channels)"""
         return list(self.by_kind[<int>(TO_SHARD_CHANNEL if sharded else TO_CHANNEL)])

@@ -3,7 +3,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memcpy
 
 from protocol.buffer cimport buffer_append, buffer_consume, buffer_free
 from protocol.envelope cimport FORWARD_MISSED, TO_CHANNEL, TO_PATTERN, ForwardEntry
@@ -100,45 +100,6 @@ cdef class Recent:
             self.note(&entry, data, data + entry.channel)
             data += <size_t>entry.channel + entry.message + sizeof(size_t)
         return 0
-
-    # -- for tests
-
-    def add(self, int kind, bytes channel not None, bytes message not None, int64_t time_ns):
-        """`note`."""
-        cdef ForwardEntry entry
-        memset(&entry, 0, sizeof(entry))
-        entry.time_ns = time_ns
-        entry.kind = kind
-        entry.channel = <uint32_t>len(channel)
-        entry.message = <uint32_t>len(message)
-        self.note(&entry, channel, message)
-
-    def found(self, dict names not None, int64_t since):
-        """`find`: (time, channel, message) each."""
-        cdef Buffer out
-        cdef ForwardEntry entry
-        cdef size_t at = 0
-        cdef list found = []
-        memset(&out, 0, sizeof(out))
-        self.find(names, since, 0, &out)
-        while at < out.used:
-            memcpy(&entry, out.data + at, sizeof(ForwardEntry))
-            at += sizeof(ForwardEntry)
-            found.append((
-                entry.time_ns, out.data[at:at + entry.channel],
-                out.data[at + entry.channel:at + entry.channel + entry.message]))
-            at += <size_t>entry.channel + entry.message
-        buffer_free(&out)
-        return found
-
-    def take(self, uint64_t mark):
-        """`take_since`."""
-        return self.take_since(mark)
-
-    @property
-    def end(self):
-        """`mark`."""
-        return self.mark()
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(entries)"""

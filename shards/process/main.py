@@ -6,6 +6,7 @@ import os
 import select
 from collections.abc import Sequence
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import Any, cast
 
@@ -17,7 +18,6 @@ from actors.ipc.vitals import FIRST_SHARD
 from actors.system.failure import run_process
 from actors.system.scheduling import apply_scheduling
 from persistence.files import layout
-from persistence.files.disk_trace import trace_disk
 from persistence.files.disk_watch import watch_disk
 from persistence.rdb.loading import restore_libraries
 from protocol.table import NativeTable
@@ -476,6 +476,7 @@ def shard_main(boot: Boot, table: NativeTable) -> None:
     """The life of a shard process; ends by os._exit."""
     apply_scheduling(boot.config["sched-batch"] == "yes", str(boot.config["shard-cpulist"]))
     tune_allocator()
-    trace_disk()
+    if "SHARDIS_DISK_TRACE" in os.environ:  # fault injection, available only in a source tree
+        import_module("tests.probes.disk_trace").trace_disk()
     watch_disk(boot.health.vitals.disk_of(FIRST_SHARD + boot.index))
     ShardProcess(boot, table).run()

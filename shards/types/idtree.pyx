@@ -1,7 +1,7 @@
 """The B+-tree of stream ids; contract and layout are in idtree.pxd."""
 
 cimport cython
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t, uintptr_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from protocol.native cimport fatal, likely, unlikely
@@ -392,93 +392,6 @@ cdef int idtree_check(const IdTree *tree) except -1:
     return 0
 
 
-cdef Id make_id(object pair) except *:
-    cdef Id id
-    id.ms, id.sequence = pair
-    return id
-
-
-cdef object triple(const IdEntry *entry):
-    return (entry.id.ms, entry.id.sequence), <uintptr_t>entry.value
-
-
-cdef void collect(void *context, Id id, void *value) noexcept with gil:
-    (<list>context).append(((id.ms, id.sequence), <uintptr_t>value))
-
-
-cdef dict SEEKS = {
-    "<": SEEK_LESS, "<=": SEEK_LESS_OR_EQUAL, ">=": SEEK_GREATER_OR_EQUAL, ">": SEEK_GREATER,
-}
-
-
 @cython.final
 cdef class NativeIdTree:
-    """An IdTree for Python, from (ms, sequence) to integers: for tests and benchmarks."""
-
-    def __cinit__(self, uint16_t fanout=IDTREE_FANOUT):
-        if fanout < 4:
-            raise ValueError("the fanout is too low")
-        self.pool.total = &self.total
-        idtree_init(&self.tree)
-        self.tree.fanout = fanout
-
-    def __dealloc__(self):
-        idtree_clear(&self.pool, &self.tree, NULL, NULL)
-
-    def __len__(self):
-        return <Py_ssize_t>self.tree.count
-
-    @property
-    def used_memory(self):
-        """What the pool has counted, which is the tree and nothing else."""
-        return self.pool.bytes
-
-    @property
-    def height(self):
-        return self.tree.height
-
-    def insert(self, id, uintptr_t value):
-        """True if it was not there; otherwise nothing is changed."""
-        return idtree_insert(&self.pool, &self.tree, make_id(id), <void *>value)
-
-    def find(self, id):
-        """The value or None."""
-        cdef IdEntry *entry = idtree_find(&self.tree, make_id(id))
-        return None if entry == NULL else <uintptr_t>entry.value
-
-    def remove(self, id):
-        """The value or None."""
-        cdef void *value
-        if not idtree_remove(&self.pool, &self.tree, make_id(id), &value):
-            return None
-        return <uintptr_t>value
-
-    def seek(self, id, how, *, int count=1, bint reverse=False):
-        """Up to `count` (id, value) from the one that is <, <=, >= or > the id on.
-
-        Without an id: from the first or, in reverse, the last.
-        """
-        cdef IdCursor cursor
-        cdef list found = []
-        cdef bint more
-        if id is None:
-            more = (idtree_seek_last(&self.tree, &cursor) if reverse
-                    else idtree_seek_first(&self.tree, &cursor))
-        else:
-            more = idtree_seek(&self.tree, make_id(id), SEEKS[how], &cursor)
-        while more and len(found) < count:
-            found.append(triple(idcursor_entry(&cursor)))
-            more = idcursor_previous(&cursor) if reverse else idcursor_next(&cursor)
-        return found
-
-    def clear(self):
-        """Remove all; returns what was there, in order."""
-        cdef list found = []
-        idtree_clear(&self.pool, &self.tree, collect, <void *>found)
-        return found
-
-    def check(self):
-        """Every invariant. O(n). AssertionError."""
-        idtree_check(&self.tree)
-        require(self.pool.bytes == idtree_footprint(&self.tree)
-                and self.total == self.pool.bytes, "the pool and the tree count differently")
+    pass

@@ -3,7 +3,6 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove
 
-from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from shards.memory.allocation cimport Pool, before_node, malloc_usable_size, pool_alloc, pool_free
 from shards.types.growth cimport block_give_back, block_reserve
@@ -143,70 +142,3 @@ cdef bint intset_validate(const uint8_t *data, size_t n, bint deep) noexcept nog
             if intset_get(integers, i - 1) >= intset_get(integers, i):
                 return False
     return True
-
-
-def validate_intset(const uint8_t[::1] data not None, bint deep=True) -> bool:
-    """Whether these bytes are an intset; deep looks at every member."""
-    if data.shape[0] == 0:
-        return False
-    return intset_validate(&data[0], data.shape[0], deep)
-
-
-cdef class IntsetProbe:
-    """An intset for the tests."""
-
-    cdef Intset *integers
-    cdef Pool pool
-    cdef uint64_t total
-
-    def __cinit__(self, const uint8_t[::1] data=None):
-        self.pool.total = &self.total
-        if data is None:
-            self.integers = intset_new(&self.pool)
-            return
-        if data.shape[0] == 0 or not intset_validate(&data[0], data.shape[0], True):
-            raise ValueError("not an intset")
-        self.integers = intset_from(&self.pool, &data[0], data.shape[0])
-
-    def __dealloc__(self):
-        intset_free(&self.pool, self.integers)
-
-    def __bytes__(self) -> bytes:
-        return PyBytes_FromStringAndSize(<const char *>self.integers, intset_bytes(self.integers))
-
-    def __len__(self) -> int:
-        return self.integers.length
-
-    def __getitem__(self, uint32_t index) -> int:
-        if index >= self.integers.length:
-            raise IndexError(index)
-        return intset_get(self.integers, index)
-
-    def __contains__(self, int64_t number) -> bool:
-        return intset_find(self.integers, number)
-
-    def add(self, int64_t number) -> bool:
-        cdef bint changed
-        self.integers = intset_add(&self.pool, self.integers, number, &changed)
-        return changed
-
-    def remove(self, int64_t number) -> bool:
-        cdef bint changed
-        self.integers = intset_remove(&self.pool, self.integers, number, &changed)
-        return changed
-
-    def remove_range(self, uint32_t index, uint32_t count) -> None:
-        if <uint64_t>index + count > self.integers.length:
-            raise IndexError(index)
-        self.integers = intset_remove_range(&self.pool, self.integers, index, count)
-
-    def check(self) -> None:
-        """Raise AssertionError if it is no intset, or memory is counted wrongly. O(n)"""
-        cdef size_t n = intset_bytes(self.integers)
-        cdef size_t usable = malloc_usable_size(self.integers)
-        if self.integers.length and not intset_validate(<uint8_t *>self.integers, n, True):
-            raise AssertionError("not an intset")
-        if self.total != intset_footprint(self.integers) or self.pool.bytes != self.total:
-            raise AssertionError("its memory is counted wrongly")
-        if usable - n > 64 + n // 8:
-            raise AssertionError("memory is wasted")

@@ -142,11 +142,6 @@ cdef bint unroll(Pool *pool, const ListRules *rules, EntryEncoding *encoding, vo
     return True
 
 
-cdef bint list_has_shrunk(Pool *pool, const ListRules *rules, EntryEncoding *encoding,
-                          void **value) noexcept nogil:
-    return encoding[0] == ENCODING_QUICKLIST and unroll(pool, rules, encoding, value, 2)
-
-
 cdef bint list_was_made(Pool *pool, const ListRules *rules, EntryEncoding *encoding,
                         void **value) noexcept nogil:
     if encoding[0] == ENCODING_QUICKLIST:

@@ -67,7 +67,6 @@ cdef Listpack *listpack_append_many(Pool *pool, Listpack *pack, const Element *e
                                     size_t count) noexcept nogil
 cdef Listpack *listpack_prepend(Pool *pool, Listpack *pack, const char *data,
                                 size_t n) noexcept nogil
-cdef Listpack *listpack_prepend_integer(Pool *pool, Listpack *pack, int64_t number) noexcept nogil
 # Insert before or after an element; `p` becomes the new one.
 cdef Listpack *listpack_insert(Pool *pool, Listpack *pack, uint8_t **p, bint behind,
                                const char *data, size_t n) noexcept nogil

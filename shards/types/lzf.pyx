@@ -9,7 +9,6 @@ from libc.string cimport memcpy, memset
 
 from protocol.native cimport load32, load64
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 
 
 cdef extern from * nogil:
@@ -157,24 +156,3 @@ cdef size_t lzf_decompress(const uint8_t *data, size_t n, uint8_t *out, size_t r
                 written += 1
                 length -= 1
     return written
-
-
-def compress(const uint8_t[::1] data not None, room=None) -> bytes | None:
-    """LZF of some bytes; None if it takes more than `room` bytes (default: the input's - 1)."""
-    cdef size_t n = data.shape[0]
-    cdef size_t space = (n - 1 if n else 0) if room is None else room
-    cdef bytes out = PyBytes_FromStringAndSize(NULL, space)
-    if n == 0 or space == 0:
-        return None
-    n = lzf_compress(&data[0], n, <uint8_t *>PyBytes_AS_STRING(out), space)
-    return out[:n] if n else None
-
-
-def decompress(const uint8_t[::1] data not None, size_t length) -> bytes | None:
-    """What was compressed, which must be `length` bytes; None if it is broken."""
-    cdef bytes out = PyBytes_FromStringAndSize(NULL, length)
-    if data.shape[0] == 0:
-        return None
-    if lzf_decompress(&data[0], data.shape[0], <uint8_t *>PyBytes_AS_STRING(out), length) != length:
-        return None
-    return out

@@ -78,8 +78,6 @@ cdef void quicklist_push(Pool *pool, Quicklist *list, const ListRules *rules, co
 # The element at an end of a list that isn't empty; its data dies with the next change. O(1)
 cdef void quicklist_peek(const Quicklist *list, bint at_tail, Element *element) noexcept nogil
 cdef void quicklist_pop(Pool *pool, Quicklist *list, bint at_tail) noexcept nogil  # there is one
-# Move the last element to the front.
-cdef void quicklist_rotate(Pool *pool, Quicklist *list, const ListRules *rules) noexcept nogil
 # Delete up to `count` elements from an index on, which counts from the end if it is negative.
 # Returns how many went.
 cdef uint64_t quicklist_delete_range(Pool *pool, Quicklist *list, int64_t index,

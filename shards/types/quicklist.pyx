@@ -7,7 +7,6 @@ the list has been charged (`Quicklist.charged`). `settle` restores what is said 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
 from protocol.native cimport fatal, likely, unlikely
 from shards.memory.allocation cimport (
@@ -20,31 +19,11 @@ from shards.memory.allocation cimport (
     pool_zeroed,
 )
 from shards.types.listpack cimport (
-    LISTPACK_BYTES_MAX,
-    LISTPACK_EMPTY_BYTES,
-    Element,
-    Listpack,
-    element_text,
-    listpack_append,
-    listpack_copy,
-    listpack_delete,
-    listpack_delete_range,
-    listpack_equals,
-    listpack_first,
-    listpack_fits,
-    listpack_get,
-    listpack_insert,
-    listpack_last,
-    listpack_length,
-    listpack_merge,
-    listpack_new,
-    listpack_next,
-    listpack_prepend,
-    listpack_previous,
-    listpack_replace,
-    listpack_seek,
-    listpack_shrink,
-    listpack_validate,
+    LISTPACK_BYTES_MAX, LISTPACK_EMPTY_BYTES, Element, Listpack, listpack_append, listpack_copy,
+    listpack_delete, listpack_delete_range, listpack_equals, listpack_first, listpack_fits,
+    listpack_get, listpack_insert, listpack_last, listpack_length, listpack_merge, listpack_new,
+    listpack_next, listpack_prepend, listpack_previous, listpack_replace, listpack_seek,
+    listpack_shrink, listpack_validate,
 )
 from shards.types.lzf cimport lzf_compress, lzf_decompress
 
@@ -392,34 +371,6 @@ cdef void quicklist_pop(Pool *pool, Quicklist *list, bint at_tail) noexcept nogi
     list.charged += pool.bytes - before
 
 
-cdef void quicklist_rotate(Pool *pool, Quicklist *list, const ListRules *rules) noexcept nogil:
-    cdef QuicklistNode *tail = list.tail
-    cdef uint64_t before = pool.bytes
-    cdef Element element
-    cdef char scratch[24]
-    cdef void *kept = NULL
-    cdef const char *data
-    cdef size_t n
-    if list.count < 2:
-        return
-    if tail.plain:
-        before_node(pool, list, tail)
-        unlink_node(list, tail)
-        link_behind(list, NULL, tail)
-        settle(pool, list, NULL)
-        list.charged += pool.bytes - before
-        return
-    quicklist_peek(list, True, &element)
-    data = element_text(&element, scratch, &n)
-    if list.nodes == 1 and element.data != NULL:    # the push moves what it is to be read from
-        kept = pool_alloc(pool, n)
-        memcpy(kept, data, n)
-        data = <const char *>kept
-    quicklist_push(pool, list, rules, data, n, False)
-    quicklist_pop(pool, list, True)
-    pool_free(pool, kept)
-
-
 cdef uint64_t quicklist_delete_range(Pool *pool, Quicklist *list, int64_t index,
                                      uint64_t count) noexcept nogil:
     cdef uint64_t before, part, left
@@ -701,7 +652,7 @@ cdef void cursor_replace(ListCursor *cursor, const ListRules *rules, const char 
     list.charged += pool.bytes - before
 
 
-# For the tests
+# Invariants
 
 cdef int require(bint holds, str what) except -1:
     if not holds:
@@ -742,141 +693,3 @@ def check_quicklist(size_t address) -> None:
     require(list.tail == before, "the tail is wrong")
     require(count == list.count and nodes == list.nodes, "a count is wrong")
     require(bytes == list.charged, "its memory is counted wrongly")
-
-
-cdef class QuicklistProbe:
-    """A quicklist for the tests; elements are bytes."""
-
-    cdef Quicklist *list
-    cdef Pool pool
-    cdef uint64_t total
-    cdef ListRules rules
-
-    def __cinit__(self, int32_t fill=LIST_FILL_DEFAULT, uint32_t compress_depth=0,
-                  uint64_t plain_bytes_min=PLAIN_BYTES_MIN):
-        self.pool.total = &self.total
-        self.rules.fill = fill
-        self.rules.compress_depth = compress_depth
-        self.rules.plain_bytes_min = plain_bytes_min
-        self.list = quicklist_new(&self.pool, &self.rules)
-
-    def __dealloc__(self):
-        quicklist_free(&self.pool, self.list)
-
-    cdef bytes text(self, const Element *element):
-        cdef char scratch[24]
-        cdef size_t n
-        cdef const char *data = element_text(element, scratch, &n)
-        return PyBytes_FromStringAndSize(data, n)
-
-    cdef bytes here(self, const ListCursor *cursor):
-        cdef Element element
-        cursor_get(cursor, &element)
-        return self.text(&element)
-
-    cdef int seek(self, int64_t index, ListCursor *cursor) except -1:
-        if not quicklist_seek(&self.pool, self.list, index, cursor):
-            raise IndexError(index)
-        return 0
-
-    @property
-    def plain_bytes_min(self) -> int:
-        return self.rules.plain_bytes_min
-
-    @plain_bytes_min.setter
-    def plain_bytes_min(self, uint64_t value):
-        self.rules.plain_bytes_min = value
-
-    @property
-    def used_memory(self) -> int:
-        return self.total
-
-    def __len__(self) -> int:
-        return self.list.count
-
-    def __getitem__(self, int64_t index) -> bytes:
-        cdef ListCursor cursor
-        self.seek(index, &cursor)
-        value = self.here(&cursor)
-        cursor_close(&cursor)
-        return value
-
-    def elements(self, int64_t index=0, bint backwards=False) -> list[bytes]:
-        """All from an index on, in either direction."""
-        cdef ListCursor cursor
-        cdef list found = []
-        cdef bint more = quicklist_seek(&self.pool, self.list, index, &cursor)
-        while more:
-            found.append(self.here(&cursor))
-            more = cursor_previous(&cursor) if backwards else cursor_next(&cursor)
-        return found
-
-    def push(self, bytes value not None, bint at_tail=True) -> None:
-        quicklist_push(&self.pool, self.list, &self.rules, PyBytes_AS_STRING(value),
-                       PyBytes_GET_SIZE(value), at_tail)
-
-    def pop(self, bint at_tail=True) -> bytes:
-        cdef Element element
-        if self.list.count == 0:
-            raise IndexError("empty")
-        quicklist_peek(self.list, at_tail, &element)
-        value = self.text(&element)
-        quicklist_pop(&self.pool, self.list, at_tail)
-        return value
-
-    def rotate(self) -> None:
-        quicklist_rotate(&self.pool, self.list, &self.rules)
-
-    def insert(self, int64_t index, bytes value not None, bint behind=False) -> None:
-        cdef ListCursor cursor
-        self.seek(index, &cursor)
-        cursor_insert(&cursor, &self.rules, behind, PyBytes_AS_STRING(value),
-                      PyBytes_GET_SIZE(value))
-
-    def replace(self, int64_t index, bytes value not None) -> None:
-        cdef ListCursor cursor
-        self.seek(index, &cursor)
-        cursor_replace(&cursor, &self.rules, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
-
-    def remove(self, bytes value not None, uint64_t count, bint backwards=False) -> int:
-        """Delete up to `count` equal elements, from either end; returns how many went."""
-        cdef ListCursor cursor
-        cdef bint more = quicklist_seek(&self.pool, self.list, -1 if backwards else 0, &cursor)
-        cdef uint64_t removed = 0
-        while more and removed < count:
-            if cursor_equals(&cursor, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)):
-                removed += 1
-                more = cursor_delete(&cursor, backwards)
-            else:
-                more = cursor_previous(&cursor) if backwards else cursor_next(&cursor)
-        cursor_close(&cursor)
-        return removed
-
-    def delete_range(self, int64_t index, uint64_t count) -> int:
-        return quicklist_delete_range(&self.pool, self.list, index, count)
-
-    def copy(self) -> QuicklistProbe:
-        cdef QuicklistProbe other = QuicklistProbe(
-            self.rules.fill, self.rules.compress_depth, self.rules.plain_bytes_min)
-        quicklist_free(&other.pool, other.list)
-        other.list = quicklist_copy(&other.pool, self.list)
-        return other
-
-    def nodes(self) -> list[tuple[bool, bool, int, bytes]]:
-        """(plain, compressed, count, its data uncompressed) of each node."""
-        cdef list found = []
-        cdef QuicklistNode *node = self.list.head
-        cdef void *opened
-        cdef void *data
-        while node != NULL:
-            data = node_data(&self.pool, node, &opened)
-            found.append((node.plain != 0, node.compressed != 0, node.count,
-                          PyBytes_FromStringAndSize(<const char *>data, node.bytes)))
-            pool_free(&self.pool, opened)
-            node = node.next
-        return found
-
-    def check(self) -> None:
-        """Raise AssertionError if an invariant is broken. O(n)"""
-        check_quicklist(<size_t>self.list)
-        require(self.total == quicklist_footprint(self.list), "the pool is wrong")

@@ -439,7 +439,7 @@ def test_a_start_that_leaves_a_snapshot_unread_says_so(tmp_path: Path) -> None:
 
 @pytest.fixture
 def faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A file whose lines say which file calls fail (persistence/files/disk_trace)."""
+    """A file whose lines say which file calls fail (tests/probes/disk_trace)."""
     trace = tmp_path / "trace"
     trace.mkdir()
     monkeypatch.setenv("SHARDIS_DISK_TRACE", str(trace))

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from persistence.files.disk_trace import mark, trace_records
+from tests.probes.disk_trace import mark, trace_records
 from tests.support.crashes import Writer
 from tests.support.durable import LOGGED, ours, started
 from tests.support.power import Disk, Loaded

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from collections import Counter
 
 from tests.meta.sources import ROOT, modules, tracked
 
@@ -93,6 +94,20 @@ def test_every_kernel_that_python_imports_has_types_for_mypy() -> None:
         and not (ROOT / path).with_suffix(".pyi").exists()
     ]
     assert not untyped, untyped
+
+
+def test_extensions_define_nothing_that_only_tests_use() -> None:
+    """Such classes and functions belong in tests/probes."""
+    texts = {path: (ROOT / path).read_text() for path in modules(".py", ".pyx")}
+    uses = Counter(re.findall(r"\w+", "\n".join(texts.values())))
+    definition = re.compile(r"^(?:def|class|cdef class) (\w+).*\n(?:(?: .*)?\n)*", re.MULTILINE)
+    unused = {
+        match[1]
+        for path in modules(".pyx")
+        for match in definition.finditer(texts[path])
+        if uses[match[1]] == re.findall(r"\w+", match[0]).count(match[1])
+    }
+    assert unused <= {"NativeDict", "NativeIdTree", "NativeZset", "live_blocks", "reply_end"}
 
 
 def test_every_module_opens_with_what_it_is_for() -> None:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from protocol.glob import match
 from shards.lane.channels import Channels
+from tests.probes import methods
 
 NAMES = [b"a", b"ab", b"b", b"__keyspace@0__:a", b""]
 PATTERNS = [b"*", b"a*", b"?", b"[ab]", b"__key*", b"\\_x"]
@@ -31,7 +32,7 @@ def test_counts_and_members_are_those_of_a_model(steps: list[tuple[str, int, byt
     wanted: Counter[tuple[int, int, bytes]] = Counter()  # kind, member, name -> clients
     for step, member, name, by in steps:
         if step == "leave":
-            channels.leave(member)
+            methods.channels_leave(channels, member)
             for key in [key for key in wanted if key[1] == member]:
                 del wanted[key]
         elif step == "publish":
@@ -43,10 +44,12 @@ def test_counts_and_members_are_those_of_a_model(steps: list[tuple[str, int, byt
             assert channels.send(name, b"hello") == sum(heard.values())
             for number in range(4):
                 told = number in {key[1] for key in heard}
-                assert len(channels.take(number)) == told * (ENTRY_BYTES + len(name) + 5)
+                assert len(methods.channels_take(channels, number)) == told * (
+                    ENTRY_BYTES + len(name) + 5
+                )
         else:
             kind = 0 if step == "channel" else 2
-            channels.subscribe(member, kind, name, by)
+            methods.channels_subscribe(channels, member, kind, name, by)
             wanted[kind, member, name] = max(0, wanted[kind, member, name] + by)
         channels.check()
     kinds = [{key[2] for key, clients in wanted.items() if clients and key[0] == k} for k in (0, 2)]

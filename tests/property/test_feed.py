@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from protocol.table import NativeTable
 from router.table import full_table
 from sessions.stats.feed import Feed, text
+from tests.probes import methods
 from tests.support.soak import scaled
 
 TABLE = NativeTable(full_table())
@@ -68,12 +69,12 @@ class FeedMachine(RuleBasedStateMachine):
 
     @rule()
     def retract(self) -> None:
-        self.feed.retract_all()
+        methods.feed_retract_all(self.feed)
         self.fresh = []
 
     @rule()
     def keep_last(self) -> None:
-        self.feed.retract_all_but_last()
+        methods.feed_retract_all_but_last(self.feed)
         self.fresh = self.fresh[-1:]
 
     @rule(bytes_max=st.integers(1, 600))

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from shards.inspect.hot_keys import HotKeys
+from tests.probes import methods
 from tests.support.soak import scaled
 
 Key = tuple[int, bytes]  # with its database
@@ -33,11 +34,11 @@ class HotKeysMachine(RuleBasedStateMachine):
 
     @rule(key=KEYS, times=st.integers(1, 3))
     def note(self, key: Key, times: int) -> None:
-        before = self.hot.entries()
+        before = methods.hot_entries(self.hot)
         for _ in range(times):
-            self.hot.note_key(*key, self.hashes.setdefault(key, len(self.hashes)))
+            methods.hot_note_key(self.hot, *key, self.hashes.setdefault(key, len(self.hashes)))
         self.counts[key] = self.counts.get(key, 0.0) + times * self.stands_for
-        gone = before.keys() - self.hot.entries().keys()
+        gone = before.keys() - methods.hot_entries(self.hot).keys()
         if key in before or len(before) < self.room:
             assert not gone
         else:
@@ -46,7 +47,7 @@ class HotKeysMachine(RuleBasedStateMachine):
 
     @rule(seconds=st.sampled_from([0.1, 5.0, 60.0, 1999.0, 1e6]), stands_for=st.integers(1, 1000))
     def pass_time(self, seconds: float, stands_for: int) -> None:
-        self.hot.pass_time(seconds, stands_for)
+        methods.hot_pass_time(self.hot, seconds, stands_for)
         self.stands_for = stands_for
         kept = math.exp(-seconds / SECONDS)
         self.counts = {key: count * kept for key, count in self.counts.items()}
@@ -55,7 +56,7 @@ class HotKeysMachine(RuleBasedStateMachine):
     def show(self, count: int, least_rate: float) -> None:
         rates = [
             ((weight - error) / SECONDS, *key)
-            for key, (weight, error) in self.hot.entries().items()
+            for key, (weight, error) in methods.hot_entries(self.hot).items()
         ]
         shown = self.hot.busiest(count, least_rate)
         expected = sorted((one for one in rates if one[0] >= least_rate), reverse=True)[:count]
@@ -64,7 +65,7 @@ class HotKeysMachine(RuleBasedStateMachine):
     @invariant()
     def knows_what_is_hot(self) -> None:
         self.hot.check()
-        entries = self.hot.entries()
+        entries = methods.hot_entries(self.hot)
         total = sum(self.counts.values())
         assert sum(weight for weight, _ in entries.values()) == pytest.approx(total, ERROR, ERROR)
         for key, count in self.counts.items():
@@ -83,8 +84,8 @@ TestHotKeys.settings = settings(max_examples=scaled(20, 60), stateful_step_count
 def test_it_never_has_more_than_its_room() -> None:
     hot = HotKeys()
     for number in range(10_000):
-        hot.note_key(0, b"%d" % number, number)
-    assert len(hot.entries()) == 256
+        methods.hot_note_key(hot, 0, b"%d" % number, number)
+    assert len(methods.hot_entries(hot)) == 256
     hot.check()
     for room in (0, 257):
         with pytest.raises(ValueError, match="room for 1 to 256"):

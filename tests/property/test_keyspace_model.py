@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.effects import Effects
 from shards.memory.allocation import live_blocks
+from tests.probes import methods
 from tests.support.soak import scaled
 
 DATABASES = 3
@@ -124,7 +125,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     @rule(database=databases, key=keys, number=st.integers(-(2**63), 2**63 - 1))
     def set_integer(self, database: int, key: bytes, number: int) -> None:
         old = self.live(database, key)
-        self.keyspace.set_integer(database, key, number)
+        methods.set_integer(self.keyspace, database, key, number)
         self.model[database][key] = Value(b"%d" % number, old.expire_ms if old else -1)
 
     @rule(database=databases, key=keys)
@@ -134,7 +135,9 @@ class KeyspaceMachine(RuleBasedStateMachine):
         assert self.keyspace.read_string(database, key) == (value.data if value else None)
         assert self.keyspace.hits - hits == (value is not None)
         assert self.keyspace.misses - misses == (value is None)
-        assert self.keyspace.string_length(database, key) == (len(value.data) if value else 0)
+        assert methods.string_length(self.keyspace, database, key) == (
+            len(value.data) if value else 0
+        )
         assert self.keyspace.encoding(database, key) == (value.encoding if value else None)
         assert self.keyspace.expire_ms(database, key) == (value.expire_ms if value else None)
         assert self.keyspace.type(database, key) == (b"string" if value else None)
@@ -162,7 +165,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
             data = data.ljust(offset, b"\0")
             data = data[:offset] + value + data[offset + len(value) :]
             self.model[database][key] = Value(data, old.expire_ms if old else -1, True)
-        assert self.keyspace.set_range(database, key, offset, value) == len(data)
+        assert methods.set_range(self.keyspace, database, key, offset, value) == len(data)
 
     @rule(database=databases, key=keys, ttl=st.none() | times)
     def expire(self, database: int, key: bytes, ttl: int | None) -> None:

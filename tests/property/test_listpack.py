@@ -5,9 +5,8 @@ from __future__ import annotations
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from tests.probes.packed import IntsetProbe, ListpackProbe
 
-from shards.types.intset import IntsetProbe
-from shards.types.listpack import ListpackProbe
 from tests.support.soak import scaled
 
 Value = bytes | int

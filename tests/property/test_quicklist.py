@@ -15,8 +15,8 @@ from hypothesis.stateful import (
     precondition,
     rule,
 )
+from tests.probes.packed import QuicklistProbe
 
-from shards.types.quicklist import QuicklistProbe
 from tests.support.soak import scaled
 
 values = st.one_of(

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from protocol.glob import match
 from shards.lane.recent import Recent
+from tests.probes import methods
 
 KINDS = st.sampled_from([0, 1])  # channel, shard channel
 CHANNELS = st.sampled_from([b"a", b"ab", b"b", b""])
@@ -42,23 +43,23 @@ def test_what_is_found_is_the_end_of_what_was_published(
     recent = Recent()
     recent.bytes_max = bytes_max
     published: list[tuple[int, int, bytes, bytes]] = []  # time, kind, channel, message
-    marks = [recent.end]
+    marks = [methods.recent_end(recent)]
     for number, (step, *details) in enumerate(steps):
         if step == "add":
             kind, channel, size = details
             message = b"%d:" % number + b"." * size
-            recent.add(kind, channel, message, number)
+            methods.recent_add(recent, kind, channel, message, number)
             published.append((number, kind, channel, message))
-            marks.append(recent.end)
+            marks.append(methods.recent_end(recent))
         elif step == "undo":
             count = min(details[0], len(published))
             if count:
-                recent.take(marks[-1 - count])
+                methods.recent_take(recent, marks[-1 - count])
                 del published[-count:], marks[-count:]
         else:
             names, back = details
             since = number - back
-            found = recent.found(names, since)
+            found = methods.recent_found(recent, names, since)
             wanted = [
                 (time, channel, message)
                 for time, kind, channel, message in published

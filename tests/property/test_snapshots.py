@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.probes.disk_trace import trace_disk, untrace_disk
 
-from persistence.files.disk_trace import trace_disk, untrace_disk
 from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile
 from protocol.commands import F, Place

@@ -13,9 +13,9 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from tests.probes.dict import DictProbe
 
 from shards.memory.allocation import live_blocks
-from shards.types.dict import NativeDict
 from tests.support.soak import scaled
 
 members = st.one_of(
@@ -38,7 +38,7 @@ class DictMachine(RuleBasedStateMachine):
     )
     def create(self, has_values: bool, thresholds: tuple[int, int], inline_max: int) -> None:
         self.has_values = has_values
-        self.dict = NativeDict(
+        self.dict = DictProbe(
             has_values, grow_at=thresholds[0], shrink_at=thresholds[1], inline_max=inline_max
         )
         self.model: dict[bytes, bytes] = {}
@@ -139,7 +139,7 @@ TestDict = DictMachine.TestCase
 
 @pytest.mark.parametrize("has_values", [False, True])
 def test_growing_and_shrinking_over_several_segments(has_values: bool) -> None:
-    table = NativeDict(has_values, grow_at=2, shrink_at=1)
+    table = DictProbe(has_values, grow_at=2, shrink_at=1)
     small = table.used_memory
     for n in range(6000):
         assert table.set(b"%d" % n, b"v%d" % n)
@@ -157,7 +157,7 @@ def test_growing_and_shrinking_over_several_segments(has_values: bool) -> None:
 
 def test_a_scan_without_changes_finds_each_member_once() -> None:
     for count in (0, 1, 10, 11, 700, 3000):
-        table = NativeDict(grow_at=3, shrink_at=1)
+        table = DictProbe(grow_at=3, shrink_at=1)
         for n in range(count):
             table.set(b"%d" % n)
         found: list[bytes] = []
@@ -170,7 +170,7 @@ def test_a_scan_without_changes_finds_each_member_once() -> None:
 
 def test_a_random_member_is_a_fair_choice() -> None:
     """Each of 100 members is drawn about 1000 times; chi-square at 99 degrees of freedom."""
-    table = NativeDict()
+    table = DictProbe()
     for n in range(100):
         table.set(b"%d" % n)
     state = 12345
@@ -183,7 +183,7 @@ def test_a_random_member_is_a_fair_choice() -> None:
 
 
 def test_a_member_costs_a_few_bytes_more_than_it_has() -> None:
-    table = NativeDict()
+    table = DictProbe()
     for n in range(100_000):
         table.set(b"member:%06d" % n)
     assert table.used_memory < 100_000 * (13 + 7)
@@ -191,4 +191,4 @@ def test_a_member_costs_a_few_bytes_more_than_it_has() -> None:
 
 def test_no_member_of_an_empty_dict() -> None:
     with pytest.raises(IndexError):
-        NativeDict().random(1)
+        DictProbe().random(1)

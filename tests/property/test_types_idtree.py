@@ -12,9 +12,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 from sortedcontainers import SortedDict
+from tests.probes.idtree import IdTreeProbe
 
 from shards.memory.allocation import live_blocks
-from shards.types.idtree import NativeIdTree
 from tests.support.soak import scaled
 
 LARGEST = 2**64 - 1
@@ -37,7 +37,7 @@ class IdTreeMachine(RuleBasedStateMachine):
 
     @initialize(fanout=st.sampled_from([4, 5, 8, 64]))
     def create(self, fanout: int) -> None:
-        self.tree = NativeIdTree(fanout)
+        self.tree = IdTreeProbe(fanout)
         self.model = SortedDict()
 
     @rule(id=ids, value=st.integers(0, LARGEST))
@@ -111,7 +111,7 @@ TestIdTree = IdTreeMachine.TestCase
 
 
 def test_appended_ids_fill_their_nodes() -> None:
-    tree = NativeIdTree()
+    tree = IdTreeProbe()
     for n in range(100_000):
         assert tree.insert((n // 3, n % 3), n)
     tree.check()
@@ -121,7 +121,7 @@ def test_appended_ids_fill_their_nodes() -> None:
 
 def test_ids_that_fall_towards_a_full_node_share_nodes() -> None:
     """As when pending entries are claimed, the newest first."""
-    tree = NativeIdTree()
+    tree = IdTreeProbe()
     for n in [*range(640), *range(20_000, 640, -1)]:
         tree.insert((n, 0), n)
     tree.check()
@@ -130,7 +130,7 @@ def test_ids_that_fall_towards_a_full_node_share_nodes() -> None:
 
 def test_a_queue_of_ids_keeps_its_memory_bounded() -> None:
     """As pending entries do: added at one end, acknowledged at the other, some of them late."""
-    tree = NativeIdTree()
+    tree = IdTreeProbe()
     late = []
     for n in range(50_000):
         tree.insert((n, 0), n)
@@ -147,7 +147,7 @@ def test_a_queue_of_ids_keeps_its_memory_bounded() -> None:
 
 
 def test_a_small_tree_is_small() -> None:
-    tree = NativeIdTree()
+    tree = IdTreeProbe()
     for n in range(4):
         tree.insert((n, n), n)
     assert tree.used_memory <= 136

@@ -15,9 +15,9 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from tests.probes.scoretree import ZsetProbe
 
 from shards.memory.allocation import live_blocks
-from shards.types.scoretree import NativeZset
 from tests.support.soak import scaled
 
 members = st.one_of(
@@ -58,7 +58,7 @@ class ZsetMachine(RuleBasedStateMachine):
 
     @initialize(capacity=st.sampled_from([4, 4, 5, 8, 62]), one_score=st.booleans())
     def create(self, capacity: int, one_score: bool) -> None:
-        self.zset = NativeZset(grow_at=2, shrink_at=1, capacity=capacity)
+        self.zset = ZsetProbe(grow_at=2, shrink_at=1, capacity=capacity)
         self.one_score = one_score
         self.model: dict[bytes, float] = {}
         self.stable: set[bytes] = set()
@@ -194,7 +194,7 @@ TestZset = ZsetMachine.TestCase
 
 
 def test_the_height_grows_with_the_logarithm() -> None:
-    zset = NativeZset()
+    zset = ZsetProbe()
     for n in range(20_000):
         zset.set(b"%d" % n, float(n * 7919 % 20_011))
     zset.check()
@@ -216,7 +216,7 @@ def test_random_changes_of_a_tree_of_many_pages(capacity: int, distinct: int) ->
     A search for the place of a new score once took the node's own old entry for that place.
     """
     chance = Random(capacity * distinct)
-    zset = NativeZset(capacity=capacity)
+    zset = ZsetProbe(capacity=capacity)
     model: dict[bytes, float] = {}
     for step in range(6_000):
         member = b"%d" % chance.randrange(600)
@@ -232,7 +232,7 @@ def test_random_changes_of_a_tree_of_many_pages(capacity: int, distinct: int) ->
 
 @pytest.mark.parametrize("step", [1, -1])
 def test_scores_in_order_leave_full_pages(step: int) -> None:
-    in_order, mixed = NativeZset(), NativeZset()
+    in_order, mixed = ZsetProbe(), ZsetProbe()
     for n in range(20_000):
         in_order.set(b"%d" % n, float(n * step))
         mixed.set(b"%d" % n, float(n * 7919 % 20_011))
@@ -242,7 +242,7 @@ def test_scores_in_order_leave_full_pages(step: int) -> None:
 
 def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
     """Each had one of its own: a snapshot's order, when a part of it was copied first."""
-    falling, mixed = NativeZset(), NativeZset()
+    falling, mixed = ZsetProbe(), ZsetProbe()
     scores = [*range(620), *range(20_000, 620, -1)]
     for n in scores:
         falling.set(b"%d" % n, float(n))
@@ -253,7 +253,7 @@ def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
 
 def test_removals_give_memory_back() -> None:
     """Of 20000 members one in 50 is left, all over the tree: its pages must have been joined."""
-    zset = NativeZset()
+    zset = ZsetProbe()
     for n in range(20_000):
         zset.set(b"%d" % n, float(n))
     for n in range(20_000):
@@ -264,7 +264,7 @@ def test_removals_give_memory_back() -> None:
 
 
 def test_a_range_is_removed_over_whole_pages() -> None:
-    zset = NativeZset(capacity=4)
+    zset = ZsetProbe(capacity=4)
     for n in range(2_000):
         zset.set(b"%04d" % n, float(n))
     assert zset.remove_range((10.0, True), (1_900.0, False)) == 1_890
@@ -277,7 +277,7 @@ def test_a_range_is_removed_over_whole_pages() -> None:
 
 @pytest.mark.parametrize("length", [0, 254, 255, 256, 70_000])
 def test_members_of_all_lengths(length: int) -> None:
-    zset = NativeZset()
+    zset = ZsetProbe()
     zset.set(b"l" * length, 2.0)
     zset.set(b"small", 1.0)
     zset.check()
@@ -287,11 +287,11 @@ def test_members_of_all_lengths(length: int) -> None:
 @pytest.mark.parametrize("capacity", [3, 63])
 def test_pages_of_no_possible_capacity(capacity: int) -> None:
     with pytest.raises(ValueError, match="capacity"):
-        NativeZset(capacity=capacity)
+        ZsetProbe(capacity=capacity)
 
 
 def test_negative_zero_replaces_zero() -> None:
-    zset = NativeZset()
+    zset = ZsetProbe()
     zset.set(b"m", 0.0)
     zset.set(b"m", -0.0)
     score = zset.score(b"m")
@@ -301,7 +301,7 @@ def test_negative_zero_replaces_zero() -> None:
 
 def test_a_random_member_is_a_fair_choice() -> None:
     """Each of 100 members is drawn about 1000 times; chi-square at 99 degrees of freedom."""
-    zset = NativeZset()
+    zset = ZsetProbe()
     for n in range(100):
         zset.set(b"%d" % n, 0.0)
     counts = Counter(zset.random(n * 0x9E3779B97F4A7C15 % 2**64)[0] for n in range(100_000))
@@ -311,4 +311,4 @@ def test_a_random_member_is_a_fair_choice() -> None:
 
 def test_no_member_of_an_empty_sorted_set() -> None:
     with pytest.raises(IndexError):
-        NativeZset().random(1)
+        ZsetProbe().random(1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from shards.types.lzf import decompress
+from tests.probes.packed import decompress
 from tests.support.resp_client import RespClient
 
 LIST_QUICKLIST_2 = 18

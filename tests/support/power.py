@@ -1,4 +1,4 @@
-"""What a power failure may leave of files whose writing was traced (persistence/files/disk_trace).
+"""What a power failure may leave of files whose writing was traced (tests/probes/disk_trace).
 
 `Disk` follows a trace up to some point. `lose` then makes a directory as it may be left:
 

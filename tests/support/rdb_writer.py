@@ -12,7 +12,7 @@ from random import Random
 from struct import pack
 
 from persistence.files.crc64 import checksum
-from shards.types.lzf import compress
+from tests.probes.packed import compress
 
 Value = tuple[int, bytes]
 """An RDB type, and what follows it."""

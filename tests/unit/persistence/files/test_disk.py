@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.probes.disk_trace import mark, trace_disk, trace_records, untrace_disk
 
 from persistence.files.disk import (
     Disk,
@@ -19,7 +20,6 @@ from persistence.files.disk import (
     replace_file,
     truncate_to,
 )
-from persistence.files.disk_trace import mark, trace_disk, trace_records, untrace_disk
 
 SECONDS_MAX = 30.0
 

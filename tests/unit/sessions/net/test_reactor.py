@@ -18,6 +18,7 @@ import pytest
 from protocol.commands import Command
 from sessions.host.clients import kill_clients
 from shards.lane.channels import Channels
+from tests.probes import methods
 from tests.support.envelopes import FORWARD_HEADER, MESSAGE_FORWARD
 from tests.support.resp_client import encode
 from tests.support.rig import Client, Rig, reply_to
@@ -263,12 +264,14 @@ def test_many_subscribers_are_written_to_in_turns(rig: Rig) -> None:
     clients = [rig.client() for _ in range(5)]
     for client in clients:
         subscribe(rig, client)
-    channels.subscribe(0, 0, b"news", 1)
+    methods.channels_subscribe(channels, 0, 0, b"news", 1)
     turns.clear()
 
     def publish() -> None:
         channels.send(b"news", b"x")
-        subscriptions.hear(0, 1, FORWARD_HEADER.pack(MESSAGE_FORWARD, 1) + channels.take(0))
+        subscriptions.hear(
+            0, 1, FORWARD_HEADER.pack(MESSAGE_FORWARD, 1) + methods.channels_take(channels, 0)
+        )
         subscriptions.deliver_all()
         rig.reactor.go_on()
 
@@ -304,7 +307,7 @@ class Audience:
             rig.reactor.tick()
         self.channels = Channels()
         for channel in (b"news", b"else"):
-            self.channels.subscribe(0, 0, channel, 1)
+            methods.channels_subscribe(self.channels, 0, 0, channel, 1)
         self.turns = 0
 
     def turn(self) -> None:
@@ -315,7 +318,9 @@ class Audience:
         for message in messages:
             self.channels.send(channel, message)
         subscriptions = self.rig.dispatcher.subscriptions
-        subscriptions.hear(0, 1, FORWARD_HEADER.pack(MESSAGE_FORWARD, 1) + self.channels.take(0))
+        subscriptions.hear(
+            0, 1, FORWARD_HEADER.pack(MESSAGE_FORWARD, 1) + methods.channels_take(self.channels, 0)
+        )
         subscriptions.deliver_all()
 
     def tick(self) -> list[str]:

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from tests.probes.disk_trace import trace_disk, trace_records, untrace_disk
 
 from actors.ipc.mailbox import MemoryLink
-from persistence.files.disk_trace import trace_disk, trace_records, untrace_disk
 from persistence.rdb.loader import RdbError
 from persistence.snapshot.snapshot import Snapshot
 from shards.durability.appendonly import AppendOnly

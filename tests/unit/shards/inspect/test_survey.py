@@ -9,6 +9,7 @@ import pytest
 from protocol.slots import key_slot
 from shards.inspect.survey import Survey
 from shards.keyspace.keyspace import Keyspace
+from tests.probes import methods
 
 WHOLE_ROUND_US = 10_000_000
 """More than a walk over these keys can take; it ends with its round."""
@@ -74,7 +75,7 @@ def test_rates_are_those_of_the_last_seconds(keyspace: Keyspace) -> None:
     survey = Survey(keyspace)
     for _ in range(100):  # ten seconds with 50 operations in each
         for _ in range(5):
-            assert survey.note_key(0, b"busy")
+            assert methods.survey_note_key(survey, 0, b"busy")
         survey.fold(5, 0.1)
     (rate, database, key) = survey.busiest_keys()[0]
     assert (database, key) == (0, b"busy")
@@ -91,7 +92,7 @@ def test_a_key_of_two_databases_is_two_keys(keyspace: Keyspace) -> None:
     survey = Survey(keyspace)
     expected = {(database, b"key:%d" % number) for database in range(3) for number in range(6)}
     for database, key in sorted(expected):
-        survey.note_key(database, key)
+        methods.survey_note_key(survey, database, key)
     survey.fold(len(expected), 1.0)
     assert {(database, key) for _, database, key in survey.busiest_keys()} == expected
 
@@ -99,7 +100,7 @@ def test_a_key_of_two_databases_is_two_keys(keyspace: Keyspace) -> None:
 def test_too_many_operations_are_estimated(keyspace: Keyspace) -> None:
     survey = Survey(keyspace)
     taken = 0
-    while survey.note_key(0, b"key:%d" % (taken % 2)):
+    while methods.survey_note_key(survey, 0, b"key:%d" % (taken % 2)):
         taken += 1
     survey.fold(100_000, 100.0)
     total = sum(rate for _, _, _, rate in slot_figures(survey))

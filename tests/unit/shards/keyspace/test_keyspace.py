@@ -16,6 +16,7 @@ from protocol.slots import key_slot
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.effects import Effects
 from shards.memory.allocation import live_blocks
+from tests.probes import methods
 
 NOW_MS = 1_700_000_000_000
 MIB = 1024 * 1024
@@ -63,7 +64,7 @@ def test_a_value_comes_back_in_the_encoding_redis_gives_it(
     keyspace.set_string(0, b"key", value)
     assert keyspace.read_string(0, b"key") == value
     assert keyspace.encoding(0, b"key") == encoding
-    assert keyspace.string_length(0, b"key") == len(value)
+    assert methods.string_length(keyspace, 0, b"key") == len(value)
     keyspace.set_string(0, b"key", value, raw=True)
     assert keyspace.read_string(0, b"key") == value
     assert keyspace.encoding(0, b"key") == b"raw"
@@ -90,7 +91,7 @@ def test_a_missing_key_is_none_or_nothing(keyspace: Keyspace) -> None:
     assert keyspace.type(3, b"no") is None
     assert keyspace.read_string(3, b"no") is None
     assert keyspace.write_string(3, b"no") is None
-    assert keyspace.string_length(3, b"no") == 0
+    assert methods.string_length(keyspace, 3, b"no") == 0
     assert keyspace.encoding(3, b"no") is None
     assert keyspace.expire_ms(3, b"no") is None
     assert keyspace.idle_seconds(3, b"no") is None
@@ -146,12 +147,12 @@ def test_append_to_nothing_sets_and_to_something_makes_it_raw(keyspace: Keyspace
 
 
 def test_set_range_pads_with_zeros_and_an_empty_one_makes_no_key(keyspace: Keyspace) -> None:
-    assert keyspace.set_range(0, b"key", 10, b"") == 0
+    assert methods.set_range(keyspace, 0, b"key", 10, b"") == 0
     assert keyspace.size(0) == 0
-    assert keyspace.set_range(0, b"key", 3, b"ab") == 5
-    assert keyspace.set_range(0, b"key", 0, b"x") == 5
+    assert methods.set_range(keyspace, 0, b"key", 3, b"ab") == 5
+    assert methods.set_range(keyspace, 0, b"key", 0, b"x") == 5
     assert keyspace.read_string(0, b"key") == b"x\0\0ab"
-    assert keyspace.set_range(0, b"key", 100_000, b"end") == 100_003
+    assert methods.set_range(keyspace, 0, b"key", 100_000, b"end") == 100_003
     assert keyspace.read_string(0, b"key") == b"x\0\0ab" + bytes(99_995) + b"end"
     keyspace.check()
 
@@ -163,7 +164,7 @@ def test_a_copy_of_a_large_string_is_its_own_once_either_changes(keyspace: Keysp
     keyspace.copy(0, b"a", b"c", 5)
     keyspace.check()
     assert keyspace.append(0, b"a", b"tail") == 200_004
-    assert keyspace.set_range(5, b"c", 0, b"head") == 200_000
+    assert methods.set_range(keyspace, 5, b"c", 0, b"head") == 200_000
     assert keyspace.read_string(0, b"a") == value + b"tail"
     assert keyspace.read_string(0, b"b") == value
     assert keyspace.read_string(5, b"c") == b"head" + value[4:]

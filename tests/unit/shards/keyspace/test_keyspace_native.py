@@ -2,54 +2,20 @@
 
 from __future__ import annotations
 
-import importlib.util
 import random
 import threading
 import time
-from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
-from Cython.Build import cythonize
-from setuptools import Distribution, Extension  # type: ignore[import-untyped]
 
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.allocation import live_blocks
+from tests.probes import keyspace as native
+from tests.probes import methods
 
-ROOT = Path(__file__).parents[3]
 MIB = 1024 * 1024
 MASK = 2**64 - 1
-
-
-@pytest.fixture(scope="module")
-def native(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
-    folder = str(tmp_path_factory.mktemp("keyspace_native"))
-    source = str(Path(__file__).with_name("keyspace_native.pyx"))
-    extensions = cythonize(  # type: ignore[no-untyped-call]
-        [
-            Extension(
-                "keyspace_native",
-                [source],
-                extra_compile_args=["-O0", "-g0", "-fno-strict-aliasing"],
-            )
-        ],
-        include_path=[str(ROOT)],
-        build_dir=folder,
-        quiet=True,
-        compiler_directives={"language_level": 3, "wraparound": False, "cdivision": True},
-    )
-    command = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
-    command.build_lib = command.build_temp = folder
-    command.ensure_finalized()
-    command.run()
-    path = command.get_ext_fullpath("keyspace_native")
-    spec = importlib.util.spec_from_file_location("keyspace_native", path)
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 def siphash(seed: tuple[int, int], data: bytes, rounds: tuple[int, int]) -> int:
@@ -89,7 +55,7 @@ def siphash(seed: tuple[int, int], data: bytes, rounds: tuple[int, int]) -> int:
     return v[0] ^ v[1] ^ v[2] ^ v[3]
 
 
-def test_the_hash_is_siphash_1_3(native: ModuleType) -> None:
+def test_the_hash_is_siphash_1_3() -> None:
     key = (0x0706050403020100, 0x0F0E0D0C0B0A0908)
     # The example of the paper's appendix holds the model; the model holds the kernel.
     assert siphash(key, bytes(range(15)), (2, 4)) == 0xA129CA6149BE45E5
@@ -100,7 +66,7 @@ def test_the_hash_is_siphash_1_3(native: ModuleType) -> None:
         assert native.hash13(*seed, data) == siphash(seed, data, (1, 3))
 
 
-def test_homes_are_visited_so_that_larger_tables_only_split_them(native: ModuleType) -> None:
+def test_homes_are_visited_so_that_larger_tables_only_split_them() -> None:
     for bits in range(2, 12):
         size = 2**bits
         order = native.homes(size - 1)
@@ -110,7 +76,7 @@ def test_homes_are_visited_so_that_larger_tables_only_split_them(native: ModuleT
     assert native.reversed_bits(0xF0F0 << 32) == 0x0F0F0000
 
 
-def test_the_tree_counts_and_finds(native: ModuleType) -> None:
+def test_the_tree_counts_and_finds() -> None:
     tree = native.Tree()
     assert tree.next(0) == 16384
     chance = random.Random(2)
@@ -129,14 +95,14 @@ def test_the_tree_counts_and_finds(native: ModuleType) -> None:
     assert tree.next(0) == 16384
 
 
-def test_a_reply_keeps_the_bytes_it_was_given(native: ModuleType) -> None:
+def test_a_reply_keeps_the_bytes_it_was_given() -> None:
     blocks = live_blocks()
     keyspace = Keyspace()
     value = random.Random(3).randbytes(100_000)
     keyspace.set_string(0, b"key", value)
     reply = native.Reply(keyspace, b"key")
     assert keyspace.append(0, b"key", b"more") == 100_004
-    assert keyspace.set_range(0, b"key", 0, b"head") == 100_004
+    assert methods.set_range(keyspace, 0, b"key", 0, b"head") == 100_004
     assert reply.data == value
     assert reply.references == 1
     second = native.Reply(keyspace, b"key")
@@ -150,7 +116,7 @@ def test_a_reply_keeps_the_bytes_it_was_given(native: ModuleType) -> None:
     assert live_blocks() == blocks
 
 
-def test_a_received_blob_is_stored_as_it_is_and_copied_when_it_changes(native: ModuleType) -> None:
+def test_a_received_blob_is_stored_as_it_is_and_copied_when_it_changes() -> None:
     keyspace = Keyspace()
     native.set_foreign(keyspace, b"key", b"a" * 70_000)
     keyspace.check()
@@ -160,7 +126,7 @@ def test_a_received_blob_is_stored_as_it_is_and_copied_when_it_changes(native: M
     keyspace.check()
     assert native.foreign_blobs() == 1
     keyspace.append(0, b"other", b"b")
-    keyspace.set_range(1, b"copy", 1, b"c")
+    methods.set_range(keyspace, 1, b"copy", 1, b"c")
     assert native.foreign_blobs() == 0
     assert keyspace.read_string(0, b"other") == b"a" * 70_000 + b"b"
     keyspace.check()
@@ -172,7 +138,7 @@ def test_a_received_blob_is_stored_as_it_is_and_copied_when_it_changes(native: M
     assert native.foreign_blobs() == 0
 
 
-def test_a_detached_database_is_freed_on_another_thread(native: ModuleType) -> None:
+def test_a_detached_database_is_freed_on_another_thread() -> None:
     blocks = live_blocks()
     keyspace = Keyspace()
     idle = keyspace.used_memory
@@ -193,7 +159,7 @@ def test_a_detached_database_is_freed_on_another_thread(native: ModuleType) -> N
     native.Detached(Keyspace(), 0).free()
 
 
-def test_large_blobs_are_handed_over_instead_of_freed(native: ModuleType) -> None:
+def test_large_blobs_are_handed_over_instead_of_freed() -> None:
     keyspace = Keyspace()
     native.hand_over_large_blobs(keyspace)
     keyspace.set_string(0, b"small", bytes(MIB))
@@ -208,7 +174,7 @@ def test_large_blobs_are_handed_over_instead_of_freed(native: ModuleType) -> Non
     keyspace.check()
 
 
-def test_opening_a_string_never_shortens_it(native: ModuleType) -> None:
+def test_opening_a_string_never_shortens_it() -> None:
     keyspace = Keyspace()
     native.open_string(keyspace, b"new", 3, 1, 7)
     assert keyspace.read_string(0, b"new") == b"\0\x07\0"
@@ -223,7 +189,7 @@ def test_opening_a_string_never_shortens_it(native: ModuleType) -> None:
     keyspace.check()
 
 
-def test_a_string_of_digits_is_an_integer_however_it_is_encoded(native: ModuleType) -> None:
+def test_a_string_of_digits_is_an_integer_however_it_is_encoded() -> None:
     keyspace = Keyspace()
     for value, raw, number in (
         (b"12", False, 12),
@@ -238,7 +204,7 @@ def test_a_string_of_digits_is_an_integer_however_it_is_encoded(native: ModuleTy
         assert native.integer(keyspace, b"key") == number
 
 
-def test_prefetching_changes_nothing(native: ModuleType) -> None:
+def test_prefetching_changes_nothing() -> None:
     keyspace = Keyspace()
     keyspace.set_string(0, b"{a}1", b"x")
     used = keyspace.used_memory
@@ -249,7 +215,7 @@ def test_prefetching_changes_nothing(native: ModuleType) -> None:
     assert keyspace.hits == keyspace.misses == 0
 
 
-def test_a_list_changes_its_encoding_at_the_limit_and_at_half_of_it(native: Any) -> None:
+def test_a_list_changes_its_encoding_at_the_limit_and_at_half_of_it() -> None:
     keyspace = Keyspace()
     assert native.push(keyspace, 0, b"list", [b"%d" % n for n in range(8)], 8) == 8
     assert (keyspace.type(0, b"list"), keyspace.encoding(0, b"list")) == (b"list", b"listpack")
@@ -264,7 +230,7 @@ def test_a_list_changes_its_encoding_at_the_limit_and_at_half_of_it(native: Any)
     keyspace.check()
 
 
-def test_collections_are_moved_copied_overwritten_and_counted_like_strings(native: Any) -> None:
+def test_collections_are_moved_copied_overwritten_and_counted_like_strings() -> None:
     """Random operations on a few keys in two databases; the memory is recounted after each."""
     random.seed(6)
     blocks = live_blocks()
@@ -325,7 +291,7 @@ def test_collections_are_moved_copied_overwritten_and_counted_like_strings(nativ
     assert live_blocks() == blocks
 
 
-def test_a_large_collection_is_freed_by_the_reaper(native: Any) -> None:
+def test_a_large_collection_is_freed_by_the_reaper() -> None:
     keyspace = Keyspace()
     keyspace.start_reaper()
     empty = keyspace.used_memory
@@ -341,7 +307,7 @@ def test_a_large_collection_is_freed_by_the_reaper(native: Any) -> None:
     assert keyspace.lazyfreed == 1
 
 
-def test_a_type_with_missing_hooks_cannot_register(native: ModuleType) -> None:
+def test_a_type_with_missing_hooks_cannot_register() -> None:
     with pytest.raises(
         TypeError, match=r"MBbloom-- lacks the hooks free, .*decode, check, contents$"
     ):

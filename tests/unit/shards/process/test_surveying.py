@@ -7,6 +7,7 @@ from unittest.mock import Mock
 from protocol.slots import SLOTS, key_slot
 from shards.keyspace.keyspace import Keyspace
 from shards.process.surveying import Surveying
+from tests.probes import methods
 
 
 def test_a_copy_of_another_shards_key_is_not_hot() -> None:
@@ -16,5 +17,5 @@ def test_a_copy_of_another_shards_key_is_not_hot() -> None:
     surveying.keep(True)
     (survey,) = runner.set_survey.call_args.args
     for key in (b"ours", b"copied") * 10:
-        survey.note_key(0, key)
+        methods.survey_note_key(survey, 0, key)
     assert [key for _, _, key in surveying.answer(slots=False)["busiest"]] == [b"ours"]

@@ -6,8 +6,8 @@ import random
 import struct
 
 import pytest
+from tests.probes.packed import IntsetProbe, validate_intset
 
-from shards.types.intset import IntsetProbe, validate_intset
 from tests.support.dumps import SET_INTSET, dump, single
 from tests.support.servers import Oracle
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
+from tests.probes.packed import ListpackProbe, validate_listpack
 
-from shards.types.listpack import ListpackProbe, validate_listpack
 from tests.support.dumps import HASH_LISTPACK, PACKED, dump, nodes, single
 from tests.support.servers import Oracle
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 
 import pytest
+from tests.probes.packed import compress, decompress
 
 from persistence.files.crc64 import checksum
-from shards.types.lzf import compress, decompress
 from tests.support.dumps import Payload, bulk, dump
 from tests.support.servers import Oracle
 

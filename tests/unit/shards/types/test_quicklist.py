@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
+from tests.probes.packed import QuicklistProbe
 
-from shards.types.quicklist import QuicklistProbe
 from tests.support.dumps import PACKED, PLAIN, dump, nodes
 from tests.support.servers import Oracle
 

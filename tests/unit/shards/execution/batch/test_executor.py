@@ -13,6 +13,7 @@ from protocol.errors import CommandError
 from protocol.reply import Reply
 from protocol.slots import SLOTS, key_slot
 from shards.lane.context import Context
+from tests.probes import methods
 from tests.support.envelopes import (
     FORWARDS,
     PART_DONE,
@@ -285,7 +286,7 @@ def test_a_turn_is_refused_keys_that_others_hold_beside_those_it_has_come_for() 
 @pytest.mark.parametrize("stays", [True, False], ids=["committed", "undone"])
 def test_what_may_be_undone_is_published_with_its_commit(stays: bool) -> None:
     shard = Shard()
-    shard.context.channels.subscribe(0, 0, b"news", 1)
+    methods.channels_subscribe(shard.context.channels, 0, 0, b"news", 1)
     lease = Lease(shard, b"k")
 
     def hear(flags: int, *calls: list[bytes | str | int]) -> list[bytes]:

@@ -41,7 +41,7 @@ from shards.keyspace.keyspace cimport (
 from shards.memory.allocation cimport Pool
 from shards.memory.siphash cimport siphash13
 from shards.keyspace.table cimport next_home, reverse_bits
-from shards.types.list cimport list_has_shrunk, list_will_grow
+from shards.types.list cimport List, list_shrink, list_will_grow
 from shards.types.listpack cimport (
     Listpack,
     listpack_append,
@@ -246,8 +246,9 @@ def trim_front(Keyspace keyspace, int database, bytes key, uint64_t count, int f
     entry_set_pointer(entry, encoding, value)
     if store_drop_if_empty(keyspace.store, &native, entry):
         return True
-    if list_has_shrunk(pool, &rules, &encoding, &value):
-        entry_set_pointer(entry, encoding, value)
+    cdef List rest = List(pool=pool, rules=rules, encoding=encoding, value=value)
+    list_shrink(&rest)
+    entry_set_pointer(entry, rest.encoding, rest.value)
     return False
 
 

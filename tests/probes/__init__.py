@@ -1,0 +1,1 @@
+"""Extensions that expose native code to tests. `make probes` builds them; they do not ship."""
