@@ -14,6 +14,8 @@ STRIPE_SLOTS: Final = 16
 """A cluster node assigns its slots to shards in blocks of this size."""
 GAP_SLOTS_MAX: Final = 64
 """The longest run of empty slots that moves along with a loaded slot."""
+HOLE_SLOTS_MAX: Final = 16
+"""A run this short always moves if both its neighbours do, or the slot map would fragment."""
 GOLDEN_RATIO: Final = (5**0.5 - 1) / 2
 
 
@@ -44,7 +46,7 @@ def make_plan(
     They are taken from the end of what a shard has, and go to one shard until that has its share,
     so that ranges stay whole where they can. A slot that is heavier than what is to be moved stays.
     Empty slots move only to fill a short gap before a loaded slot that moves, and only if that
-    evens out the slot counts too. A shard with weight 0 loses all its slots.
+    evens out the slot counts too or keeps a range whole. A shard with weight 0 loses all its slots.
 
     striped: take blocks from all over the slot space instead, so that every range stays balanced.
     """
@@ -81,9 +83,12 @@ def make_plan(
         excess, deficit = now[source] - wanted[source], wanted[target] - now[target]
         if (load / 2 > deficit or load >= excess + deficit) and not empties:
             continue
-        if len(gap) > min(GAP_SLOTS_MAX, spare_slots[source] - 1, -spare_slots[target] - 1):
+        moved = found.setdefault((source, target), [])
+        is_hole = bool(moved) and len(gap) == moved[-1] - slot - 1 <= HOLE_SLOTS_MAX
+        gap_max = min(GAP_SLOTS_MAX, spare_slots[source] - 1, -spare_slots[target] - 1)
+        if len(gap) > gap_max and not is_hole:
             gap = []
-        found.setdefault((source, target), []).extend([*gap, slot])
+        moved.extend([*gap, slot])
         spare_slots[source] -= len(gap) + 1
         spare_slots[target] += len(gap) + 1
         now[source] -= load

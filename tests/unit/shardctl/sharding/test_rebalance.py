@@ -128,6 +128,14 @@ def test_sparse_keys_move_as_one_range_to_a_shard_without_slots() -> None:
     assert named(slots) == "8192-16383"
 
 
+@pytest.mark.parametrize(("spacing", "is_whole"), [(2, True), (17, True), (18, False)])
+def test_short_gaps_do_not_fragment_the_slot_map(spacing: int, is_whole: bool) -> None:
+    owners = [slot * 2 // SLOTS for slot in range(SLOTS)]
+    loads = [float(slot % spacing == 0 and owners[slot] == 0) for slot in range(SLOTS)]
+    ((slots, _, _),) = make_plan(owners, loads, [1.0, 1.0]).moves
+    assert ("," not in named(slots)) == is_whole
+
+
 def test_an_idle_cluster_is_balanced_by_operations(monkeypatch: pytest.MonkeyPatch) -> None:
     primaries: Any = SimpleNamespace(
         nodes=[None] * 2,
