@@ -33,13 +33,14 @@ TITLES = {
 
 def until(what: str, condition: Callable[[], Any], seconds: float = PROGRESS_SECONDS) -> Any:
     """Poll, allowing for connections that a restarting process closes or refuses."""
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while True:
         with contextlib.suppress(ConnectionError):
             if result := condition():
                 return result
-        assert time.monotonic() < deadline, f"no progress: waited {seconds:.0f} s until {what}"
-        time.sleep(0.05)
+        waited = time.monotonic() - began
+        assert waited < seconds, f"no progress: waited {seconds:.0f} s until {what}"
+        time.sleep(min(max(waited / 40, 0.05), 1))
 
 
 class Node(Server):
