@@ -30,6 +30,7 @@ POLL_SECONDS: Final = 0.02
 class Restart(NamedTuple):
     seconds: float
     cpu_seconds: float
+    busiest_seconds: float  # the most CPU time of one process
     peak_mb: list[float]  # by process, in the order of their start
 
 
@@ -44,7 +45,10 @@ def restart(server: Server) -> Restart:
         time.sleep(POLL_SECONDS)
     seconds = time.monotonic() - began
     pids = sorted(process.tree(server.roots[0]))
-    return Restart(seconds, process.cpu_seconds(server.roots), [peak_mb(pid) for pid in pids])
+    total = process.cpu_seconds(server.roots)
+    children = [process.cpu_seconds([pid]) for pid in pids if pid != server.roots[0]]
+    busiest = max([total - sum(children), *children])
+    return Restart(seconds, total, busiest, [peak_mb(pid) for pid in pids])
 
 
 def peak_mb(pid: int) -> float:
@@ -73,11 +77,13 @@ def measure(name: str, server: Server, writes: int, rounds: int) -> tuple[float,
         server.stop()
     seconds = statistics.median(one.seconds for one in restarts)
     cpu_seconds = statistics.median(one.cpu_seconds for one in restarts)
+    busiest = statistics.median(one.busiest_seconds for one in restarts)
     pairs = (pair for one in restarts for pair in zip(one.peak_mb, empty.peak_mb, strict=False))
     extra = max(full - idle for full, idle in pairs)
     sys.stdout.write(
         f"{name:<8}{sum(sizes.values()) / 1e6:>6.0f} MB of AOF{seconds:>7.2f} s"
-        f"{cpu_seconds:>7.2f} CPU s ({empty.cpu_seconds:.2f} empty){extra:>5.0f} MB above empty\n"
+        f"{cpu_seconds:>7.2f} CPU s ({empty.cpu_seconds:.2f} empty, {busiest:.2f} in one process)"
+        f"{extra:>5.0f} MB above empty\n"
     )
     return seconds, extra
 
