@@ -1,10 +1,11 @@
 """Build the Cython kernels. Every .pyx below a package folder is an extension of its own.
 
 SHARDIS_BUILD selects the mode:
-  release  -O3, no bounds checks (the default)
+  release  -O2, no bounds checks (the default)
   debug    bounds checks, assertions and live-node counters
   asan     debug under AddressSanitizer and UBSan; run with LD_PRELOAD=libasan
   trace    debug with line tracing, for coverage
+SHARDIS_CFLAGS adds compiler flags, which override the mode's.
 SHARDIS_JOBS limits the parallel jobs (default: all CPUs). scripts/extensions.py has the cache.
 SHARDIS_PROBES=1 builds the test-only extensions in tests/probes instead of the packages.
 
@@ -15,6 +16,7 @@ What is installed has one name, `shardis`: all other packages are in a folder of
 import importlib
 import os
 import runpy
+import shlex
 import sys
 import tomllib
 from pathlib import Path
@@ -28,8 +30,14 @@ PACKAGES = PROJECT["tool"]["setuptools"]["packages"]["find"]["include"]
 PROBES = os.environ.get("SHARDIS_PROBES") == "1"
 MODE = os.environ.get("SHARDIS_BUILD", "release")
 FLAGS = {
-    # CYTHON_SMALL_CODE marks module initialization, a fifth of the code, which runs once.
-    "release": ["-O3", "-g0", '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))'],
+    "release": [
+        "-O2",
+        "-ftree-vectorize",  # for bitmaps and HyperLogLog registers
+        "-g0",
+        "-w",  # the other modes warn
+        # CYTHON_SMALL_CODE marks module initialization, a fifth of the code, which runs once.
+        '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))',
+    ],
     "debug": ["-O1", "-g", "-UNDEBUG", "-DSHARDIS_DEBUG=1"],
     "asan": [
         "-O0",  # compiles in half the time of -O1; tests, which are mostly Python, take as long
@@ -40,7 +48,7 @@ FLAGS = {
         "-fsanitize=address,undefined",
     ],
     "trace": ["-O0", "-g", "-DSHARDIS_DEBUG=1", "-DCYTHON_TRACE=1"],
-}[MODE]
+}[MODE] + shlex.split(os.environ.get("SHARDIS_CFLAGS", ""))
 LINK = ["-fsanitize=address,undefined"] if MODE == "asan" else []
 CHECKED = MODE != "release"
 JOBS = int(os.environ.get("SHARDIS_JOBS", "0")) or len(os.sched_getaffinity(0))
