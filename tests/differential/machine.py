@@ -363,6 +363,7 @@ class Machine:
         self.exact = exact  # no difference is allowed: shows that the machine can find one
         self.accounts = accounts  # compares them after each command, without active expiry
         self.reply_seconds = REPLY_SECONDS
+        self._longest_step_ms = 0  # in the current case
         self._last: dict[Server, Account] = {}
         self._connections: dict[int, tuple[RespClient, RespClient]] = {}
 
@@ -423,6 +424,7 @@ class Machine:
         return self._connections[connection]
 
     def _reset(self) -> None:
+        self._longest_step_ms = 0
         for server in (self.ours, self.oracle):
             defaults = [
                 word
@@ -477,11 +479,13 @@ class Machine:
             ]
         data = b"".join(encoded for encoded, _ in sent)
         cuts = cut_points(len(data), step.cuts)
+        started = time.monotonic()
         oracle.send(data, cuts)
         ours.send(data, cuts)
         count = sum(replies for _, replies in sent)
         expected, expected_end = self._read(oracle, count)
         got, got_end = self._read(ours, count)
+        self._longest_step_ms = max(self._longest_step_ms, int((time.monotonic() - started) * 1000))
         queued: list[Command] = []
         at = 0
         for command, (_, replies) in zip(commands, sent, strict=True):
@@ -548,6 +552,7 @@ class Machine:
         return replies, b"(no reply in time) " + client.splitter.rest
 
     def _equal(self, exchange: Exchange) -> bool:
+        exchange = replace(exchange, lag_ms=self._longest_step_ms)
         return not self.exact and equal(exchange, oracle_is_72=self.oracle_is_72)
 
     def _iterate(self, index: int, step: Step) -> Difference | None:

@@ -28,6 +28,7 @@ class Exchange:
     args: tuple[bytes, ...]
     ours: bytes
     oracle: bytes
+    lag_ms: int = 0  # the most by which one server can have been behind the other so far
 
     @property
     def name(self) -> bytes:
@@ -70,7 +71,7 @@ def equal(exchange: Exchange, *, oracle_is_72: bool) -> bool:
         if one.since_72 and oracle_is_72:
             continue
         try:
-            result = one.apply(Exchange(exchange.args, ours, oracle))
+            result = one.apply(Exchange(exchange.args, ours, oracle, exchange.lag_ms))
         except (MalformedReplyError, ValueError, IndexError):
             continue  # not of the shape it is about, which is a difference
         if result is not None:
@@ -266,8 +267,9 @@ def relative_time(exchange: Exchange) -> Pair | None:
     if tolerance is None or not (is_integer(exchange.ours) and is_integer(exchange.oracle)):
         return None
     ours, oracle = int(exchange.ours[1:]), int(exchange.oracle[1:])
+    lag = exchange.lag_ms if exchange.name.startswith(b"P") else exchange.lag_ms // 1000 + 1
     # -1 and -2 (no expiry, no key) are answers of their own.
-    if min(ours, oracle) < 0 or abs(ours - oracle) > tolerance:
+    if min(ours, oracle) < 0 or abs(ours - oracle) > max(tolerance, lag):
         return None
     return b"near", b"near"
 

@@ -199,3 +199,11 @@ def test_normalisers_allow_only_what_they_are_for() -> None:
 def test_every_normaliser_has_a_reason() -> None:
     assert all(one.reason for one in NORMALISERS)
     assert len({one.name for one in NORMALISERS}) == len(NORMALISERS)
+
+
+def test_ttls_may_differ_by_the_measured_lag_and_no_more():
+    def is_accepted(lag_ms):
+        exchange = Exchange((b"PTTL", b"k"), b":5000\r\n", b":8000\r\n", lag_ms)
+        return equal(exchange, oracle_is_72=True)
+
+    assert [is_accepted(lag_ms) for lag_ms in (0, 2999, 3000)] == [False, False, True]
