@@ -51,6 +51,8 @@ USUAL_FORK_SECONDS = 0.06
 SLOWNESS_MAX = 8.0
 # Servers kept running by a pool at a time: more would only compete for the processors.
 POOL_SERVERS_MAX = 3
+# After about this long, an idle server has used as much CPU time as a new start would.
+POOL_IDLE_SECONDS = 30.0
 HELD_PORTS_MAX = 64
 RESETS = [
     *((name, "FLUSH") for name in ("SCRIPT", "FUNCTION")),
@@ -179,7 +181,8 @@ class Server:
         self.log_path.open("ab").close()
         tracebacks.watch(self.log_path)
         self.process = LAUNCHER.start(self.command(), self.directory, self.log_path)
-        while wait and time.monotonic() < started + START_SECONDS:
+        deadline = time.monotonic() + START_SECONDS
+        while wait and time.monotonic() < deadline:
             if self.process.poll() is not None:
                 code = self.process.returncode
                 raise ServerError(f"{self.name} ended at start, code {code}\n{self.log()}")
@@ -549,6 +552,7 @@ class ServerPool:
         self._servers: OrderedDict[Configuration, Shardis] = OrderedDict()
         self._problems: list[str] = []
         self._settings: dict[Configuration, bytes] = {}  # CONFIG GET * at the start
+        self._used_at: dict[Configuration, float] = {}
         self.transport = "tcp"  # of the servers that `get` hands out
 
     def get(self, configuration: Configuration | None = None) -> Shardis:
@@ -573,7 +577,14 @@ class ServerPool:
                 client.call("QUIT")
                 client.read_to_end()
         self._servers[key] = server
+        self._used_at[key] = time.monotonic()
         return server
+
+    def stop_unused(self) -> None:
+        """Call this between test files, when no fixture holds a server."""
+        for key in list(self._servers):
+            if time.monotonic() - self._used_at[key] > POOL_IDLE_SECONDS:
+                self._stop(self._servers.pop(key))
 
     def reset(self) -> None:
         """Clear what a test file has left behind, as files run in no fixed order."""
