@@ -1,8 +1,8 @@
 """What is installed: one name in site-packages, that serves from anywhere and collides with nobody.
 
-The wheel of most tests is made of what is built in this tree, which takes seconds. The slow ones go
-the whole way, sdist -> wheel -> run, as a stranger does: they compile every kernel and install the
-dependencies anew.
+The wheel of most tests is made of what is built in this tree, which takes seconds. The slow ones
+install the dependencies anew: one goes from sdist to wheel to server with the newest versions, and
+one runs this tree's wheel with the oldest.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import sysconfig
 import tarfile
 import venv
 import zipfile
+from importlib import metadata
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,10 @@ from tests.meta.sources import PROJECT, ROOT, modules, tracked
 BUILD_SECONDS_MAX = 1800
 EXTENSIONS = [*modules(".pyx"), Path(*SHARED_UTILITY.split("."))]
 TRY = ROOT / "scripts" / "try_installed.py"
+LIBRARY_TESTS = (
+    "tests/integration/test_smoke.py",
+    *(f"tests/property/test_{name}.py" for name in ("json_fuzz", "search_queries", "vectors")),
+)
 APPLICATION_TEST = """
 import socket
 
@@ -227,9 +232,44 @@ def test_a_missing_compiler_is_said_first(tmp_path: Path) -> None:
 def test_what_is_published_builds_and_serves_without_this_tree(sdist: Path, tmp_path: Path) -> None:
     python = oracles.find("python314") or Path(sys.executable)
     fresh = Environment(tmp_path / "environment", bare=python)
-    run(fresh.python, "-m", "pip", "wheel", "-q", "--no-deps", "-w", tmp_path, sdist, cwd=tmp_path)
+    run(
+        *(fresh.python, "-m", "pip", "wheel", "-q", "--no-deps", "-w", tmp_path, sdist),
+        cwd=tmp_path,
+        SHARDIS_CFLAGS="-O0",  # all other tests run optimized code
+    )
     (wheel,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         check_contents(archive.namelist())
-    run(fresh.python, "-m", "pip", "install", "-q", wheel, cwd=tmp_path)
+    run(fresh.python, "-m", "pip", "install", "-q", "--no-compile", wheel, cwd=tmp_path)
     assert "works" in run(fresh.python, TRY, cwd=tmp_path)
+
+
+def oldest_compatible_python() -> Path:
+    """The system's Python, if it is an older patch release that loads this tree's extensions."""
+    system = Path("/usr/bin/python3")
+    series, _, patch = oracles.version(system).rpartition(".")
+    is_older = patch.isdecimal() and int(patch) < sys.version_info.micro
+    return system if series == sysconfig.get_python_version() and is_older else Path(sys.executable)
+
+
+@pytest.mark.slow
+def test_the_lowest_permitted_dependencies_work(wheel: Path, tmp_path: Path) -> None:
+    lowest = [line.replace(">=", "==") for line in PROJECT["project"]["dependencies"]]
+    assert all("==" in line for line in lowest), "every dependency needs a lower bound"
+    # Debian ships ensurepip separately, so this environment's pip does the installing.
+    run(oldest_compatible_python(), "-m", "venv", "--without-pip", "environment", cwd=tmp_path)
+    python = tmp_path / "environment/bin/python"
+    tools = [
+        f"{name}=={metadata.version(name)}" for name in ("pytest", "pytest-timeout", "hypothesis")
+    ]
+    run(
+        *(sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-compile"),
+        *(wheel, *lowest, *tools),
+        cwd=tmp_path,
+    )
+    assert "works" in run(python, TRY, cwd=tmp_path)
+    run(
+        *(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:shardis"),
+        *(f"--basetemp={tmp_path / 'tests'}", *LIBRARY_TESTS),
+        cwd=ROOT,
+    )
