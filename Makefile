@@ -14,16 +14,19 @@ ORACLES ?= redis72 redis8 valkey9
 export SHARDIS_ORACLES ?= $(CURDIR)/build/oracles
 JOBS ?= $(shell nproc)
 
-# Tests wait as much as they compute, so three processes keep two processors busy, a file at a time.
+# Tests wait as much as they compute, so four processes keep two processors busy, a file at a time.
+# In path order the short unit tests come last, so no core idles at the end.
 # `ARGS="-n 0"` runs them in one process, as a debugger needs it. pytest-benchmark, where it is
 # installed, would warn of this.
-TESTERS ?= 3
-SHARED = -n $(TESTERS) --dist loadfile -p no:benchmark
+TESTERS ?= 4
+SHARED = -n $(TESTERS) --dist loadfile --no-loadscope-reorder -p no:benchmark
+# These rarely wait, and each additional process has to collect all tests again.
+quick asan-unit: TESTERS = $(shell echo $$(($(JOBS) < 8 ? $(JOBS) : 8)))
 
 # The tests start hundreds of servers, and each would compile every module anew.
 unexport PYTHONDONTWRITEBYTECODE
 # A simulation's seed reproduces its run only if sets iterate in the same order.
-test test-distributed asan-unit asan-server debug: export PYTHONHASHSEED = 0
+quick test test-extended test-distributed test-wheel asan-unit asan-server debug: export PYTHONHASHSEED = 0
 
 PACKAGES := $(filter-out bench tests,$(patsubst %/__init__.py,%,$(wildcard */__init__.py)))
 KERNELS := $(shell find $(PACKAGES) -name '*.pyx' -o -name '*.pxd')
@@ -36,10 +39,10 @@ ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help build probes serve man docs release oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
-.PHONY: test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
+.PHONY: quick test-extended check-static test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 help:
-	@echo "make build | serve | man | docs | release | oracles | test | test-distributed | check | bench | limits | asan | debug | soak | clean"
+	@echo "make build | serve | man | docs | release | oracles | quick | test | test-extended | test-distributed | check | bench | limits | asan | debug | soak | clean"
 
 build: $(BUILT)
 
@@ -64,24 +67,43 @@ release: .stamps/release
 oracles: .stamps/python
 	@$(PY) -m scripts.oracles $(ORACLES)
 
+LONG_SIMULATIONS = exec fan_out isolation moving one_clock order pubsub replica scripts simulation \
+    transactions waiting wakeup_order
+
+quick: $(PROBES) .stamps/test
+	@$(PY) -m pytest $(SHARED) -q -m "not (slow or distributed or extended or oracle)" \
+	    $(LONG_SIMULATIONS:%=--ignore=tests/sim/test_%.py) \
+	    tests/integration/test_smoke.py tests/sim tests/unit $(ARGS)
+
+test: MARKERS = not (slow or distributed or extended)
+test-extended: MARKERS = extended and not (slow or distributed)
+test-distributed: MARKERS = distributed and not slow
+
+# Files or folders that are named in TESTS run with their extended tests.
 test: $(PROBES) .stamps/test oracles
-	@$(PY) -m pytest $(SHARED) -m "not slow and not distributed" $(TESTS) $(ARGS)
+	@$(PY) -m pytest $(SHARED) \
+	    -m "$(if $(filter tests,$(TESTS)),$(MARKERS),not (slow or distributed))" $(TESTS) $(ARGS)
+
+test-extended: $(PROBES) .stamps/test oracles
+	@$(PY) -m pytest $(SHARED) -m "$(MARKERS)" $(TESTS) $(ARGS)
 
 # These mostly wait for timeouts, so idle processes take over single tests.
 test-distributed: $(PROBES) .stamps/test oracles
-	@$(PY) -m pytest $(SHARED) --dist worksteal -m "distributed and not slow" $(TESTS) $(ARGS)
+	@$(PY) -m pytest $(SHARED) --dist worksteal -m "$(MARKERS)" $(TESTS) $(ARGS)
 
-# Build a wheel from the sdist, install it in an empty environment and start the server: with the
-# newest supported Python if it can be installed, otherwise with this one.
+# Install a wheel in an empty environment and start the server: once built from the sdist for the
+# newest supported Python, if that can be installed, and once with the lowest dependency versions.
 test-wheel: $(PROBES) .stamps/test
 	@$(PY) -m scripts.oracles python314
-	@$(PY) -m pytest -q -m slow --timeout=1800 tests/meta/test_packaging.py $(ARGS)
+	@$(PY) -m pytest -n 2 -p no:benchmark -q -m slow --timeout=1800 tests/meta/test_packaging.py $(ARGS)
 
 soak: $(PROBES) .stamps/test oracles
 	@SHARDIS_EXAMPLES=soak $(PY) -m pytest -m "" --timeout=7200 $(TESTS) $(ARGS)
 
 # `make -k check` goes on after the first part that fails.
-check: check-style check-cython check-types check-stubs check-tree
+check: check-static check-tree
+
+check-static: check-style check-cython check-types check-stubs
 
 check-style: .stamps/check
 	@$(PY) -m ruff check .
@@ -137,7 +159,10 @@ ASAN_SERVER ?= tests/differential/test_differential.py \
 
 asan: asan-unit asan-server
 
+# Bytecode and Hypothesis's tables are slow to generate under the sanitizers, so reuse this tree's.
+asan-unit: export HYPOTHESIS_STORAGE_DIRECTORY = $(CURDIR)/.hypothesis
 asan-unit: build-asan .stamps/test oracles
+	@find $(PACKAGES) tests -name '*.pyc' -exec cp --parents --target-directory=build/asan {} +
 	@cd build/asan && $(SANITIZED) $(ABSOLUTE_PY) -m pytest $(SHARED) --dist worksteal -q \
 	    -p no:cacheprovider -p no:faulthandler --capture=sys $(ASAN_UNIT) $(ARGS)
 
@@ -145,7 +170,7 @@ asan-unit: build-asan .stamps/test oracles
 # greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
 asan-server: build-asan $(PROBES) .stamps/test oracles
 	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=1" \
-	    SHARDIS_PIPELINES=4 $(PY) -m pytest $(SHARED) --no-loadscope-reorder -q -p no:cacheprovider \
+	    SHARDIS_PIPELINES=4 $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
 	    -k "not lookups and not spoilt" $(ASAN_SERVER) $(ARGS)
 
 # In a debug build, a shard aborts when a command breaks the contract of effects, or when a native

@@ -16,6 +16,7 @@ import pytest
 
 from scripts import oracles
 from shards.memory.allocation import live_blocks
+from tests.support import suites
 from tests.support.certificates import HAS_OPENSSL
 from tests.support.launcher import LAUNCHER
 from tests.support.notes import LEAKS, ORACLE_ENDS, SANITIZER_REPORTS
@@ -105,6 +106,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Notes(), "notes")
     config.pluginmanager.register(Tracebacks(), "tracebacks")
     config.pluginmanager.register(LAUNCHER, "launcher")
+    config.pluginmanager.register(suites, "suites")
     # A shell's background job is deaf to interrupts, and so would be the processes under test.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -186,6 +188,11 @@ def session_pool() -> Iterator[ServerPool]:
     pool = ServerPool()
     yield pool
     pool.close()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _trim_pool(session_pool: ServerPool) -> None:
+    session_pool.stop_unused()
 
 
 @pytest.fixture(scope="module")

@@ -1,0 +1,65 @@
+"""A pytest plugin that sets the markers by which the Makefile selects tests.
+
+Patterns match node ids below tests/. A test that matches none runs in `make test`.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import re
+
+import pytest
+
+
+def files(folder: str, names: str) -> list[str]:
+    return [f"{folder}/test_{name}.py::*" for name in names.split()]
+
+
+THIRD_PARTY = files("integration", "dashboard_browser examples programs_* resharding_by_redis_cli")
+BUILD_AND_TOOLS = [
+    *files("integration", "benchmark_* dashboard dashboard_stats deploy shardctl*"),
+    *files("meta", "layers packaging skips tracebacks tree"),
+    *files("unit/scripts", "extensions"),
+]
+# Most of these tests start or restart several servers.
+OPERATIONS = [
+    *files(
+        "integration",
+        """colocation connection_spread data_safety default_shards departures faults growing
+        host_changes idle_clients invisible_moves key_group* listening long_uptime machine_limits
+        memory_in_transit merged_copy moving_slots one_directory one_history open_slots operations
+        own_server power_loss renamed_directory replaced_install replica replication_chain
+        resident_memory restarting router_disk slot_migrations startup stuck_processes supervisor
+        upgrad*""",
+    ),
+    *files("integration/replication", "health hung_disk incomplete_aof memory roles stopped_link"),
+    *files("bus", "failover process rebalance_databases replicated_migrations"),
+    *files("node", "data_path"),
+    *files("sentinel", "failover shardis_servers"),
+]
+LONG_SWEEPS = [
+    *files("differential", "acl_fuzz concurrent knobs"),
+    "differential/test_admin_blocks.py::test_every_pair_*",
+    "differential/test_differential.py::test_lookups_*",
+    *files("integration", "large_values memory_limit pipelines type_contract"),
+    "integration/test_configuration.py::test_a_wrong_value_of_any_directive_*",
+    "integration/test_transactions.py::test_a_command_may_have_more_than_a_million_keys*",
+    *files("property", "damaged_* journal protocol_table undo_large"),
+    "property/test_blocking.py::test_a_million_deadlines_*",
+    *files("serializability", "checkers"),
+    "sim/test_transactions.py::test_recovery_that_forgets_a_commit_is_noticed*",
+    *files("unit/router/control/topology", "rebalancing"),
+    *files("unit/shards", "longest_commands"),
+]
+EXTENDED = [*THIRD_PARTY, *BUILD_AND_TOOLS, *OPERATIONS, *LONG_SWEEPS]
+ORACLE_FIXTURES = frozenset({"oracle_server", "newer_oracle"})
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    extended = re.compile("|".join(map(fnmatch.translate, EXTENDED)))
+    for item in items:
+        if extended.match(item.nodeid.removeprefix("tests/")):
+            item.add_marker("extended")
+        if not ORACLE_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
+            item.add_marker("oracle")
