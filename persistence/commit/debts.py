@@ -69,6 +69,7 @@ class Debts:
     def __init__(self) -> None:
         self._file = memory_file(NAME)
         fcntl.fcntl(self._file, fcntl.F_SETFL, os.O_APPEND)
+        self._has_new_doubt = False  # local to the writing process
 
     def __del__(self) -> None:
         os.close(self._file)
@@ -91,6 +92,12 @@ class Debts:
     def doubt(self, shard: int, number: int) -> None:
         """The same, but the part can't be run again. What the others have locked stays locked."""
         self._note(shard, DOUBTED, number)
+        self._has_new_doubt = True
+
+    def take_new_doubt(self) -> bool:
+        """Whether this process has recorded a doubt since the last call, even a forgotten one."""
+        found, self._has_new_doubt = self._has_new_doubt, False
+        return found
 
     def forget(self, shard: int) -> None:
         """This shard serves again. O(bytes) if it had any."""

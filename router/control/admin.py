@@ -286,13 +286,16 @@ class Admin:
 
     async def _change(self, changes: dict[str, Any], in_exec: bool) -> None:
         moves_files = not changes.keys().isdisjoint(("appendonly", "dir"))
+        disables_aof = not changes.get("appendonly", True)
+        if disables_aof:
+            await self.supervisor.settlement.await_outcomes()
         if moves_files:
             async with self.rewriter.committing:  # nothing is awaited from here to the commit
                 pass
-        if not changes.get("appendonly", True) and self.supervisor.settlement.needs_logs():
+        if disables_aof and self.supervisor.settlement.needs_logs():
             raise set_failed(
                 "appendonly",
-                "A crashed shard needs the AOF to resolve a transaction. Retry once it is up.",
+                "Crash recovery still needs the AOF. Retry once all processes are up.",
             )
         shards = self.config["shards"]
         staged = self.endpoint.stage(changes)

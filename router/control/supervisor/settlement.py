@@ -14,6 +14,7 @@ A shard comes back once all this is over (`over`), with what it owes (`owed_by`)
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
@@ -27,6 +28,7 @@ from router.control.supervisor.fence import ask_participants, end_transactions
 
 COMMITS_SECONDS_MAX: Final = 10.0
 """For a worker to end its commits with a dead shard; then it is killed, which settles them."""
+OUTCOMES_SECONDS_MAX: Final = 5.0
 JOURNAL_BYTES: Final = 1 << 20
 """Of what is sent to several shards without locks, and is not answered; beyond, there are locks."""
 
@@ -123,8 +125,18 @@ class Settlement:
         return found.get(shard, Owed())
 
     def needs_logs(self) -> bool:
-        """Whether a dead shard left a transaction that only the AOFs of all shards can resolve."""
-        return any(self.owed_by(shard.index).doubted for shard in self._shards if not shard.ready)
+        """Whether a crash may have left a transaction that only the AOFs can resolve."""
+        down = (shard.index for shard in self._shards if not shard.ready)
+        return self._has_logs() and (
+            bool(self._under_way) or any(self.owed_by(index).doubted for index in down)
+        )
+
+    async def await_outcomes(self) -> None:
+        """Wait briefly for recent crashes to be resolved, which may need the caller's locks."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(OUTCOMES_SECONDS_MAX):
+                while self._under_way:
+                    await self.over()
 
     async def ask_logs(self, shard: int) -> None:
         """Have all shards load their logs, as only these know of a transaction of this dead one."""
@@ -149,7 +161,7 @@ class Settlement:
         if link is None:  # it has died since, and was concerned
             return
         try:
-            await link.request({"op": "end-commits"}, COMMITS_SECONDS_MAX)
+            is_in_doubt = await link.request({"op": "end-commits"}, COMMITS_SECONDS_MAX)
         except ControlClosed:
             return
         except (ControlFailure, TimeoutError):
@@ -161,6 +173,10 @@ class Settlement:
                 self._kill(worker)
             return
         concerned.discard(worker)
+        if is_in_doubt and not self._has_logs() and worker.link is link:
+            # The AOF was being enabled or disabled, so no reload will release the locks.
+            _log.warning("Killing %s to unlock the keys of an in-doubt transaction", worker.name)
+            self._kill(worker)
 
     async def _end_transactions(
         self,

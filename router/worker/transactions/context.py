@@ -56,10 +56,12 @@ class TransactionContext:
             self.commits.discard(ended)
             ended.set_result(None)
 
-    async def end_commits(self) -> None:
-        """Wait for the commits that are in flight."""
+    async def end_commits(self) -> bool:
+        """Wait for the commits that are in flight. Return whether any was left in doubt."""
         if self.commits:
             await asyncio.wait(set(self.commits))
+        debts = self.coordinator.debts
+        return debts is not None and debts.take_new_doubt()
 
     def give_up(self) -> None:
         """Refuse what waits for shards that can't take part now: others wait for its locks."""
