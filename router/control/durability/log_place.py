@@ -106,8 +106,8 @@ class LogPlace:
         log_layout.finish_beginning(self.path)
         if self.is_loaded:
             self.is_loaded = self._counts()
-        elif self._lacks_logged_map(self.path):
-            slot_files.keep_logged_map(self.path)
+        if not self.is_loaded:
+            self.keep_logged_map(self.path)
         self._find_unloaded()
         if self.is_loaded:
             log_layout.forget_beginning(self.path)  # it would not fit what the logs become now
@@ -235,11 +235,15 @@ class LogPlace:
         with contextlib.suppress(OSError):  # then the next start begins them anew
             log_layout.finish_beginning(place)
             log_layout.forget_beginning(place)
-            if is_whole or self._lacks_logged_map(place):  # as the AOF from before a full sync does
+            if is_whole:
                 slot_files.keep_logged_map(place)
+            else:
+                self.keep_logged_map(place)
 
-    def _lacks_logged_map(self, place: Path) -> bool:
-        return self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists()
+    def keep_logged_map(self, place: Path) -> None:
+        """Give an AOF that is no longer written its own copy of the slot map. Raises OSError."""
+        if self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists():
+            slot_files.keep_logged_map(place)
 
     def move(self, directory: Path) -> None:
         """All logs are there, too, and whole: from now on these count. Raises OSError."""

@@ -105,6 +105,7 @@ class Rewriter:
         self.has_base = True  # or no log is wanted
         self.is_whole = asyncio.Event()  # what is synced can be loaded again
         self.is_whole.set()
+        self._has_stale_aof = False  # whose slot map has yet to be set aside
         self._switched = 0  # how often appendonly was switched
         self.map_stays = asyncio.Lock()  # to be held while slots must not change their shard
         self.committing = asyncio.Lock()  # `appendonly` and `dir` must not change meanwhile
@@ -384,6 +385,7 @@ class Rewriter:
     def _begin_anew(self) -> None:
         self._switched += 1
         self.has_base = False
+        self._has_stale_aof = True
         self.is_whole.clear()
 
     def switched(self, on: bool) -> None:
@@ -419,8 +421,10 @@ class Rewriter:
     async def _note_beginning(self, directory: Path) -> None:
         """Have the next start know that the logs there don't count yet. Raises SaveError."""
 
-        def note(paths: list[Path]) -> None:
+        def note(paths: list[Path], has_stale_aof: bool) -> None:
             log_layout.finish_beginning(directory)  # a shard died before it had done so
+            if has_stale_aof:  # slots can move after a failed rewrite, and a start may load it
+                self.place.keep_logged_map(directory)
             remember_groups(directory)
             log_layout.note_beginning(directory, paths)
             if directory == self._directory:
@@ -429,7 +433,8 @@ class Rewriter:
 
         try:
             async with self.committing:
-                await DATA_DISK.run(note, self._manifests(directory))
+                await DATA_DISK.run(note, self._manifests(directory), self._has_stale_aof)
+                self._has_stale_aof = False
         except OSError as error:
             _log.warning("Cannot initialize the AOF: %s", error.strerror)
             raise SaveError(str(error)) from None
@@ -490,7 +495,8 @@ class Rewriter:
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             await self._saver.barrier.client_pause.after_block()  # which may schedule a rewrite
-            if self.in_background or self._saver.in_background:
+            # A scheduled rewrite queues behind a save, or back-to-back saves would starve it.
+            if self.in_background or (self._saver.in_background and not self.scheduled):
                 continue
             if not (self._config["appendonly"] or self.scheduled):
                 continue
@@ -501,7 +507,8 @@ class Rewriter:
             if not ((self.scheduled and not waits) or await self._has_grown()):
                 continue
             await self._saver.busy.acquire()  # in turn: slots that move take it again and again
-            if self._saver.is_ending or before != (self._switched, self.rewrites):
+            is_ready = all(shard.ready for shard in self._supervisor.shards)
+            if self._saver.is_ending or not is_ready or before != (self._switched, self.rewrites):
                 self._saver.busy.release()
                 continue
             with contextlib.suppress(SaveError):

@@ -123,6 +123,25 @@ def test_a_log_that_is_switched_off_before_the_cut_has_none() -> None:
     assert not [told for told in shards.told if told[1] == "rewrite-cut"]
 
 
+def test_a_scheduled_rewrite_runs_between_back_to_back_saves(monkeypatch) -> None:
+    monkeypatch.setattr("router.control.durability.rewriting.LOOK_SECONDS", 0)
+    shards = Shards()
+    shards.rewriter.scheduled = True
+
+    async def scenario() -> None:
+        upkeep = asyncio.create_task(shards.rewriter.run())
+        for _ in range(2):
+            async with shards.saver.busy:
+                shards.saver.started = 1.0
+                for _ in range(10):
+                    await asyncio.sleep(0)
+                shards.saver.started = None
+        upkeep.cancel()
+
+    asyncio.run(scenario())
+    assert (0, "rewrite-commit") in shards.told
+
+
 def test_a_cut_begins_an_era() -> None:
     shards = Shards()
     asyncio.run(shards.rewriter.begin_era())
