@@ -20,7 +20,6 @@ from persistence.aof.annotations import map_checksum
 from persistence.directory import Names, stored_dataset
 from persistence.files.identity import use_dataset
 from persistence.files.layout import LayoutError
-from persistence.files.slot_files import read_slot_map
 from persistence.files.unloaded import RDB
 from protocol.cluster_mode import is_cluster_node
 from router.acl.users import Acl
@@ -312,6 +311,9 @@ async def _run_until(
     except (OSError, LayoutError) as error:
         logger.critical("Fatal error loading the DB: %s. Exiting.", error)
         return 1
+    if admin.rewriter.is_on and not logged and len(supervisor.shards) > 1:
+        with contextlib.suppress(MoveError):  # the first slot move retries
+            await admin.moves.ownership.keep_map()  # for the AOF that is about to be created
     supervisor.plan.directory.set_loading(config["port"])
     starting = asyncio.ensure_future(supervisor.start())
     stopping = asyncio.ensure_future(shutdown.begun.wait())
@@ -349,7 +351,6 @@ async def _run_until(
         admin.replication.on_update = watchdog.configure_health
         upkeep = (
             admin.sample(),
-            _store_slot_map(admin),
             watchdog.run(),
             admin.saver.run(),
             admin.replication.run(),
@@ -385,15 +386,6 @@ async def _begin_serving(admin: Admin) -> None:
     if admin.bus is not None:
         await admin.bus.loaded()
     await admin.saver.begin()
-
-
-async def _store_slot_map(admin: Admin) -> None:
-    """Store even the initial map, so that an archive unpacked in place replaces a later one."""
-    if admin.rewriter.is_on and len(admin.supervisor.shards) > 1:
-        with contextlib.suppress(OSError, LayoutError, MoveError):  # the first slot move retries
-            stored = await DATA_DISK.run(read_slot_map, admin.rewriter.place.path)
-            if len(stored or ()) != len(admin.supervisor.shards):
-                await admin.moves.ownership.keep_map()
 
 
 def stuck_timeouts(config: Config) -> dict[str, int]:

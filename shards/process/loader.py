@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from actors.ipc.boot import Boot
+from actors.system.disk_queue import DATA_DISK
 from persistence.aof.manifest import ManifestError
 from persistence.directory import Names, require_released_map, validate
-from persistence.files import layout, slot_files, snapshot_set
+from persistence.files import durable, layout, slot_files, snapshot_set
 from persistence.rdb.loading import LoadError, Loading
 from replication.stream.endpoint import stream_path
 from shards.durability.appendonly import AppendOnly
@@ -156,9 +157,29 @@ class Loader:
             seconds = time.monotonic() - started
             logger.info("DB loaded from append only file: %.3f seconds", seconds)
         self._drop_foreign_keys()
-        if self.appendonly.recovered.is_released:  # convert nothing unless all shards have loaded
+        lacks_map = self.boot.epoch == 1 and self._lacks_slot_map()
+        if lacks_map or self.appendonly.recovered.is_released:  # write only if all have loaded
             await self.router.ask({"op": "together", "step": "loaded"})
+        if lacks_map:
+            if self.boot.index == 0:
+                await self._store_slot_map()
+            await self.router.ask({"op": "together", "step": "mapped"})
+        manifest = self.appendonly.manifest
         self.appendonly.open()
+        if manifest.owner and not manifest.dataset:
+            # Only the new header shows that a released AOF belongs with this version's slot maps.
+            await self.appendonly.sync()
+
+    def _lacks_slot_map(self) -> bool:
+        shards = len(self.boot.topology.shards)
+        return shards > 1 and len(slot_files.read_slot_map(self.appendonly.root) or ()) != shards
+
+    async def _store_slot_map(self) -> None:
+        """Store even the initial map, so that an archive unpacked in place replaces a later one."""
+        topology, path = self.boot.topology, self.appendonly.root / slot_files.SLOT_MAP
+        text = slot_files.slot_map(layout.ranges_of(topology.slots, len(topology.shards)))
+        with contextlib.suppress(OSError):  # the first slot move retries
+            await DATA_DISK.run(durable.replace_file, path, text)
 
     def _drop_foreign_keys(self) -> None:
         """Delete the leftovers of slot moves. Raises LoadError if no move explains them."""
