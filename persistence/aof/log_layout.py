@@ -45,7 +45,7 @@ from urllib.parse import quote, unquote_to_bytes
 from persistence.aof.manifest import Manifest, write
 from persistence.files.disk import make_directory, rename_file
 from persistence.files.disk import replace_file as replace_bytes
-from persistence.files.durable import replace_file, sync_directory
+from persistence.files.durable import note_step, replace_file, sync_directory
 from persistence.files.layout import LayoutError, parse_groups, shard_directory, shard_folders
 from persistence.files.slot_files import (
     LOGGED_MAP,
@@ -222,6 +222,7 @@ def finish_beginning(directory: Path) -> None:
     for path in manifests:
         if next_of(path).exists():
             rename_file(next_of(path), path)
+            note_step()
     logs = {path.parent for path in manifests}
     for folder in {log.name for log in logs}:
         for log in (directory / folder, *directory.glob(f"shard-*/{folder}")):

@@ -7,6 +7,23 @@ import os
 import shutil
 from pathlib import Path
 
+_steps = 0
+
+
+def completed_steps() -> int:
+    """Grows with each fsync of this process, which tells a slow disk from a hung one."""
+    return _steps
+
+
+def note_step() -> None:
+    global _steps
+    _steps += 1
+
+
+def _fsync(descriptor: int) -> None:
+    os.fsync(descriptor)
+    note_step()
+
 
 def replace_file(path: Path, text: str) -> None:
     """Write a small file so that it is there as a whole or not at all. Raises OSError."""
@@ -19,7 +36,7 @@ def write_beside(path: Path, text: str) -> Path:
     with temporary.open("wb") as file:
         file.write(text.encode())
         file.flush()
-        os.fsync(file.fileno())
+        _fsync(file.fileno())
     return temporary
 
 
@@ -33,7 +50,7 @@ def sync_directory(path: Path | str) -> None:
     """Make names that have changed there last. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        _fsync(descriptor)
     except OSError as error:
         # Some file systems cannot fsync a directory. Redis ignores the same two errors.
         if error.errno not in (errno.EINVAL, errno.EBADF):
@@ -45,7 +62,7 @@ def sync_directory(path: Path | str) -> None:
 def sync_file(path: Path) -> None:
     """Make what somebody has written there last. Raises OSError."""
     with path.open("rb") as file:
-        os.fsync(file.fileno())
+        _fsync(file.fileno())
 
 
 def sync_below(directory: Path) -> None:

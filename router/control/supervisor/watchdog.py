@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.vitals import BEAT_MS, DISK_COMPLETED, DISK_IN_FLIGHT, ROUTER
 from actors.system.disk_queue import DATA_DISK
+from persistence.files.durable import completed_steps
 
 if TYPE_CHECKING:
     from router.control.supervisor.child import Child
@@ -87,7 +88,8 @@ class Watchdog:
         """Look at all processes once. O(processes)."""
         children = [one for one in self._supervisor.everyone if one.ready and one.link is not None]
         disk = self._health.vitals.disk_of(ROUTER)
-        disk[DISK_COMPLETED], disk[DISK_IN_FLIGHT] = DATA_DISK.completed, DATA_DISK.is_busy
+        disk[DISK_COMPLETED] = DATA_DISK.completed + completed_steps()
+        disk[DISK_IN_FLIGHT] = DATA_DISK.is_busy
         self._health.vitals.beat(ROUTER, needs_disk=self._holds_requests())
         self._health.vitals.observe(child.number for child in children)
         self._records = {child: self._record_of(child) for child in children}

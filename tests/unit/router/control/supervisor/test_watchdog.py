@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,6 +13,8 @@ import pytest
 from actors.ipc.health import Health
 from actors.ipc.vitals import ROUTER, Vitals
 from actors.system.activity import Activity
+from actors.system.disk_queue import DATA_DISK
+from persistence.files.durable import sync_directory
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.watchdog import REPLACEMENT_SECONDS_MAX, SILENT_MS, Watchdog
 
@@ -96,6 +99,32 @@ def scene() -> Any:
     yield make
     for one in scenes:
         one.supervisor.loop.close()
+
+
+def test_each_fsync_of_a_long_disk_job_counts_as_progress(scene, tmp_path):
+    one = scene()
+    one.dog = Watchdog(one.supervisor, lambda: {"worker": 0, "shard": 0}, lambda: 0, lambda: True)
+    step = threading.Barrier(2, timeout=60)
+
+    def job():
+        step.wait()
+        sync_directory(tmp_path)
+        step.wait()
+        step.wait()
+
+    async def scenario():
+        one.look(1, one.shard, one.worker)
+        done = DATA_DISK.run(job)
+        inactive_ms = []
+        for steps in (2, 1):
+            one.look(3, one.shard, one.worker)
+            inactive_ms.append(one.vitals.inactive_ms(ROUTER))
+            for _ in range(steps):
+                step.wait()
+        await done
+        return inactive_ms
+
+    assert asyncio.run(scenario()) == [3 * LOOK_MS, 2 * LOOK_MS]
 
 
 def test_processes_that_answer_are_up(scene: Any) -> None:
