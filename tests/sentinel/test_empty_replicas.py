@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import signal
+
 import pytest
 
 from tests.sentinel.fleet import Fleet
@@ -71,6 +74,18 @@ def test_the_priority_is_0_after_a_crash_has_emptied_the_replica():
         call(replica, "REPLICAOF", "127.0.0.1", free_port())
         crash(replica, "shard0")
         await_info(replica, slave_priority=0)
+
+
+@pytest.mark.distributed
+def test_the_keys_of_a_shard_that_missed_the_count_are_counted_later():
+    with running(shards=1) as replica:
+        call(replica, "SET", "a", 1)
+        call(replica, "REPLICAOF", "127.0.0.1", free_port())
+        shard = replica.shard_pids()[0]
+        os.kill(shard, signal.SIGSTOP)
+        assert call(replica, "REPLICAOF", "127.0.0.1", free_port()).startswith(b"+OK")
+        os.kill(shard, signal.SIGCONT)
+        await_info(replica, slave_priority=100)
 
 
 @pytest.mark.distributed

@@ -284,10 +284,22 @@ class Replication:
     async def _check_blank(self) -> None:
         """Promoting a blank replica would empty every server that then syncs from it."""
         request = {"op": "resync", "step": "count"}
-        counts = await self._supervisor.ask(self._supervisor.shards, request, SETTLE_SECONDS_MAX)
+        shards, page = list(self._supervisor.shards), self._supervisor.plan.page
+        answers = await self._supervisor.ask(
+            shards, request, SETTLE_SECONDS_MAX, late=lambda *_: self._recount()
+        )
+        counts = [
+            page.shard(shard.index, "keys") if answer is None else answer  # as last published
+            for shard, answer in zip(shards, answers, strict=True)
+        ]
         if self.is_link_up:  # a shard crash may just have ended it
             await self.replicator.refresh()
         self.is_blank = not (any(counts) or self.is_link_up)
+
+    def _recount(self) -> None:
+        """A shard that missed the last count may have keys."""
+        if self.is_blank and self.primary is not None and self._is_serving:
+            self._counting = asyncio.ensure_future(self._check_blank())
 
     async def _announce_role(self, primary: Address | None) -> None:
         if self._in_force != primary:
@@ -411,6 +423,8 @@ class Replication:
     def process_ready(self, child: Child) -> None:
         if child.role is Role.REPLICATOR:
             self.replicator.ready.set()
+        elif child.role is Role.SHARD:
+            self._recount()
 
     def process_exited(self, child: Child, planned: bool) -> None:
         """Called before the successor is forked."""
