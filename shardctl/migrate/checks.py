@@ -13,6 +13,7 @@ from shardctl.common.render import human, number
 from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate import probes
 from shardctl.migrate import search as migrate_search
+from shardctl.migrate.aliases import alias_findings
 from shardctl.migrate.functions import libraries
 from shardctl.migrate.role import obstacle
 from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, parse_version
@@ -43,7 +44,7 @@ class Plan:
     replace: bool
     resumes_scan: bool
     pacer: Pacer
-    skipped_indexes: frozenset[str]
+    search: migrate_search.SearchOptions
 
 
 def check(plan: Plan, progress: Progress) -> list[Finding]:
@@ -54,7 +55,8 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
     if not any(one.is_wrong for one in found):
         found += _functions(plan)
         found += _target_functions(plan)
-        found += migrate_search.findings(plan.sources[0], plan.skipped_indexes)
+        found += migrate_search.findings(plan.sources[0], plan.search.skipped_indexes)
+        found += alias_findings(plan.sources[0], plan.search)
         found += _target_indexes(plan)
         found += _json_dialect(plan)
         found += _relay(plan)
@@ -188,7 +190,7 @@ def _target_functions(plan: Plan) -> Iterator[Finding]:
 def _target_indexes(plan: Plan) -> Iterator[Finding]:
     if _may_replace(plan):
         return
-    recreated = set(plan.sources[0].optional("FT._LIST") or ()) - plan.skipped_indexes
+    recreated = set(plan.sources[0].optional("FT._LIST") or ()) - plan.search.skipped_indexes
     if lost := sorted(set(plan.target.optional("FT._LIST") or ()) - recreated):
         yield wrong(
             f"The sync would delete the target's search indexes: {', '.join(lost)}.",

@@ -18,6 +18,7 @@ from shardctl.migrate.checks import Plan, check
 from shardctl.migrate.live import LiveMigration
 from shardctl.migrate.report import Report
 from shardctl.migrate.scan import ScanMigration
+from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import MigrationError, Pacer, Server, Source
 from shardctl.migrate.topology import Topology, connected, discover
 
@@ -94,6 +95,13 @@ def _parse_address(context: click.Context, parameter: click.Parameter, text: str
     multiple=True,
     help="Do not recreate this search index. Can be repeated.",
 )
+@click.option(
+    "--alias",
+    "aliases",
+    metavar="NAME",
+    multiple=True,
+    help="Copy this search alias from a source that cannot list them. Can be repeated.",
+)
 @click.option("--force", is_flag=True, help="Replace the data on the target.")
 @click.option(
     "--yes",
@@ -112,6 +120,7 @@ def migrate(
     verify_keys: int,
     allow_eviction: bool,
     skipped_indexes: tuple[str, ...],
+    aliases: tuple[str, ...],
     force: bool,
     yes: bool,
     target: Target,
@@ -153,7 +162,7 @@ def migrate(
         Pacer(rate),
         relay_host,
         allow_eviction,
-        frozenset(skipped_indexes),
+        SearchOptions(frozenset(skipped_indexes), frozenset(aliases)),
     )
     try:
         topology = migration.check(force=force, will_copy=bool(copy_config))
@@ -177,7 +186,7 @@ class Migration:
     pacer: Pacer
     relay_host: str
     may_evict: bool
-    skipped_indexes: frozenset[str]
+    search: SearchOptions
     differences: migrate_settings.Differences = field(default_factory=dict)
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
@@ -202,7 +211,7 @@ class Migration:
                 replace=force,
                 resumes_scan=resumes,
                 pacer=self.pacer,
-                skipped_indexes=self.skipped_indexes,
+                search=self.search,
             )
             findings = check(plan, progress)
             if not any(one.is_wrong for one in findings):
@@ -222,7 +231,7 @@ class Migration:
             copy_config = click.confirm(f"Copy {', '.join(self.differences)} to the target?")
         if not copy_config:
             self.differences = {}
-        common = topology, self.target, self.report, self._copy_settings, self.skipped_indexes
+        common = topology, self.target, self.report, self._copy_settings, self.search
         if self.is_scan:
             ScanMigration(str(self.source), *common, self.pacer, self.may_evict).run()
         else:

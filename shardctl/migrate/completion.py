@@ -10,10 +10,11 @@ from shardctl.common.client import ServerError
 from shardctl.common.figures import parse_fields
 from shardctl.common.render import human
 from shardctl.common.saving import save_snapshot
+from shardctl.migrate.aliases import copy_aliases
 from shardctl.migrate.budget import evictions, free_bytes
 from shardctl.migrate.report import Report
 from shardctl.migrate.role import stay_primary
-from shardctl.migrate.search import recreate_indexes
+from shardctl.migrate.search import SearchOptions, recreate_indexes
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS
 
@@ -43,11 +44,12 @@ class Completion:
         if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
             self._save()
 
-    def finish(self, source: Server, skipped_indexes: frozenset[str]) -> None:
+    def finish(self, source: Server, search: SearchOptions) -> None:
         """The target must be a primary by now."""
         try:
             stay_primary(self._target)
-            recreate_indexes(source, self._target, self._report, skipped_indexes)
+            recreate_indexes(source, self._target, self._report, search.skipped_indexes)
+            copy_aliases(source, self._target, self._report, search)
         finally:
             self._persist()
         if evictions([self._target]) != self._evictions:

@@ -13,6 +13,7 @@ from shardctl.common.render import number
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.cutover import FenceError, cut_over
 from shardctl.migrate.report import Report
+from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import MigrationError, Server, SourceChanged
 from shardctl.migrate.sync import (
     LINK_SETTINGS,
@@ -41,7 +42,7 @@ class LiveMigration:
     target: Target
     report: Report
     on_synced: Callable[[], None]
-    skipped_indexes: frozenset[str]
+    search: SearchOptions
     relay_host: str  # empty: the target replicates the source itself
     verify_keys: int
     _own_settings: dict[str, str] = field(default_factory=dict)  # the target's, for afterwards
@@ -123,7 +124,7 @@ class LiveMigration:
             self.report.reached("promoted", "Promoted. Waiting for the target's indexes and disk.")
             try:
                 change_settings(target, self._own_settings)
-                completion.finish(sources[0], self.skipped_indexes)
+                completion.finish(sources[0], self.search)
             except (
                 MigrationError,
                 OSError,

@@ -22,6 +22,7 @@ from shardctl.migrate.completion import Completion
 from shardctl.migrate.copy import Copier
 from shardctl.migrate.functions import libraries, replacing_libraries
 from shardctl.migrate.report import Report
+from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import DATABASE, MigrationError, Pacer, Progress, Server
 from shardctl.migrate.topology import Topology, connected
 
@@ -36,7 +37,7 @@ class ScanMigration:
     target: Target
     report: Report
     on_synced: Callable[[], None]
-    skipped_indexes: frozenset[str]
+    search: SearchOptions
     pacer: Pacer
     may_evict: bool
 
@@ -70,7 +71,7 @@ class ScanMigration:
         counters = [_write_counters(source) for source in sources]
         Checkpoint.remove(target)
         try:
-            completion.finish(sources[0], self.skipped_indexes)
+            completion.finish(sources[0], self.search)
             if counters != [_write_counters(source) for source in sources]:
                 raise MigrationError("The source was written to. Stop all writers.")
             if sum(target.key_counts().values()) < sum(map(_permanent_keys, sources)):

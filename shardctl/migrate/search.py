@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, Final
 
 from shardctl.diagnosis.doctor import Finding, risk, wrong
@@ -27,6 +28,12 @@ DEFAULTS: Final = {
 """Some versions report these for an index that did not ask for them."""
 VECTOR_ATTRIBUTES: Final = {"data_type": "TYPE"}  # the others only differ in case
 VECTOR_FLAGS: Final = ("INDEXMISSING",)
+
+
+@dataclass(frozen=True, slots=True)
+class SearchOptions:
+    skipped_indexes: frozenset[str]
+    aliases: frozenset[str]  # for a source that cannot list them
 
 
 def pairs(words: list[Any]) -> dict[str, Any]:
@@ -120,10 +127,7 @@ def recreate_indexes(
     }
     created = [name for name, problem in problems.items() if not problem]
     if created:
-        report.say(
-            f"Created the search indexes {', '.join(created)}. FT.INFO does not show aliases, "
-            "so add any that you use with FT.ALIASADD."
-        )
+        report.say(f"Created the search indexes {', '.join(created)}.")
     for name in wanted:
         problems[name] = problems.get(name) or _await_build(name, source, target, report)
     refused = {name: problem for name, problem in problems.items() if problem}

@@ -170,6 +170,26 @@ def test_indexes_are_built_when_it_is_done(target, mode):
     assert (int(index[b"indexing"]), int(index[b"num_docs"])) == (0, 3000)
 
 
+@pytest.mark.parametrize("can_list", [True, False])
+def test_aliases_answer_searches_when_it_is_done(target, can_list):
+    with running(shards=1) as source:
+        run(source, "HSET doc text word")
+        for name in ("docs", "skipped"):
+            run(source, f"FT.CREATE {name} SCHEMA text TEXT")
+            run(source, f"FT.ALIASADD {name}-alias {name}")
+        options = [*SCAN, "--skip-index=skipped"]
+        if not can_list:
+            run(source, "ACL SETUSER default -ft.aliaslist")
+            assert "--alias" in migrate(source, target, *options, "--check")
+            assert "'typo'" in migrate(source, target, *options, "--alias=typo", code=1)
+            options.append("--alias=docs-alias")
+        report = json.loads(migrate(source, target, *options, "--json"))
+    assert report["copied_aliases"] == {"docs-alias": "docs"}
+    assert run(target, "FT.SEARCH docs-alias word NOCONTENT")[1:] == [b"doc"]
+    assert run(target, "FT.ALIASLIST docs") == [b"docs-alias"]
+    assert call(target, "FT.ALIASLIST", "docs-alias").startswith(b"-Unknown index")
+
+
 def test_no_index_is_dropped_without_consent(source, target, monkeypatch):
     run(target, "FT.CREATE mine SCHEMA n NUMERIC")
     assert "search indexes: mine" in migrate(source, target, "--yes", code=1)

@@ -196,6 +196,16 @@ def delete_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     return [b"FT.ALIASDEL", args[1]]
 
 
+@command("FT.ALIASLIST", arity=2, flags=F.READONLY)
+def list_aliases(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the aliases of an index. O(aliases)"""
+    name = alias_target(ctx, args[1]).definition.name
+    aliases = sorted(alias for alias, index in ctx.search.aliases.items() if index == name)
+    reply.set(len(aliases))
+    for alias in aliases:
+        reply.bulk(alias)
+
+
 @command("FT._LIST", arity=1, flags=F.READONLY, acl=("admin",))
 def list_indexes(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the names of all indexes. O(indexes)"""
