@@ -10,10 +10,12 @@ from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from libc.stdint cimport int64_t
 from libc.string cimport memcpy
 
+from protocol.native_knobs cimport Knob, at_least, knob
+
 cdef int64_t BLOCK = 16 * 1024
 BLOCK_BYTES = BLOCK
-cdef int64_t SHARED_MIN = 4 << 20
-SHARED_BYTES_MIN = SHARED_MIN
+cdef Knob SHARED_MIN = knob("backlog-shared-bytes", 4 << 20, lowest=16 << 10)
+SHARED_BYTES_MIN = SHARED_MIN.value
 # Shared data stays whole until it is this many times as large as what is needed of it.
 cdef int64_t SHARED_WASTE_MAX = 8
 
@@ -43,7 +45,7 @@ cdef class Backlog:
     def append(self, bytes data not None):
         """O(len(data))"""
         cdef int64_t done = 0, used, n
-        view = memoryview(data) if len(data) >= SHARED_MIN else None
+        view = memoryview(data) if at_least(len(data), SHARED_MIN) else None
         while done < len(data):
             used = (self.end - self.start) % BLOCK
             if view is not None and used == 0 and len(data) - done >= BLOCK:

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from functools import partial
 
+from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES
 from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
 from replication.replica.loading import ask_router
@@ -24,7 +25,7 @@ cimport cython
 from replication.replica.round cimport Round
 
 RETRY_SECONDS = 0.002
-READ_AHEAD_BYTES = 256 << 10
+READ_AHEAD_BYTES = knob("replica-read-ahead-bytes", 256 << 10, lowest=256)
 GATHER_SECONDS = 0.001
 GATHER_BYTES = 32 << 10
 """A busy stream is left to pile up briefly, or tiny rounds would keep the shards locked."""

@@ -21,6 +21,7 @@ from typing import IO, TYPE_CHECKING, Final
 from actors.system.disk_queue import DATA_DISK
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError
+from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES, notices_of_sync
 from replication.replica.errors import BadData, LinkError, printable
 from replication.replica.loading import Loading, ask_router, check_metadata
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from replication.status import LinkStatus
     from router.worker.host import Host
 
-SPOOL_WRITE_BYTES: Final = 1 << 20
+SPOOL_WRITE_BYTES: Final = knob("sync-write-bytes", 1 << 20, lowest=1024)
 FILE_CHUNK_BYTES: Final = 1 << 20
 PREFIX: Final = "MASTER <-> REPLICA sync:"
 

@@ -23,7 +23,7 @@ from libc.string cimport memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport likely, unlikely
-from protocol.native_knobs cimport Knob, knob, observed
+from protocol.native_knobs cimport Knob, at_least, knob, observed
 from protocol.numbers cimport parse_int64
 from protocol.resp cimport (
     SCAN_ERROR, SCAN_MORE, Limits, Progress, Scan, Span, scan, scan_free, scan_init,
@@ -36,13 +36,14 @@ from sessions.stats.feed cimport Feed
 from shards.memory.moves cimport MOVE_BYTES_MIN, buffer_discard, moved_to_bytes
 
 cdef enum:
-    ROUND_WAVES = 16            # each takes a round trip to the shards
     UNIT_BYTES_MAX = 1 << 30
     LINE_BYTES_MAX = 64 << 10
     SHAPES = 32                 # per command
 
 # Readers wait for one round at most.
 cdef Knob ROUND_BYTES = knob("replica-round-bytes", 256 << 10, lowest=256)
+# Each takes a round trip to the shards.
+cdef Knob ROUND_WAVES = knob("replica-round-waves", 16, lowest=2)
 
 
 @cython.final
@@ -162,7 +163,7 @@ cdef class Splitter:
         length[0] = 0
         self.may_fail = False
         self.new_shapes.clear()
-        while at < limit and round.waves < ROUND_WAVES and not self.new_shapes:
+        while at < limit and not at_least(round.waves, ROUND_WAVES) and not self.new_shapes:
             end = self._unit_end(at)
             if end == 0:
                 break

@@ -15,8 +15,9 @@ from functools import partial
 from typing import Any, Final
 
 from actors.ipc.control import ControlLink, Message
+from protocol.knobs import knob
 
-BATCH_BYTES_MAX: Final = 256 << 10
+BATCH_BYTES_MAX: Final = knob("redirect-batch-bytes", 256 << 10, lowest=64)
 UNDELIVERED_BYTES_MAX: Final = 64 << 20  # to one process; with more, its clients flush their caches
 WAIT_SECONDS_MAX: Final = 1.0  # the target's process may be stopped
 ENTRY_BYTES: Final = 32  # in addition to the payload

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from protocol.knobs import knob
+
 DEPTH_MAX: Final = 128
 """Nested arrays and objects in a document."""
 VALUE_BYTES: Final = 8
@@ -12,7 +14,7 @@ Unlike its memory usage, this is the same for all copies of a document.
 """
 TEXT_BYTES_MAX: Final = 256 << 20
 """A JSON argument."""
-UNMEASURED_BYTES_MAX: Final = 1 << 20
+UNMEASURED_BYTES_MAX: Final = knob("json-unmeasured-bytes", 1 << 20, lowest=16)
 """If a command has more JSON text, it is checked against the limits before it is parsed."""
 
 # What another server has accepted must load and replicate, so only these apply to it.
