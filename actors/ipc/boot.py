@@ -21,7 +21,7 @@ request has an answer. What the router sends:
                                     let go of what they have locked
     {"op": "leave", "seconds": float}       (to workers) end with the last client, or after so long
     {"op": "stay"}                  (to workers) don't, after all
-    {"op": "end-commits"}           (to workers) answer when those under way have ended
+    {"op": "end-commits"}           (to workers) wait for those in flight -> is any in doubt?
     {"op": "links", "worker": int, "epoch": int, "turn": int}       (to shards)
                                     be reachable for this worker anew, then answer
     {"op": "links", "shard": int, "epoch": int, "turn": int}        (to workers)
