@@ -173,8 +173,7 @@ asan-server: build-asan $(PROBES) .stamps/test oracles
 	    SHARDIS_PIPELINES=4 $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
 	    -k "not lookups and not spoilt" $(ASAN_SERVER) $(ARGS)
 
-# In a debug build, a shard aborts when a command breaks the contract of effects, or when a native
-# handler declines after modifying data.
+# In a debug build, a shard aborts when a command breaks the contract of effects.
 debug: build-debug .stamps/test oracles
 	@cd build/debug && $(ABSOLUTE_PY) -m pytest $(SHARED) -p no:cacheprovider \
 	    tests/differential tests/unit/shards tests/sim $(ARGS)

@@ -9,6 +9,8 @@ cdef void reply_integer(Buffer *out, int64_t value) noexcept nogil
 cdef void reply_bulk(Buffer *out, const char *data, size_t n) noexcept nogil
 cdef void reply_bulk_integer(Buffer *out, int64_t value) noexcept nogil
 cdef void reply_header(Buffer *out, char kind, int64_t count) noexcept nogil   # '*' '%' '~' '>' '$'
+# Put the header of an array before its elements, which begin at `start`. O(bytes)
+cdef void insert_header(Buffer *out, size_t start, int64_t count) noexcept nogil
 cdef void reply_null(Buffer *out, int resp) noexcept nogil
 cdef void reply_null_array(Buffer *out, int resp) noexcept nogil   # RESP3 has but one null
 # without the dash; CR and LF become spaces

@@ -6,7 +6,7 @@ here reads a reply back or flushes it: the owner of the buffer does.
 """
 
 from libc.stdint cimport int64_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memmove
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport likely, store64
@@ -91,6 +91,21 @@ cdef void reply_null_array(Buffer *out, int resp) noexcept nogil:
         buffer_append(out, b"*-1\r\n", 5)
     else:
         buffer_append(out, b"_\r\n", 3)
+
+
+cdef void insert_header(Buffer *out, size_t start, int64_t count) noexcept nogil:
+    """Put the header of an array before its elements, which begin at `start`. O(bytes)."""
+    cdef char line[32]
+    cdef int n
+    line[0] = c"*"
+    n = 1 + format_int64(line + 1, count)
+    line[n] = c"\r"
+    line[n + 1] = c"\n"
+    n += 2
+    buffer_reserve(out, <size_t>n)
+    memmove(out.data + start + n, out.data + start, out.used - start)
+    memcpy(out.data + start, line, <size_t>n)
+    out.used += <size_t>n
 
 
 cdef void reply_error(Buffer *out, const char *message, size_t n) noexcept nogil:

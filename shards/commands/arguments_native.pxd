@@ -30,6 +30,9 @@ cdef int fail_quoting(Buffer *out, const char *message, const Arg *arg) noexcept
 # The message, then "'name' command".
 cdef int fail_naming(Buffer *out, const char *message, const Argv *argv) noexcept nogil
 
+# For context handlers: raises CommandError, with the usual message if `message` is NULL.
+cdef int64_t integer_from(const Arg *arg, const char *message) except? -1
+
 cdef bint read_integer(const Arg *arg, int64_t *value, Buffer *out) noexcept nogil
 # `message` is also the error for an argument that is no integer.
 cdef bint read_at_least(const Arg *arg, int64_t least, int64_t *value, Buffer *out,

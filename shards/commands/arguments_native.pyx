@@ -1,5 +1,7 @@
 """See arguments_native.pxd."""
 
+from protocol.errors import NOT_INTEGER, CommandError
+
 from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint32_t
 from libc.string cimport memchr, strlen
 
@@ -56,6 +58,13 @@ cdef int fail_naming(Buffer *out, const char *message, const Argv *argv) noexcep
     reply_error(out, text.data, text.used)
     buffer_free(&text)
     return NATIVE_DONE
+
+
+cdef int64_t integer_from(const Arg *arg, const char *message) except? -1:
+    cdef int64_t value
+    if not parse_int64(arg.data, arg.length, &value):
+        raise CommandError(NOT_INTEGER if message == NULL else <bytes>message)
+    return value
 
 
 cdef bint read_integer(const Arg *arg, int64_t *value, Buffer *out) noexcept nogil:

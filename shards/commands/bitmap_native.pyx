@@ -1,9 +1,10 @@
 """Native handlers of the commands that bitmap.py declares."""
 
+from protocol.errors import CommandError
 from protocol.version import REPORTED
 
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memcpy, memset, strlen
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport unlikely
@@ -15,10 +16,12 @@ from shards.kernels.bits cimport (
 )
 from shards.commands.arguments_native cimport fail, fail_syntax, read_choice, read_integer
 from shards.commands.common_native cimport is_word, reply_wrong_type
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.effects cimport log_raw
 from shards.lane.events cimport EVENT_DEL, EVENT_NONE, EVENT_SET, EVENT_SETBIT
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_notify,
+    NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_notify,
 )
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, TYPE_STRING, Entry, Key, entry_string, entry_type, store_clear,
@@ -44,6 +47,20 @@ cdef enum Overflow:
     OVERFLOW_WRAP = 0
     OVERFLOW_SATURATE = 1
     OVERFLOW_FAIL = 2
+
+cdef enum Operator:                 # of BITOP
+    BITOP_AND
+    BITOP_OR
+    BITOP_XOR
+    BITOP_NOT
+    BITOP_ONE
+    BITOP_DIFF                      # these three combine the first source with the OR of the rest
+    BITOP_DIFF1
+    BITOP_ANDOR
+    OPERATORS
+
+cdef const char *OPERATOR_NAMES[8]
+OPERATOR_NAMES[:] = [b"and", b"or", b"xor", b"not", b"one", b"diff", b"diff1", b"andor"]
 
 cdef struct Field:                  # one operation of BITFIELD
     FieldKind kind
@@ -222,26 +239,65 @@ cdef int bitpos(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int bitop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef Operation operation
-    cdef Buffer result
+cdef void pad(Buffer *bits, size_t n) noexcept nogil:
+    if n > bits.used:
+        memset(buffer_reserve(bits, n - bits.used), 0, n - bits.used)
+        bits.used = n
+
+
+cdef void combine(Operation operation, Buffer *bits, const char *data, size_t n) noexcept nogil:
+    pad(bits, n)
+    combine_in(operation, <uint8_t *>bits.data, bits.used, <const uint8_t *>data, n)
+
+
+cdef void add_source(int kind, Buffer *result, Buffer *mask, const char *data,
+                     size_t n) noexcept nogil:
+    """Add a source after the first. `mask` is their OR; for ONE, the bits that were seen twice."""
+    cdef size_t i
+    if kind == BITOP_AND:
+        combine(OPERATION_AND, result, data, n)
+    elif kind == BITOP_OR:
+        combine(OPERATION_OR, result, data, n)
+    elif kind == BITOP_XOR:
+        combine(OPERATION_XOR, result, data, n)
+    elif kind == BITOP_ONE:
+        pad(mask, n)
+        for i in range(min(n, result.used)):
+            mask.data[i] |= result.data[i] & data[i]
+        combine(OPERATION_OR, result, data, n)
+    else:
+        combine(OPERATION_OR, mask, data, n)
+
+
+cdef void finish(int kind, Buffer *result, Buffer *mask) noexcept nogil:
+    pad(result, mask.used)
+    if kind in (BITOP_NOT, BITOP_DIFF1):
+        combine(OPERATION_NOT, result, NULL, 0)
+    elif kind in (BITOP_ONE, BITOP_DIFF):
+        pad(mask, result.used)
+        combine(OPERATION_NOT, mask, NULL, 0)
+    if kind >= BITOP_ONE:
+        combine(OPERATION_AND, result, mask.data, mask.used)
+
+
+cdef int bitop(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef int kind = 0
+    cdef Buffer result = Buffer(NULL, 0, 0), mask = Buffer(NULL, 0, 0)
     cdef Key key
     cdef Entry *entry
     cdef char scratch[24]
     cdef const char *data
     cdef size_t n
     cdef uint32_t i
-    if is_word(&argv.args[1], b"and", 3):
-        operation = OPERATION_AND
-    elif is_word(&argv.args[1], b"or", 2):
-        operation = OPERATION_OR
-    elif is_word(&argv.args[1], b"xor", 3):
-        operation = OPERATION_XOR
-    elif is_word(&argv.args[1], b"not", 3) and argv.argc == 4:
-        operation = OPERATION_NOT
-    else:
-        return NATIVE_DECLINED
-    memset(&result, 0, sizeof(result))
+    while not is_word(&argv.args[1], OPERATOR_NAMES[kind], strlen(OPERATOR_NAMES[kind])):
+        kind += 1
+        if kind == OPERATORS:
+            return fail_syntax(out)
+    if kind == BITOP_NOT and argv.argc != 4:
+        return fail(out, b"ERR BITOP NOT must be called with a single source key.")
+    if kind >= BITOP_DIFF and argv.argc < 5:
+        raise CommandError(b"ERR BITOP %b must be called with at least two source keys."
+                           % (<bytes>OPERATOR_NAMES[kind]).upper())
     for i in range(3, argv.argc):
         key_at(shard, &argv.args[i], &key)
         entry = store_read(shard.store, &key, True)
@@ -250,17 +306,15 @@ cdef int bitop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         if entry != NULL:
             if unlikely(entry_type(entry) != TYPE_STRING):
                 buffer_free(&result)
+                buffer_free(&mask)
                 return reply_wrong_type(out)
             data = entry_string(entry, scratch, &n)
         if i == 3:
             buffer_append(&result, data, n)
-            continue
-        if n > result.used:
-            memset(buffer_reserve(&result, n - result.used), 0, n - result.used)
-            result.used = n
-        combine_in(operation, <uint8_t *>result.data, result.used, <const uint8_t *>data, n)
-    if operation == OPERATION_NOT:
-        combine_in(operation, <uint8_t *>result.data, result.used, NULL, 0)
+        else:
+            add_source(kind, &result, &mask, data, n)
+    finish(kind, &result, &mask)
+    buffer_free(&mask)
     if result.used:
         store_set_string(shard.store, &argv.key, result.data, result.used, EXPIRE_NONE, FORM_RAW)
         shard_changed(shard, &argv.key, EVENT_SET, 1)
@@ -488,6 +542,6 @@ def register(NativeLane lane):
     lane.add("GETBIT", getbit)
     lane.add("BITCOUNT", bitcount)
     lane.add("BITPOS", bitpos)
-    lane.add("BITOP", bitop)
+    add_with_context(lane, "BITOP", bitop)
     lane.add("BITFIELD", bitfield)
     lane.add("BITFIELD_RO", bitfield_ro)

@@ -10,9 +10,7 @@ cdef enum:
     NEVER_WAITS = -1            # a deadline: the command does not block
 
 cdef int reply_wrong_type(Buffer *out) noexcept nogil
-# Whether so many draws from the first key's collection, with repetition, may make a large reply.
-# They are for the Python handler, which has the limits (shards/commands/drawing.py).
-cdef bint draws_too_much(Shard *shard, const Argv *argv, int64_t draws) noexcept nogil
+cdef int raise_wrong_type() except -1
 # What a handler returns that has found nothing at its keys first..end - 1, if it may wait for them.
 cdef int wait_for(Shard *shard, uint32_t first, uint32_t end, Wanted wants,
                   int64_t deadline_ms) noexcept nogil

@@ -1,19 +1,15 @@
 """See common_native.pxd."""
 
-from protocol.errors import WRONG_TYPE
+from protocol.errors import WRONG_TYPE, CommandError
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t
 
 from protocol.buffer cimport Buffer
 from protocol.reply cimport reply_error
 from shards.lane.handler cimport (
     NATIVE_BLOCKS, NATIVE_DONE, Arg, Argv, Shard, Wanted, key_at,
 )
-from shards.keyspace.store cimport Entry, Key, store_entry_footprint, store_find, store_write
-
-cdef enum:
-    DRAWS_MAX = 1000
-    DRAWN_BYTES_MAX = 64 << 20
+from shards.keyspace.store cimport Entry, Key, store_write
 
 cdef bytes _wrong_type = WRONG_TYPE
 cdef const char *wrong_type = _wrong_type
@@ -26,15 +22,8 @@ cdef int reply_wrong_type(Buffer *out) noexcept nogil:
     return NATIVE_DONE
 
 
-cdef bint draws_too_much(Shard *shard, const Argv *argv, int64_t draws) noexcept nogil:
-    cdef Entry *entry
-    if draws > DRAWS_MAX:
-        return True
-    # No element is larger than the collection, which says its size in O(1).
-    entry = store_find(shard.store, &argv.key)
-    return (entry != NULL
-            and store_entry_footprint(shard.store, entry)
-            > <uint64_t>DRAWN_BYTES_MAX // <uint64_t>draws)
+cdef int raise_wrong_type() except -1:
+    raise CommandError(WRONG_TYPE)
 
 
 cdef int wait_for(Shard *shard, uint32_t first, uint32_t end, Wanted wants,

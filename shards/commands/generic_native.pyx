@@ -13,15 +13,15 @@ from shards.commands.common_native cimport is_word
 from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
 from shards.lane.effects cimport log_raw
 from shards.lane.events cimport (
-    EVENT_COPY_TO, EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST, EVENT_RENAME_FROM, EVENT_RENAME_TO,
+    EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST, EVENT_RENAME_FROM, EVENT_RENAME_TO,
 )
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
-    shard_log, shard_log_arg, shard_log_number, shard_logs, shard_notify,
+    NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_log, shard_log_arg,
+    shard_log_number, shard_logs, shard_notify,
 )
 from shards.keyspace.store cimport store_has_passed, store_rename
 from shards.keyspace.keyspace cimport (
-    EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_copy, store_delete, store_read,
+    EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_delete, store_read,
     store_set_expire, store_write,
 )
 from shards.types.registry cimport type_name
@@ -225,26 +225,6 @@ cdef int persist(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return reply_count(out, 1)
 
 
-cdef int copy(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef const Arg *source = &argv.args[1]
-    cdef const Arg *name = &argv.args[2]
-    cdef bint replaces = argv.argc == 4
-    cdef Key target
-    # Another database is Python's, and so is a key copied onto itself.
-    if argv.argc > 4 or (replaces and not is_word(&argv.args[3], b"replace", 7)):
-        return NATIVE_DECLINED
-    if source.length == name.length and memcmp(source.data, name.data, name.length) == 0:
-        return NATIVE_DECLINED
-    if store_read(shard.store, &argv.key, True) == NULL:
-        return reply_count(out, 0)
-    key_at(shard, name, &target)
-    if not replaces and store_write(shard.store, &target) != NULL:
-        return reply_count(out, 0)
-    store_copy(shard.store, &argv.key, &target)
-    shard_changed(shard, &target, EVENT_COPY_TO, 1)
-    return reply_count(out, 1)
-
-
 cdef int rename_key(Shard *shard, const Argv *argv, Buffer *out, bint overwrites) noexcept:
     cdef const Arg *name = &argv.args[2]
     cdef Key target
@@ -288,6 +268,5 @@ def register(NativeLane lane):
     lane.add("EXPIRETIME", expiretime)
     lane.add("PEXPIRETIME", pexpiretime)
     lane.add("PERSIST", persist)
-    lane.add("COPY", copy)
     lane.add("RENAME", rename)
     lane.add("RENAMENX", renamenx)

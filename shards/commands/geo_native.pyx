@@ -1,28 +1,30 @@
 """Native handlers of the commands that geo.py declares.
 
-Searches leave STORE and syntax errors to their Python handlers. A search makes no object of the
-members that it looks at: those inside are noted with a pointer to where they lie in the sorted set,
-which nothing changes before the reply is written, or the set to be stored is whole.
+A search creates no objects. It keeps pointers to the matching members, whose sorted set does not
+change until the reply is written or the set to be stored is complete.
 """
+
+from protocol.errors import NOT_FLOAT, SYNTAX, CommandError, quoted
 
 from libc.math cimport fabs
 from libc.stdint cimport int64_t, uint32_t, uint64_t
-from libc.stdio cimport snprintf
 from libc.stdlib cimport free, malloc, qsort, realloc
 from libc.string cimport memcpy, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
 from protocol.native cimport compare_bytes, likely, out_of_memory, unlikely
-from protocol.numbers cimport format_int64, parse_double, parse_int64
-from protocol.reply cimport (
-    reply_bulk, reply_error, reply_header, reply_integer, reply_null, reply_null_array,
+from protocol.numbers cimport format_int64, parse_double
+from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null, reply_null_array
+from shards.commands.arguments_native cimport fail_syntax, integer_from
+from shards.commands.common_native cimport is_word, raise_wrong_type, reply_wrong_type
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context, arg_bytes
+from shards.lane.events cimport (
+    EVENT_DEL, EVENT_GEORADIUSSTORE, EVENT_GEOSEARCHSTORE, EVENT_ZADD, Event,
 )
-from shards.commands.arguments_native cimport fail, fail_syntax
-from shards.commands.common_native cimport is_word, reply_wrong_type
-from shards.lane.events cimport EVENT_DEL, EVENT_GEOSEARCHSTORE, EVENT_ZADD
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
-    shard_log, shard_log_arg, shard_log_number, shard_logs,
+    NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_log, shard_log_arg,
+    shard_log_number, shard_logs,
 )
 from shards.kernels.geohash cimport (
     COORDINATE_BYTES_MAX, GEOHASH_BYTES, RANGES_MAX, Area, ScoreRange, Spot, area_holds,
@@ -37,7 +39,18 @@ from shards.types.zset cimport (
 )
 from shards.views.zset cimport sorted_fresh, sorted_keep, sorted_open
 
-from shards.commands.geo import NO_MEMBER
+UNIT = b"ERR unsupported unit provided. please use M, KM, FT, MI"
+RADIUS = b"ERR need numeric radius"
+RADIUS_NEGATIVE = b"ERR radius cannot be negative"
+WIDTH = b"ERR need numeric width"
+HEIGHT = b"ERR need numeric height"
+BOX_NEGATIVE = b"ERR height or width cannot be negative"
+NO_MEMBER = b"ERR could not decode requested zset member"
+COUNT = b"ERR COUNT must be > 0"
+ANY = b"ERR the ANY argument requires COUNT argument"
+STORE_SHOWS = b"ERR %s is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+ONE_CENTRE = b"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for %s"
+ONE_SHAPE = b"ERR exactly one of BYRADIUS and BYBOX can be specified for %s"
 
 cdef extern from "<math.h>" nogil:
     long long llrint(double)
@@ -50,9 +63,6 @@ cdef enum:
 
 cdef double LONGITUDE_MAX = 180.0
 cdef double LATITUDE_MAX = 85.05112878
-cdef bytes _no_member = NO_MEMBER
-cdef const char *no_member = _no_member
-cdef size_t no_member_length = len(_no_member)
 
 cdef enum Sort:
     SORT_NONE = 0
@@ -61,8 +71,11 @@ cdef enum Sort:
 
 cdef struct Search:
     Area area
-    const Arg *member           # the centre is its position; NULL: `area` has one
-    bint has_centre
+    SortedSet source
+    bint exists                 # whether `source` does
+    const Arg *target           # the key to store in; NULL: reply
+    bint from_member
+    bint from_position
     bint has_shape
     bint with_distance
     bint with_hash
@@ -98,28 +111,25 @@ cdef bint position_from(const Arg *args, double *longitude, double *latitude) no
             and fabs(longitude[0]) <= LONGITUDE_MAX and fabs(latitude[0]) <= LATITUDE_MAX)
 
 
-cdef int fail_position(const Arg *args, Buffer *out) noexcept nogil:
-    """The error for a pair that `position_from` has refused."""
-    cdef char text[1024]        # a double has at most 317 bytes in this format
-    cdef double longitude = 0, latitude = 0
-    if not (number_from(&args[0], &longitude) and number_from(&args[1], &latitude)):
-        return fail(out, b"ERR value is not a valid float")
-    snprintf(text, sizeof(text), b"ERR invalid longitude,latitude pair %f,%f", longitude, latitude)
-    return fail(out, text)
+cdef int require_position(const Arg *args, double *longitude, double *latitude) except -1:
+    if likely(position_from(args, longitude, latitude)):
+        return 0
+    if not (number_from(&args[0], longitude) and number_from(&args[1], latitude)):
+        raise CommandError(NOT_FLOAT)
+    raise CommandError(b"ERR invalid longitude,latitude pair %f,%f" % (longitude[0], latitude[0]))
 
 
-cdef bint unit_from(const Arg *arg, double *unit) noexcept nogil:
+cdef double unit_from(const Arg *arg) except 0:
+    """In metres."""
     if is_word(arg, b"km", 2):
-        unit[0] = 1000.0
-    elif is_word(arg, b"m", 1):
-        unit[0] = 1.0
-    elif is_word(arg, b"mi", 2):
-        unit[0] = 1609.34
-    elif is_word(arg, b"ft", 2):
-        unit[0] = 0.3048
-    else:
-        return False
-    return True
+        return 1000.0
+    if is_word(arg, b"m", 1):
+        return 1.0
+    if is_word(arg, b"mi", 2):
+        return 1609.34
+    if is_word(arg, b"ft", 2):
+        return 0.3048
+    raise CommandError(UNIT)
 
 
 # Replies
@@ -176,7 +186,7 @@ cdef void log_positions(Shard *shard, const Argv *argv, uint32_t at) noexcept no
         shard_log_arg(shard, &argv.args[i + 2])
 
 
-cdef int geoadd(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int geoadd(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef double scores[SCORES_KEPT]
     cdef double longitude, latitude, result
     cdef double score = 0
@@ -210,8 +220,7 @@ cdef int geoadd(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     args = argv.args + at
     count = (argv.argc - at) // 3
     for i in range(count):
-        if not position_from(&args[3 * i], &longitude, &latitude):
-            return fail_position(&args[3 * i], out)
+        require_position(&args[3 * i], &longitude, &latitude)
         if i < SCORES_KEPT:
             scores[i] = <double>position_score(longitude, latitude)
     entry = sorted_open(shard.store, &argv.key, True, &set, &right)
@@ -283,7 +292,7 @@ cdef int geohash(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int geodist(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int geodist(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef SortedSet set
     cdef bint right
     cdef double unit = 1
@@ -293,8 +302,8 @@ cdef int geodist(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Entry *entry
     if argv.argc > 5:
         return fail_syntax(out)
-    if argv.argc == 5 and not unit_from(&argv.args[4], &unit):
-        return fail(out, b"ERR unsupported unit provided. please use M, KM, FT, MI")
+    if argv.argc == 5:
+        unit = unit_from(&argv.args[4])
     entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
@@ -407,110 +416,112 @@ cdef void look_around(const Search *search, const SortedSet *set, Places *places
         places.count = min(places.count, <uint64_t>search.count)
 
 
-cdef bint circle_from(const Arg *args, Search *search) noexcept nogil:
-    search.area.box = False
+cdef int open_search(Shard *shard, const Key *key, Search *search) except -1:
+    """As in Redis, the key is opened before any argument is parsed."""
+    cdef bint right
+    memset(search, 0, sizeof(Search))
+    search.exists = sorted_open(shard.store, key, False, &search.source, &right) != NULL
+    return 0 if right else raise_wrong_type()
+
+
+cdef int parse_circle(const Arg *args, Search *search) except -1:
+    if not number_from(&args[0], &search.area.width):
+        raise CommandError(RADIUS)
+    if search.area.width < 0:
+        raise CommandError(RADIUS_NEGATIVE)
+    search.area.unit = unit_from(&args[1])
     search.has_shape = True
-    return (number_from(&args[0], &search.area.width) and search.area.width >= 0
-            and unit_from(&args[1], &search.area.unit))
+    return 0
 
 
-cdef bint box_from(const Arg *args, Search *search) noexcept nogil:
-    search.area.box = True
-    search.has_shape = True
-    return (number_from(&args[0], &search.area.width) and search.area.width >= 0
-            and number_from(&args[1], &search.area.height) and search.area.height >= 0
-            and unit_from(&args[2], &search.area.unit))
+cdef int parse_box(const Arg *args, Search *search) except -1:
+    if not number_from(&args[0], &search.area.width):
+        raise CommandError(WIDTH)
+    if not number_from(&args[1], &search.area.height):
+        raise CommandError(HEIGHT)
+    if search.area.width < 0 or search.area.height < 0:
+        raise CommandError(BOX_NEGATIVE)
+    search.area.unit = unit_from(&args[2])
+    search.has_shape = search.area.box = True
+    return 0
 
 
-cdef bint options_from(const Argv *argv, uint32_t at, bint searches, bint stores,
-                       Search *search) noexcept nogil:
-    """The options from args[at] on. searches: those of GEOSEARCH too. False: decline."""
+cdef int centre_on(const Arg *member, Search *search) except -1:
+    cdef double score
+    search.from_member = True
+    if search.exists:
+        if not sorted_find(&search.source, member.data, member.length, &score, NULL):
+            raise CommandError(NO_MEMBER)
+        position(score, &search.area.longitude, &search.area.latitude)
+    return 0
+
+
+cdef int parse_options(const Argv *argv, uint32_t at, bint searches, bint stores,
+                       Search *search) except -1:
+    """The options from args[at] on. `searches`: those of GEOSEARCH, rather than GEORADIUS."""
     cdef const Arg *option
     cdef uint32_t left
     while at < argv.argc:
         option = &argv.args[at]
         left = argv.argc - at - 1
         at += 1
-        if searches and left > 1 and not search.has_centre and is_word(option, b"fromlonlat", 10):
-            if not position_from(&argv.args[at], &search.area.longitude, &search.area.latitude):
-                return False
-            search.has_centre = True
+        if searches and left > 1 and not search.from_member and is_word(option, b"fromlonlat", 10):
+            require_position(option + 1, &search.area.longitude, &search.area.latitude)
+            search.from_position = True
             at += 2
-        elif searches and left and not search.has_centre and is_word(option, b"frommember", 10):
-            search.member = &argv.args[at]
-            search.has_centre = True
+        elif searches and left and not search.from_position and is_word(option, b"frommember", 10):
+            centre_on(option + 1, search)
             at += 1
-        elif searches and left > 1 and not search.has_shape and is_word(option, b"byradius", 8):
-            if not circle_from(&argv.args[at], search):
-                return False
+        elif searches and left > 1 and not search.area.box and is_word(option, b"byradius", 8):
+            parse_circle(option + 1, search)
             at += 2
-        elif searches and left > 2 and not search.has_shape and is_word(option, b"bybox", 5):
-            if not box_from(&argv.args[at], search):
-                return False
+        elif (searches and left > 2 and (search.area.box or not search.has_shape)
+              and is_word(option, b"bybox", 5)):
+            parse_box(option + 1, search)
             at += 3
         elif is_word(option, b"asc", 3):
             search.sort = SORT_ASC
         elif is_word(option, b"desc", 4):
             search.sort = SORT_DESC
         elif left and is_word(option, b"count", 5):
-            if not parse_int64(argv.args[at].data, argv.args[at].length, &search.count):
-                return False
+            search.count = integer_from(option + 1, NULL)
             if search.count <= 0:
-                return False
+                raise CommandError(COUNT)
             at += 1
         elif is_word(option, b"any", 3):
             search.any_ = True
-        elif stores and is_word(option, b"storedist", 9):
-            search.store_distance = True
-        elif stores:
-            return False
         elif is_word(option, b"withdist", 8):
             search.with_distance = True
         elif is_word(option, b"withhash", 8):
             search.with_hash = True
         elif is_word(option, b"withcoord", 9):
             search.with_position = True
+        elif stores and searches and is_word(option, b"storedist", 9):
+            search.store_distance = True
+        elif stores and not searches and left and (
+                is_word(option, b"store", 5) or is_word(option, b"storedist", 9)):
+            search.store_distance = is_word(option, b"storedist", 9)
+            search.target = option + 1
+            at += 1
         else:
-            return False
-    return search.has_centre and search.has_shape and (not search.any_ or search.count != 0)
+            raise CommandError(SYNTAX)
+    if search.target != NULL and (search.with_distance or search.with_hash or search.with_position):
+        raise CommandError(
+            STORE_SHOWS % (b"GEOSEARCHSTORE" if searches else b"STORE option in GEORADIUS"))
+    if searches and not (search.from_member or search.from_position):
+        raise CommandError(ONE_CENTRE % quoted(arg_bytes(&argv.args[0])))
+    if searches and not search.has_shape:
+        raise CommandError(ONE_SHAPE % quoted(arg_bytes(&argv.args[0])))
+    if search.any_ and not search.count:
+        raise CommandError(ANY)
+    return 0
 
 
-cdef bint centre_from_member(const SortedSet *set, Search *search) noexcept nogil:
-    """Set the centre to that of the member. False: there is no such one."""
-    cdef double score
-    if search.member == NULL:
-        return True
-    if not sorted_find(set, search.member.data, search.member.length, &score, NULL):
-        return False
-    position(score, &search.area.longitude, &search.area.latitude)
-    return True
-
-
-cdef int reply_no_member(Buffer *out) noexcept nogil:
-    reply_error(out, no_member, no_member_length)
-    return NATIVE_DONE
-
-
-cdef int show(Shard *shard, const Argv *argv, Buffer *out, Search *search) noexcept:
-    """Reply with what a search finds."""
-    cdef SortedSet set
-    cdef Places places
-    cdef Place *place
-    cdef bint right
+cdef void reply_places(Shard *shard, const Search *search, const Places *places,
+                       Buffer *out) noexcept:
+    cdef const Place *place
     cdef uint64_t i
     cdef int shown = 1 + search.with_distance + search.with_hash + search.with_position
-    cdef Entry *entry = sorted_open(shard.store, &argv.key, False, &set, &right)
-    if unlikely(not right):
-        return reply_wrong_type(out)
-    if entry == NULL:
-        buffer_append(out, b"*0\r\n", 4)
-        return NATIVE_DONE
-    if unlikely(not centre_from_member(&set, search)):
-        return reply_no_member(out)
-    places.items = places.kept
-    places.count = 0
-    places.size = FOUND_KEPT
-    look_around(search, &set, &places)
     reply_header(out, c"*", <int64_t>places.count)
     for i in range(places.count):
         place = &places.items[i]
@@ -523,8 +534,6 @@ cdef int show(Shard *shard, const Argv *argv, Buffer *out, Search *search) noexc
             reply_integer(out, <int64_t>place.score)
         if search.with_position:
             reply_position(out, shard.resp, place.spot.longitude, place.spot.latitude)
-    places_free(&places)
-    return NATIVE_DONE
 
 
 cdef void keep(Shard *shard, const Key *target, Places *places) noexcept:
@@ -544,84 +553,92 @@ cdef void keep(Shard *shard, const Key *target, Places *places) noexcept:
     sorted_keep(shard.store, target, NULL, &fresh)
 
 
-cdef int geosearchstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef Search search
-    cdef SortedSet set
-    cdef Places places
-    cdef Key source
-    cdef Entry *entry
-    cdef bint right
+cdef void store_places(Shard *shard, const Search *search, Places *places, Event event) noexcept:
+    cdef Key target
     cdef uint64_t i
-    memset(&search, 0, sizeof(search))
-    if not options_from(argv, 3, True, True, &search):
-        return NATIVE_DECLINED
-    key_at(shard, &argv.args[2], &source)
-    entry = sorted_open(shard.store, &source, False, &set, &right)
-    if unlikely(not right):
-        return reply_wrong_type(out)
+    key_at(shard, search.target, &target)
+    if search.store_distance:
+        for i in range(places.count):
+            places.items[i].score = places.items[i].spot.metres / search.area.unit
+    if places.count:
+        keep(shard, &target, places)
+        shard_changed(shard, &target, event, places.count)
+    elif store_clear(shard.store, &target):
+        shard_changed(shard, &target, EVENT_DEL, 1)
+
+
+cdef int run_search(Shard *shard, const Search *search, Event event, Buffer *out) noexcept:
+    cdef Places places
     places.items = places.kept
     places.count = 0
     places.size = FOUND_KEPT
-    if entry != NULL:
-        if unlikely(not centre_from_member(&set, &search)):
-            return reply_no_member(out)
-        look_around(&search, &set, &places)
-    if places.count:
-        if search.store_distance:
-            for i in range(places.count):
-                places.items[i].score = places.items[i].spot.metres / search.area.unit
-        keep(shard, &argv.key, &places)
-        shard_changed(shard, &argv.key, EVENT_GEOSEARCHSTORE, places.count)
-    elif store_clear(shard.store, &argv.key):
-        shard_changed(shard, &argv.key, EVENT_DEL, 1)
-    reply_integer(out, <int64_t>places.count)
+    if search.exists:
+        look_around(search, &search.source, &places)
+    if search.target == NULL:
+        reply_places(shard, search, &places, out)
+    else:
+        store_places(shard, search, &places, event)
+        reply_integer(out, <int64_t>places.count)
     places_free(&places)
     return NATIVE_DONE
 
 
-cdef int geosearch(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int geosearch(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef Search search
-    memset(&search, 0, sizeof(search))
-    if not options_from(argv, 2, True, False, &search):
-        return NATIVE_DECLINED
-    return show(shard, argv, out, &search)
+    open_search(shard, &argv.key, &search)
+    parse_options(argv, 2, True, False, &search)
+    return run_search(shard, &search, EVENT_GEOSEARCHSTORE, out)
 
 
-cdef int georadius(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    """GEORADIUS and GEORADIUS_RO: STORE is no option here, so that it is declined."""
+cdef int geosearchstore(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef Search search
-    memset(&search, 0, sizeof(search))
-    search.has_centre = True
-    if not position_from(&argv.args[2], &search.area.longitude, &search.area.latitude):
-        return NATIVE_DECLINED
-    if not circle_from(&argv.args[4], &search):
-        return NATIVE_DECLINED
-    if not options_from(argv, 6, False, False, &search):
-        return NATIVE_DECLINED
-    return show(shard, argv, out, &search)
+    cdef Key source
+    key_at(shard, &argv.args[2], &source)
+    open_search(shard, &source, &search)
+    search.target = &argv.args[1]
+    parse_options(argv, 3, True, True, &search)
+    return run_search(shard, &search, EVENT_GEOSEARCHSTORE, out)
 
 
-cdef int georadiusbymember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int search_radius(Shard *shard, const Argv *argv, Buffer *out, bint by_member,
+                       bint stores) except -1:
     cdef Search search
-    memset(&search, 0, sizeof(search))
-    search.has_centre = True
-    search.member = &argv.args[2]
-    if not circle_from(&argv.args[3], &search):
-        return NATIVE_DECLINED
-    if not options_from(argv, 5, False, False, &search):
-        return NATIVE_DECLINED
-    return show(shard, argv, out, &search)
+    open_search(shard, &argv.key, &search)
+    if not by_member:
+        require_position(&argv.args[2], &search.area.longitude, &search.area.latitude)
+        parse_circle(&argv.args[4], &search)
+    elif search.exists:
+        centre_on(&argv.args[2], &search)
+        parse_circle(&argv.args[3], &search)
+    parse_options(argv, 5 if by_member else 6, False, stores, &search)
+    return run_search(shard, &search, EVENT_GEORADIUSSTORE, out)
+
+
+cdef int georadius(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return search_radius(shard, argv, out, by_member=False, stores=True)
+
+
+cdef int georadius_ro(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return search_radius(shard, argv, out, by_member=False, stores=False)
+
+
+cdef int georadiusbymember(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return search_radius(shard, argv, out, by_member=True, stores=True)
+
+
+cdef int georadiusbymember_ro(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return search_radius(shard, argv, out, by_member=True, stores=False)
 
 
 def register(NativeLane lane):
     """Add this family's native handlers to a shard's lane."""
-    lane.add("GEOADD", geoadd)
+    add_with_context(lane, "GEOADD", geoadd)
     lane.add("GEOPOS", geopos)
     lane.add("GEOHASH", geohash)
-    lane.add("GEODIST", geodist)
-    lane.add("GEOSEARCH", geosearch)
-    lane.add("GEOSEARCHSTORE", geosearchstore)
-    lane.add("GEORADIUS", georadius)
-    lane.add("GEORADIUS_RO", georadius)
-    lane.add("GEORADIUSBYMEMBER", georadiusbymember)
-    lane.add("GEORADIUSBYMEMBER_RO", georadiusbymember)
+    add_with_context(lane, "GEODIST", geodist)
+    add_with_context(lane, "GEOSEARCH", geosearch)
+    add_with_context(lane, "GEOSEARCHSTORE", geosearchstore)
+    add_with_context(lane, "GEORADIUS", georadius)
+    add_with_context(lane, "GEORADIUS_RO", georadius_ro)
+    add_with_context(lane, "GEORADIUSBYMEMBER", georadiusbymember)
+    add_with_context(lane, "GEORADIUSBYMEMBER_RO", georadiusbymember_ro)

@@ -2,24 +2,27 @@
 
 from libc.math cimport isfinite
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdlib cimport free
 from libc.string cimport memset
-from posix.strings cimport strncasecmp
 
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport likely, unlikely
-from protocol.numbers cimport format_long_double, parse_int64, parse_long_double
+from protocol.numbers cimport format_long_double, parse_long_double
 from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
 from shards.commands.arguments_native cimport fail, fail_arity, read_integer
-from shards.commands.common_native cimport draws_too_much
 from shards.commands.hash_access cimport (
     MISSING, OPENED, WRONG, Opened, open_to_read, open_to_write, reply_field, save, save_deletion,
     set_all,
 )
+from shards.commands.drawing cimport (
+    SPARSE_SHARE, Seen, read_draws, reply_draws, seen_add, seen_new,
+)
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.effects cimport log_argument
 from shards.lane.events cimport EVENT_HINCRBY, EVENT_HINCRBYFLOAT, EVENT_HSET
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_log,
-    shard_log_arg, shard_logs,
+    NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_log, shard_log_arg, shard_logs,
 )
 from shards.keyspace.keyspace cimport ENCODING_HT, Entry, store_random
 from shards.types.hash cimport (
@@ -30,8 +33,6 @@ from shards.types.hash cimport (
 
 
 cdef enum:
-    DRAWN_MAX = 128         # HRANDFIELD of more fields is Python's
-    SPARSE_SHARE = 3        # so many times fewer fields than there are: they are drawn one by one
     LONG_DOUBLE_BYTES_MAX = 5 * 1024
 
 cdef enum Part:             # of a pair
@@ -299,41 +300,37 @@ cdef void reply_sample(Shard *shard, const Hash *hash, uint64_t count, bint with
 
 cdef void reply_few(Shard *shard, const Hash *hash, uint64_t count, bint with_values,
                     Buffer *out) noexcept nogil:
-    """So many different fields of a dict that has SPARSE_SHARE times more. Expected O(count^2)"""
-    cdef HashItem items[DRAWN_MAX]
-    cdef uint64_t drawn = 0, i
-    while drawn < count:
-        hash_random(hash, store_random(shard.store), &items[drawn])
-        i = 0
-        while items[i].field != items[drawn].field:
-            i += 1
-        if i == drawn:
-            reply_drawn(shard, &items[drawn], with_values, out)
-            drawn += 1
+    """So many different fields of a dict that has SPARSE_SHARE times more. Expected O(count)"""
+    cdef HashItem item
+    cdef Seen seen = seen_new(count)
+    while count:
+        hash_random(hash, store_random(shard.store), &item)
+        if seen_add(&seen, item.field):
+            reply_drawn(shard, &item, with_values, out)
+            count -= 1
+    free(seen.slots)
 
 
-cdef int hrandfield(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    """All that Redis would not refuse, up to DRAWN_MAX fields."""
+cdef uint64_t draw(Shard *shard, const void *hash, uint64_t count, bint with_values,
+                   Buffer *out) noexcept nogil:
+    cdef HashItem item
+    cdef uint64_t size = 0
+    for _ in range(count):
+        hash_random(<const Hash *>hash, store_random(shard.store), &item)
+        reply_drawn(shard, &item, with_values, out)
+        size += item.field_length + item.value_length
+    return size
+
+
+cdef int hrandfield(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef Hash hash
     cdef HashItem item
     cdef Opened opened
-    cdef const Arg *word
     cdef int64_t count = 0
     cdef uint64_t length
     cdef bint with_values = argv.argc == 4
-    if argv.argc > 4:
-        return NATIVE_DECLINED
-    if argv.argc > 2:
-        if not parse_int64(argv.args[2].data, argv.args[2].length, &count):
-            return NATIVE_DECLINED
-        if count < -DRAWN_MAX or count > DRAWN_MAX:
-            return NATIVE_DECLINED
-        if count < 0 and draws_too_much(shard, argv, -count):
-            return NATIVE_DECLINED
-    if with_values:
-        word = &argv.args[3]
-        if word.length != 10 or strncasecmp(word.data, b"withvalues", 10) != 0:
-            return NATIVE_DECLINED
+    if not read_draws(argv, b"withvalues", &count, out):
+        return NATIVE_DONE
     opened = open_to_read(shard, argv, out, &hash)
     if unlikely(opened == WRONG):
         return NATIVE_DONE
@@ -345,16 +342,10 @@ cdef int hrandfield(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             reply_bulk(out, item.field, item.field_length)
         return NATIVE_DONE
     length = hash_length(&hash) if opened == OPENED else 0
-    if length == 0:
-        count = 0
-    elif count > 0 and <uint64_t>count > length:
-        count = <int64_t>length
-    reply_header(out, c"*", (-count if count < 0 else count)
-                 * (2 if with_values and shard.resp == 2 else 1))
-    while count < 0:
-        hash_random(&hash, store_random(shard.store), &item)
-        reply_drawn(shard, &item, with_values, out)
-        count += 1
+    if length and count < 0:
+        return reply_draws(ctx, shard, argv, draw, &hash, <uint64_t>-count, out)
+    count = min(count, <int64_t>length) if length else 0
+    reply_header(out, c"*", 2 * count if with_values and shard.resp == 2 else count)
     if count > 0:
         if hash.encoding != ENCODING_HT or <uint64_t>count * SPARSE_SHARE > length:
             reply_sample(shard, &hash, <uint64_t>count, with_values, out)
@@ -378,5 +369,5 @@ def register(NativeLane lane):
     lane.add("HSTRLEN", hstrlen)
     lane.add("HDEL", hdel)
     lane.add("HINCRBY", hincrby)
-    lane.add("HRANDFIELD", hrandfield)
+    add_with_context(lane, "HRANDFIELD", hrandfield)
     lane.add("HINCRBYFLOAT", hincrbyfloat)

@@ -36,8 +36,8 @@ from shards.inspect.digest import of_database
 from shards.inspect.hashtables import pack as pack_figures
 from shards.inspect.layout import table_figures
 from shards.lane.context import NeedKeys
-from shards.lane.effects import NO_EVENT, TO_AOF, TO_REPLICAS
-from shards.views.list import ListView
+from shards.lane.effects import TO_AOF
+from shards.lane.native_only import native_only
 from shards.views.stream import LOWEST, StreamView
 
 if TYPE_CHECKING:
@@ -214,22 +214,12 @@ def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
-def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def put() -> None:
     """Store a speculative command's result: key, parcel (empty: delete), number of changes. O(N)
 
     With OVERWRITE the key does not count as new, so blocked clients are not woken, as in Redis.
     """
-    _, key, parcel, changes, *overwrites = args
-    if not overwrites:
-        ctx.clear(key)
-    unpack(ctx, key, parcel)
-    if ctx.logs:
-        ctx.propagate(as_restore(ctx, key))
-    if changes == b"0":
-        ctx.notify(key, NO_EVENT)
-    else:
-        ctx.changed(key, NO_EVENT, int(changes))
-    reply.ok()
 
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
@@ -354,38 +344,23 @@ def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 @command("SHARDIS.POP", arity=3, flags=WRITES, keys=Keys(1, flags="RW ACCESS DELETE"))
-def pop(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pop() -> None:
     """Pop the element that a move has pushed on another shard: key, LEFT or RIGHT. O(1)
 
     The change was counted where the element went.
     """
-    source = ListView.open(ctx, args[1], write=True)
-    at_head = args[2] == b"LEFT"
-    source.pop(not at_head)
-    ctx.propagate([b"LPOP" if at_head else b"RPOP", args[1]])
-    ctx.notify(args[1], b"lpop" if at_head else b"rpop")
-    if not len(source):
-        ctx.notify(args[1], b"del")
-    reply.ok()
 
 
 @command("SHARDIS.PART", arity=-3, flags=WRITES)
-def part_of_command(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def part_of_command() -> None:
     """Mark a shard's place in a cross-shard command that replicas get as a whole. O(the write)
 
     Arguments: the command's sequence number in its transaction, its RESP or nothing, and this
     shard's write, if any. Only the AOF gets that write. The merger of the replication stream
     replaces the marks by the command, unless the write that carried it has changed nothing.
     """
-    name, sequence, whole, *write = args
-    changes = ctx.keyspace.changes
-    if write:
-        with ctx.effects.only(TO_AOF):
-            ctx.runner.run_arguments(write, reply)
-    else:
-        reply.ok()
-    with ctx.effects.only(TO_REPLICAS):
-        ctx.propagate([name, sequence, whole if ctx.keyspace.changes != changes else b""])
 
 
 @command(

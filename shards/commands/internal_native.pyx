@@ -1,38 +1,42 @@
 """Internal commands that run at high rates: the writes of a batch, and key counts for INFO."""
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t
+from persistence.rdb.dump import as_restore
+from shards.lane.effects import TO_AOF
+
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from actors.ipc.live_counts cimport Record
 from persistence.migration.parcel cimport parcel_put
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.numbers cimport parse_int64
-from protocol.reply cimport reply_bulk
+from protocol.reply cimport Reply, reply_bulk
 from shards.keyspace.census cimport count_database
 from shards.keyspace.keyspace cimport TYPE_LIST, Entry, entry_type, store_write
 from shards.keyspace.store cimport store_clear
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
 from shards.lane.effects cimport effects_changed
 from shards.lane.events cimport EVENT_DEL, EVENT_LPOP, EVENT_NONE, EVENT_RPOP
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_log, shard_log_arg,
-    shard_logs, shard_notify,
+    NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_log, shard_log_arg, shard_logs, shard_notify,
 )
 from shards.lane.marks cimport log_mark
 from shards.types.list cimport List, list_pop
 from shards.views.list cimport list_keep_rest, list_of
 
 
-cdef int put(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int put(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef const Arg *parcel = &argv.args[2]
     cdef int64_t changes = 0
-    if shard_logs(shard):
-        if parcel.length:
-            return NATIVE_DECLINED
-        shard_log(shard, 2, b"DEL", 3)
-        shard_log_arg(shard, &argv.args[1])
     parse_int64(argv.args[3].data, argv.args[3].length, &changes)
     if argv.argc == 4:      # without OVERWRITE
         store_clear(shard.store, &argv.key)
     parcel_put(shard.store, &argv.key, <const uint8_t *>parcel.data, parcel.length)
+    if shard_logs(shard) and parcel.length:
+        ctx.propagate(as_restore(ctx, arg_bytes(&argv.args[1])))
+    elif shard_logs(shard):
+        shard_log(shard, 2, b"DEL", 3)
+        shard_log_arg(shard, &argv.args[1])
     effects_changed(shard.store, &argv.key, EVENT_NONE, changes)
     buffer_append(out, b"+OK\r\n", 5)
     return NATIVE_DONE
@@ -58,12 +62,21 @@ cdef int pop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int mark(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    if argv.argc > 3:       # with a write
-        return NATIVE_DECLINED
+cdef int mark(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef const Arg *sequence = &argv.args[1]
+    cdef const Arg *whole = &argv.args[2]
+    cdef uint64_t changes = shard.store.changes
+    cdef Reply reply
+    if argv.argc > 3:
+        reply = Reply(shard.resp)
+        reply.out = out
+        with ctx.effects.only(TO_AOF):
+            ctx.runner.run_arguments(arg_list(argv, 3), reply)
+    else:
+        buffer_append(out, b"+OK\r\n", 5)
     if shard_logs(shard):
-        log_mark(shard.store, shard.database, argv.args[1].data, argv.args[1].length, b"", 0)
-    buffer_append(out, b"+OK\r\n", 5)
+        log_mark(shard.store, shard.database, sequence.data, sequence.length, whole.data,
+                 whole.length if shard.store.changes != changes else 0)
     return NATIVE_DONE
 
 
@@ -82,7 +95,7 @@ cdef int key_counts(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 
 def register(NativeLane lane):
-    lane.add("SHARDIS.PUT", put)
+    add_with_context(lane, "SHARDIS.PUT", put)
     lane.add("SHARDIS.POP", pop)
-    lane.add("SHARDIS.PART", mark)
+    add_with_context(lane, "SHARDIS.PART", mark)
     lane.add("SHARDIS.KEYCOUNTS", key_counts)

@@ -9,6 +9,7 @@ from protocol.errors import bad_subcommand, unknown_subcommand
 from protocol.glob import matching
 from protocol.help import help_reply
 from protocol.slots import key_slot
+from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -32,17 +33,15 @@ HELP: Final = (
 
 
 @command("PUBLISH", arity=3, flags=PUBLISHES)
-def publish(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def publish() -> None:
     """Send a message to a channel's subscribers. O(N + M) for N patterns and M receivers."""
-    reply.integer(ctx.channels.send(args[1], args[2]))
-    ctx.effects.published()
 
 
 @command("SPUBLISH", arity=3, flags=PUBLISHES, keys=Keys(1, flags="not_key"), route_at=1)
-def spublish(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def spublish() -> None:
     """Send a message to a shard channel's subscribers. O(N) for N receivers."""
-    reply.integer(ctx.channels.send(args[1], args[2], sharded=True))
-    ctx.effects.published()
 
 
 @command("PUBSUB", arity=-2)

@@ -13,14 +13,11 @@ from protocol.glob import match
 from protocol.help import help_reply
 from protocol.strategies import FanOut
 from shards.commands.propagation import propagate_libraries
+from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from shards.lane.context import Context
-
-DIGEST = 1
-READ_ONLY = 2
-FUNCTION = 4
 
 CALLS: dict[str, Any] = {"arity": -3, "acl": ("SCRIPTING",)}
 COMMON = F.NOSCRIPT | F.SKIP_MONITOR | F.NO_MANDATORY_KEYS | F.STALE
@@ -32,39 +29,39 @@ UNKNOWN_USE = "We cannot tell how the keys will be used so we assume the worst, 
 
 
 @command("EVAL", keys=replace(ANY_KEYS, notes=UNKNOWN_USE + "RW and UPDATE"), **WRITES)
-def evaluate(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def evaluate() -> None:
     """Run a script. Its cost is its own."""
-    ctx.scripts.run(args, 0, reply)
 
 
 @command("EVALSHA", keys=ANY_KEYS, **WRITES)
-def evaluate_digest(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def evaluate_digest() -> None:
     """Run a known script. Its cost is its own."""
-    ctx.scripts.run(args, DIGEST, reply)
 
 
 @command("EVAL_RO", keys=replace(READ_KEYS, notes=UNKNOWN_USE + "RO and ACCESS"), **READS)
-def evaluate_read_only(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def evaluate_read_only() -> None:
     """Run a script that may not write. Its cost is its own."""
-    ctx.scripts.run(args, READ_ONLY, reply)
 
 
 @command("EVALSHA_RO", keys=READ_KEYS, **READS)
-def evaluate_digest_read_only(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def evaluate_digest_read_only() -> None:
     """Run a known script that may not write. Its cost is its own."""
-    ctx.scripts.run(args, DIGEST | READ_ONLY, reply)
 
 
 @command("FCALL", keys=replace(ANY_KEYS, notes=UNKNOWN_USE + "RW and UPDATE"), **WRITES)
-def call_function(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def call_function() -> None:
     """Call a function of a library. Its cost is its own."""
-    ctx.scripts.run(args, FUNCTION, reply)
 
 
 @command("FCALL_RO", keys=replace(READ_KEYS, notes=UNKNOWN_USE + "RO and ACCESS"), **READS)
-def call_function_read_only(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def call_function_read_only() -> None:
     """Call a function that may not write. Its cost is its own."""
-    ctx.scripts.run(args, FUNCTION | READ_ONLY, reply)
 
 
 @command("SCRIPT", arity=-2)

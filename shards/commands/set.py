@@ -2,21 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from protocol.commands import F, Keys, command
-from protocol.errors import SYNTAX, CommandError
 from protocol.replies import elements
 from protocol.strategies import Compute, InPlace, Move, Nondeterministic, Selection
-from shards.arguments.options import INT64_MAX, int64
-from shards.commands.drawing import NOT_A_COUNT, check_count, drawn
 from shards.lane.native_only import native_only
-from shards.views.set import SetView
-
-if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from shards.lane.context import Context
-
 
 READ = Keys(1, flags="RO access")
 SOURCES = Keys(1, -1, flags="RO access")
@@ -122,28 +111,12 @@ def spop() -> None:
     keys=READ,
     tips=("nondeterministic_output",),
 )
-def srandmember(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def srandmember() -> None:
     """Return members of a set chosen by chance. O(N) for N of them.
 
     A positive count asks for different members, a negative one for as many draws.
     """
-    if len(args) > 3:
-        raise CommandError(SYNTAX)
-    if len(args) == 2:
-        reply.bulk_or_null(SetView.open(ctx, args[1]).random())
-        return
-    count = int64(args[2])
-    if count < -INT64_MAX:
-        raise CommandError(NOT_A_COUNT % (-INT64_MAX, INT64_MAX))
-    view = SetView.open(ctx, args[1])
-    if count >= 0 or not view.exists:
-        reply.bulks(view.sample(max(count, 0)))
-        return
-    check_count(ctx, count)
-    reply.array(-count)
-    for members in drawn(ctx, reply, -count, view.draw, len):
-        for member in members:
-            reply.bulk(member)
 
 
 @command(

@@ -1,16 +1,18 @@
 """Native handlers of the commands that set.py declares, except SSCAN."""
 
-from libc.stdint cimport INT64_MIN, int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport strlen
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport likely, unlikely
-from protocol.numbers cimport parse_int64
 from protocol.reply cimport (
     reply_bulk, reply_bulk_integer, reply_header, reply_integer, reply_null,
 )
 from shards.commands.arguments_native cimport fail, fail_syntax, read_at_least, read_count
-from shards.commands.common_native cimport draws_too_much, is_word, reply_wrong_type
+from shards.commands.common_native cimport is_word, reply_wrong_type
+from shards.commands.drawing cimport read_draws, reply_draws
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.events cimport (
     EVENT_DEL, EVENT_SADD, EVENT_SDIFFSTORE, EVENT_SINTERSTORE, EVENT_SPOP, EVENT_SREM,
     EVENT_SUNIONSTORE, Event,
@@ -18,15 +20,15 @@ from shards.lane.events cimport (
 from shards.lane.deletions cimport LAZY_SERVER_DEL, deletion_name
 from shards.lane.effects cimport log_argument, log_number
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_notify,
-    key_at, shard_log, shard_log_arg, shard_logs,
+    NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_notify, key_at, shard_log,
+    shard_log_arg, shard_logs,
 )
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, TYPE_SET, Entry, Key, entry_type, store_delete, store_drop_if_empty, store_random,
     store_read, store_set_value, store_write,
 )
 from shards.keyspace.store cimport store_clear
-from shards.types.listpack cimport Element
+from shards.types.listpack cimport Element, element_text
 from shards.types.set cimport (
     Set, set_add, set_draw, set_free, set_has, set_length, set_make, set_pop, set_random,
     set_remove, set_sample, set_visit, set_will_grow,
@@ -36,6 +38,10 @@ from shards.views.set cimport set_load, set_save
 
 cdef enum:
     LOGGED_MEMBERS_MAX = 1024   # in each SREM that SPOP logs
+
+cdef struct Drawn:
+    Buffer *out
+    uint64_t size               # of the members so far
 
 cdef enum Operation:
     UNION
@@ -156,11 +162,6 @@ cdef int smembers(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef inline bint count_from(const Argv *argv, int64_t *count) noexcept nogil:
-    """The count of SRANDMEMBER; False if it is none, or there is more after it."""
-    return argv.argc == 3 and parse_int64(argv.args[2].data, argv.args[2].length, count)
-
-
 cdef struct Popping:
     Shard *shard
     const Arg *key
@@ -236,17 +237,32 @@ cdef int spop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int srandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef void reply_drawn(void *context, const Element *member) noexcept nogil:
+    cdef char scratch[24]
+    cdef size_t n
+    cdef const char *text = element_text(member, scratch, &n)
+    reply_bulk((<Drawn *>context).out, text, n)
+    (<Drawn *>context).size += n
+
+
+cdef uint64_t draw(Shard *shard, const void *set, uint64_t count, bint with_values,
+                   Buffer *out) noexcept nogil:
+    cdef Drawn drawn = Drawn(out, 0)
+    set_draw(<const Set *>set, count, store_random(shard.store), reply_drawn, &drawn)
+    return drawn.size
+
+
+cdef int srandmember(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef Entry *entry
     cdef int64_t count = 1
     cdef uint64_t size
     cdef bint several = argv.argc > 2
     cdef Set set
     cdef Element member
-    if several and (not count_from(argv, &count) or count == INT64_MIN):
-        return NATIVE_DECLINED
-    if count < 0 and draws_too_much(shard, argv, -count):
-        return NATIVE_DECLINED
+    if argv.argc > 3:
+        return fail_syntax(out)
+    if not read_draws(argv, b"", &count, out):
+        return NATIVE_DONE
     entry = store_read(shard.store, &argv.key, True)
     if unlikely(entry != NULL and entry_type(entry) != TYPE_SET):
         return reply_wrong_type(out)
@@ -261,8 +277,7 @@ cdef int srandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         set_random(&set, store_random(shard.store), &member)
         reply_member(out, &member)
     elif count < 0:
-        reply_header(out, c"*", -count)
-        set_draw(&set, <uint64_t>-count, store_random(shard.store), reply_member, out)
+        reply_draws(ctx, shard, argv, draw, &set, <uint64_t>-count, out)
     else:
         size = set_length(&set)
         reply_header(out, c"*", count if <uint64_t>count < size else <int64_t>size)
@@ -435,7 +450,7 @@ def register(NativeLane lane):
     lane.add("SMEMBERS", smembers)
     lane.add("SINTER", sinter)
     lane.add("SPOP", spop)
-    lane.add("SRANDMEMBER", srandmember)
+    add_with_context(lane, "SRANDMEMBER", srandmember)
     lane.add("SMOVE", smove)
     lane.add("SINTERCARD", sintercard)
     lane.add("SUNION", sunion)

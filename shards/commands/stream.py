@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -14,64 +13,35 @@ from protocol.errors import (
     bad_subcommand,
     quoted,
     unknown_subcommand,
-    wrong_count,
 )
 from protocol.help import help_reply
-from protocol.numbers import parse_int64
 from protocol.reply import Reply
 from protocol.strategies import PerStream
-from shards.arguments.options import INT64_MAX, INT64_MIN, int64, word
-from shards.commands.stream_claims import watch
-from shards.commands.stream_producers import Producers, content_token
-from shards.commands.stream_references import POLICIES, References
+from shards.arguments.options import INT64_MAX, int64, word
+from shards.commands.stream_producers import Producers
 from shards.lane.effects import GROUP_STATE
-from shards.views.stream import HIGHEST, LOWEST, StreamView, fits, node_entries_max
-from shards.views.stream_search import idlest
+from shards.lane.native_only import native_only
+from shards.views.stream import HIGHEST, LOWEST, StreamView, interval_start, read_id, strict_id
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
     from shards.views.stream import StreamId
 
 UINT64_MAX = (1 << 64) - 1
-ID_TEXT_BYTES_MAX = 127
 READ_UNKNOWN = -1  # a group's entries_read when it can't be known
 ROUNDS_WITHOUT_CLAIM = 10  # how many pending entries XAUTOCLAIM looks at for each that it may claim
 CLAIM_COUNT = 100
 CLAIM_COUNT_MAX = INT64_MAX // 16
-TRIM_NODES = 100  # how many nodes' worth of entries an approximate trim may take at once
-TRIM_ENTRIES = 10_000  # the same without a limit of entries in a node
-TRIM_ENTRIES_MAX = 1_000_000
 INFO_ENTRIES = 10
-PRODUCER_OPTIONS = {b"IDMP": 2, b"IDMPAUTO": 1}  # and how many arguments they take
 
-# What Redis counts as a change, but tells nobody of.
-
-BAD_ID = b"ERR Invalid stream ID specified as stream command argument"
-BAD_START = b"ERR invalid start ID for the interval"
-BAD_END = b"ERR invalid end ID for the interval"
-ZERO_ID = b"ERR The ID specified in XADD must be greater than 0-0"
-LOW_ID = b"ERR The ID specified in XADD is equal or smaller than the target stream top item"
-EXHAUSTED = b"ERR The stream has exhausted the last possible ID, unable to add more items"
-TOO_LARGE = b"ERR Elements are too large to be stored"
-TWO_STRATEGIES = b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
-LIMIT_ALONE = b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
-LIMIT_EXACT = b"ERR syntax error, LIMIT cannot be used without the special ~ option"
-NO_STRATEGY = b"ERR syntax error, XTRIM must be called with a trimming strategy"
 NO_KEY_FOR_GROUP = (
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to "
     b"use the MKSTREAM option to create an empty stream automatically."
-)
-LAST_IN_GROUP = (
-    b"ERR The %s ID is meaningless in the context of XREADGROUP: you want to read the history of "
-    b"this consumer by specifying a proper ID, or use the > ID to get new messages. The %s ID "
-    b"would just return an empty result set."
 )
 NEW_WITHOUT_GROUP = (
     b"ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
     b"<consumer> option."
 )
-ONLY_IN_GROUP = b"ERR The %s option is only supported by XREADGROUP. You called XREAD instead."
-PRODUCER_WITH_ID = b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
 BUSY_GROUP = b"BUSYGROUP Consumer Group name already exists"
 
 READ = Keys(1, flags="RO access")
@@ -81,70 +51,15 @@ DELETE = Keys(1, flags="RW delete")
 
 # --- Ids ----------------------------------------------------------------------------------------
 
-LOOSE_NUMBER = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)\Z")
 
-
-def uint64(text: bytes) -> int | None:
-    """An unsigned number as Redis reads it: strictly as an int64, and then as strtoull does."""
-    if text.isdigit():
-        value = int(text)
-        return value if value <= UINT64_MAX else None
-    if parse_int64(text) is not None:  # a negative one
-        return None
-    match = LOOSE_NUMBER.match(text)
-    if match is None or int(match[2]) > UINT64_MAX:
-        return None
-    return -int(match[2]) & UINT64_MAX if match[1] == b"-" else int(match[2])
-
-
-def read_id(argument: bytes, missing: int = 0) -> StreamId | None:
-    """`ms-sequence`, or `ms` alone with a sequence of `missing`; None if it is neither."""
-    if len(argument) > ID_TEXT_BYTES_MAX:
-        return None
-    first, dash, second = argument.partition(b"\0")[0].partition(b"-")
-    ms = uint64(first)
-    sequence = uint64(second) if dash else missing
-    return None if ms is None or sequence is None else (ms, sequence)
-
-
-def strict_id(argument: bytes, missing: int = 0) -> StreamId:
-    """An id that is written out. Raises CommandError."""
-    id = read_id(argument, missing)
-    if id is None:
-        raise CommandError(BAD_ID)
-    return id
-
-
-def any_id(argument: bytes, missing: int = 0) -> StreamId:
+def any_id(argument: bytes) -> StreamId:
     """An id, or - and + for the lowest and the highest. Raises CommandError."""
-    if argument[:1] in (b"-", b"+") and len(text(argument)) == 1 and len(argument) <= 127:
-        return LOWEST if argument[:1] == b"-" else HIGHEST
-    return strict_id(argument, missing)
+    return strict_id(argument) if argument.startswith(b"(") else interval_start(argument)
 
 
 def text(argument: bytes) -> bytes:
     """An argument as C sees it."""
     return argument.partition(b"\0")[0]
-
-
-def interval_start(argument: bytes) -> StreamId:
-    """The first id of an interval; after a parenthesis, the one that is left out."""
-    if len(argument) < 2 or argument[:1] != b"(":
-        return any_id(argument)
-    ms, sequence = strict_id(argument[1:])
-    if (ms, sequence) == HIGHEST:
-        raise CommandError(BAD_START)
-    return (ms, sequence + 1) if sequence < UINT64_MAX else (ms + 1, 0)
-
-
-def interval_end(argument: bytes) -> StreamId:
-    """The last id of an interval, as interval_start."""
-    if len(argument) < 2 or argument[:1] != b"(":
-        return any_id(argument, UINT64_MAX)
-    ms, sequence = strict_id(argument[1:], UINT64_MAX)
-    if (ms, sequence) == LOWEST:
-        raise CommandError(BAD_END)
-    return (ms, sequence - 1) if sequence else (ms - 1, UINT64_MAX)
 
 
 def following(id: StreamId) -> StreamId:
@@ -162,166 +77,6 @@ def shown(id: StreamId) -> bytes:
 # --- Adding and trimming ------------------------------------------------------------------------
 
 
-@dataclass(slots=True)
-class Trimming:
-    """What XADD and XTRIM say about how much of a stream is to stay."""
-
-    length: int | None = None  # MAXLEN
-    id: StreamId | None = None  # MINID
-    whole_nodes: bool = False  # ~
-    limit: int = 0
-    create: bool = True  # XADD without NOMKSTREAM
-    threshold_at: int = 0  # the index of how many or which id are to stay
-    id_at: int = 0  # XADD: the index of the id
-    strategy_at: int = 0  # the index of MAXLEN or MINID
-    policy: bytes = b""  # KEEPREF, DELREF or ACKED
-    last_trimmed: StreamId | None = None  # set by a trim with DELREF or ACKED
-    producer_at: int = 0  # XADD: the index of IDMP or IDMPAUTO
-    producer: bytes = b""
-    token: bytes = b""  # IDMP's idempotent ID
-
-    @property
-    def is_rewritten(self) -> bool:
-        """Whether the result depends on the node layout, so that `logged` must be used."""
-        return self.whole_nodes or self.last_trimmed is not None
-
-    @property
-    def given(self) -> bool:
-        return self.length is not None or self.id is not None
-
-    def apply(self, view: StreamView) -> int:
-        """How many entries went."""
-        if self.policy in (b"DELREF", b"ACKED") and self.given:
-            references = References(view, self.policy)
-            count, self.last_trimmed = references.trim(self.length or 0, self.id, self.limit)
-            return count
-        if self.length is not None:
-            return view.trim_length(self.length, whole_nodes=self.whole_nodes, limit=self.limit)
-        if self.id is not None:
-            return view.trim_id(self.id, whole_nodes=self.whole_nodes, limit=self.limit)
-        return 0
-
-    def logged(self, view: StreamView, args: list[bytes]) -> list[bytes]:
-        """The call with an exact trim: how much an approximate one takes is a matter of nodes."""
-        words = list(args)
-        if self.whole_nodes:
-            words[self.threshold_at - 1] = b"="
-            if self.length is not None:
-                words[self.threshold_at] = b"%d" % view.length
-            else:
-                words[self.threshold_at] = shown(view.edge_id)
-        if self.last_trimmed is not None:
-            to_the_end = self.last_trimmed == HIGHEST
-            words[self.strategy_at] = b"MAXLEN" if to_the_end else b"MINID"
-            words[self.threshold_at] = b"0" if to_the_end else shown(following(self.last_trimmed))
-        return words
-
-
-def parse_producer(found: Trimming, args: list[bytes], index: int) -> int:
-    """Read IDMP or IDMPAUTO; returns the index of its last argument. Raises CommandError."""
-    option = word(args[index])
-    if found.producer:
-        raise CommandError(b"ERR syntax error, IDMP/IDMPAUTO specified multiple times")
-    found.producer_at, found.producer = index, args[index + 1]
-    if not found.producer:
-        raise CommandError(b"ERR syntax error, %s requires a non-empty producer ID" % option)
-    if option == b"IDMP":
-        found.token = args[index + 2]
-        if not found.token:
-            raise CommandError(b"ERR syntax error, IDMP requires a non-empty idempotent ID")
-    return index + PRODUCER_OPTIONS[option]
-
-
-def parse_trimming(ctx: Context, args: list[bytes], adding: bool) -> Trimming:
-    """Read the options of XADD, up to its id, or of XTRIM. Raises CommandError."""
-    found = Trimming()
-    limit_given = False
-    index = 2
-    while index < len(args):
-        option, more = word(args[index]), len(args) - 1 - index
-        if adding and option == b"*":
-            break
-        if option in (b"MAXLEN", b"MINID") and more:
-            if found.given:
-                raise CommandError(TWO_STRATEGIES)
-            found.whole_nodes = False
-            found.strategy_at = index
-            if more >= 2 and text(args[index + 1]) in (b"~", b"="):
-                found.whole_nodes = text(args[index + 1]) == b"~"
-                index += 1
-            index += 1
-            found.threshold_at = index
-            if option == b"MINID":
-                found.id = strict_id(args[index])
-            else:
-                found.length = int64(args[index])
-                if found.length < 0:
-                    raise CommandError(b"ERR The MAXLEN argument must be >= 0.")
-        elif option == b"LIMIT" and more:
-            index += 1
-            found.limit = int64(args[index])
-            if found.limit < 0:
-                raise CommandError(b"ERR The LIMIT argument must be >= 0.")
-            limit_given = True
-        elif option in POLICIES and not found.policy:
-            found.policy = option
-        elif adding and option == b"NOMKSTREAM":
-            found.create = False
-        elif adding and more >= PRODUCER_OPTIONS.get(option, len(args)):
-            index = parse_producer(found, args, index)
-        elif adding:
-            given_id(args[index])  # a word that is no option must be the id
-            if found.producer and not ctx.replaying:
-                raise CommandError(PRODUCER_WITH_ID)
-            break
-        else:
-            raise CommandError(SYNTAX)
-        index += 1
-    found.id_at = index
-    if found.limit and not found.given:
-        raise CommandError(LIMIT_ALONE)
-    if not adding and not found.given:
-        raise CommandError(NO_STRATEGY)
-    if ctx.replaying:  # the log has an exact trim, and the LIMIT that it went by
-        found.limit = 0
-        return found
-    if limit_given and not found.whole_nodes:
-        raise CommandError(LIMIT_EXACT)
-    if found.whole_nodes and not limit_given:
-        entries = TRIM_NODES * node_entries_max(ctx)
-        found.limit = min(entries, TRIM_ENTRIES_MAX) if entries > 0 else TRIM_ENTRIES
-    return found
-
-
-def given_id(argument: bytes) -> tuple[int | None, int | None]:
-    """The id of an XADD; None for what the server is to choose. Raises CommandError."""
-    if text(argument) == b"*":
-        return None, None
-    if len(argument) <= ID_TEXT_BYTES_MAX:
-        first, _, second = text(argument).partition(b"-")
-        if second == b"*":
-            ms = uint64(first)
-            if ms is None:
-                raise CommandError(BAD_ID)
-            return ms, None
-    return strict_id(argument)
-
-
-def new_id(ctx: Context, given: tuple[int | None, int | None], last: StreamId) -> StreamId:
-    """The id of a new entry after `last`. Raises CommandError."""
-    ms, sequence = given
-    if ms is None:
-        id = (ctx.now_ms, 0) if ctx.now_ms > last[0] else following(last)
-    elif sequence is None:
-        # The highest sequence has no next one: that is refused below.
-        id = (ms, min(last[1] + 1, UINT64_MAX) if ms == last[0] else 0)
-    else:
-        id = (ms, sequence)
-    if id <= last:
-        raise CommandError(LOW_ID)
-    return id
-
-
 @command(
     "XADD",
     arity=-5,
@@ -329,58 +84,9 @@ def new_id(ctx: Context, given: tuple[int | None, int | None], last: StreamId) -
     keys=replace(UPDATE, notes="UPDATE instead of INSERT because of the optional trimming feature"),
     tips=("nondeterministic_output",),
 )
-def xadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xadd() -> None:
     """Append an entry to a stream. O(1), and O(N) for N entries that are trimmed."""
-    trimming = parse_trimming(ctx, args, adding=True)
-    items = args[trimming.id_at + 1 :]
-    if len(items) < 2 or len(items) % 2:
-        raise wrong_count(b"xadd")
-    given = given_id(args[trimming.id_at])
-    if given == LOWEST:
-        raise CommandError(ZERO_ID)
-
-    key = args[1]
-    view = StreamView.open(ctx, key, write=True)
-    if view is None and not trimming.create:
-        reply.null()
-        return
-    token = trimming.producer and (trimming.token or content_token(items))
-    if token and view is not None and None in given:
-        producers = Producers(ctx, view, key)
-        original = producers.find(trimming.producer, token)
-        # Redis 8 propagates a new entry with its ID, and a duplicate with "*".
-        if original is not None or ctx.replaying:
-            producers.count_duplicate()
-            ctx.changed(key, GROUP_STATE)
-            reply.bulk(shown(original or view.last_id))
-            return
-    last = LOWEST if view is None else view.last_id
-    if last == HIGHEST:
-        raise CommandError(EXHAUSTED)
-    id = new_id(ctx, given, last)
-    if not fits(items):
-        raise CommandError(TOO_LARGE)
-    if view is None:
-        view = StreamView.open(ctx, key, create=True)
-        assert view is not None
-
-    view.append(id, items)
-    trimmed = trimming.apply(view)
-    if trimming.is_rewritten or None in given or token:
-        logged = trimming.logged(view, args)
-        if None in given:
-            logged[trimming.id_at] = shown(id)
-        if token:
-            del logged[trimming.producer_at : trimming.producer_at + (3 if trimming.token else 2)]
-        ctx.propagate(logged)
-    else:
-        ctx.propagate_raw()
-    if token:
-        Producers(ctx, view, key).add(trimming.producer, token, id)
-    ctx.changed(key, b"xadd")
-    if trimmed:
-        ctx.notify(key, b"xtrim")
-    reply.bulk(shown(id))
 
 
 @command(
@@ -390,19 +96,9 @@ def xadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=DELETE,
     tips=("nondeterministic_output",),
 )
-def xtrim(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xtrim() -> None:
     """Drop the oldest entries of a stream. O(N) for N entries that go."""
-    trimming = parse_trimming(ctx, args, adding=False)
-    view = StreamView.open(ctx, args[1], write=True)
-    trimmed = 0 if view is None else trimming.apply(view)
-    if trimmed:
-        assert view is not None
-        if trimming.is_rewritten:
-            ctx.propagate(trimming.logged(view, args))
-        else:
-            ctx.propagate_raw()
-        ctx.changed(args[1], b"xtrim", trimmed)
-    reply.integer(trimmed)
 
 
 @command(
@@ -412,12 +108,27 @@ def xtrim(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=DELETE,
 )
-def xdel(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xdel() -> None:
     """Delete entries of a stream by their ids. O(1) for each."""
-    view = StreamView.open(ctx, args[1], write=True)
-    deleted = 0 if view is None else view.delete([strict_id(arg) for arg in args[2:]])
-    ctx.changed(args[1], b"xdel", deleted)
-    reply.integer(deleted)
+
+
+@command("XDELEX", arity=-5, flags=F.WRITE | F.FAST, keys=DELETE, group="stream")
+@native_only
+def xdelex() -> None:
+    """Delete entries, with a policy for the groups that refer to them. O(groups) for each."""
+
+
+@command(
+    "XACKDEL",
+    arity=-6,
+    flags=F.WRITE | F.FAST,
+    keys=Keys(1, flags="RW update delete"),
+    group="stream",
+)
+@native_only
+def xackdel() -> None:
+    """Acknowledge entries in a group and delete them. O(groups) for each."""
 
 
 @command(
@@ -484,38 +195,9 @@ def xsetid(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=Keys(1, flags="RO"),
 )
-def xlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xlen() -> None:
     """Return how many entries a stream has, 0 for a missing key. O(1)."""
-    view = StreamView.open(ctx, args[1])
-    reply.integer(0 if view is None else view.length)
-
-
-def range_count(args: list[bytes]) -> int | None:
-    """The COUNT of an XRANGE, 0 if it is negative; None without it. Raises CommandError."""
-    count: int | None = None
-    index = 4
-    while index < len(args):
-        if word(args[index]) != b"COUNT" or index + 1 == len(args):
-            raise CommandError(SYNTAX)
-        count = int64(args[index + 1])
-        # Redis takes -1 for no count at all, but only where it is the default.
-        count = max(count, 0)
-        index += 2
-    return count
-
-
-def reply_interval(
-    ctx: Context, args: list[bytes], reply: Reply, first: bytes, last: bytes, reverse: bool
-) -> None:
-    low, high = interval_start(first), interval_end(last)
-    count = range_count(args)
-    view = StreamView.open(ctx, args[1])
-    if view is None:
-        reply.array(0)
-    elif count == 0:
-        reply.null_array()
-    else:
-        view.reply_range(reply, low, high, count or 0, reverse=reverse)
 
 
 @command(
@@ -524,9 +206,9 @@ def reply_interval(
     flags=F.READONLY,
     keys=READ,
 )
-def xrange(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xrange() -> None:
     """Return the entries of a stream between two ids. O(log(S) + N) for N entries out of S."""
-    reply_interval(ctx, args, reply, args[2], args[3], reverse=False)
 
 
 @command(
@@ -535,121 +217,9 @@ def xrange(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY,
     keys=READ,
 )
-def xrevrange(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xrevrange() -> None:
     """Return the entries between two ids, the last one first. O(log(S) + N) for N out of S."""
-    reply_interval(ctx, args, reply, args[3], args[2], reverse=True)
-
-
-@dataclass(slots=True)
-class Reading:
-    """The arguments of XREAD and XREADGROUP."""
-
-    keys: list[bytes]
-    ids: list[bytes]
-    count: int = 0  # 0: all
-    group: bytes | None = None
-    consumer: bytes = b""
-    acknowledged: bool = False  # NOACK
-    keys_at: int = 0  # the place of the first key
-    deadline_ms: int | None = None  # BLOCK; 0: none
-    idle_ms: int | None = None  # CLAIM
-
-
-def timeout_ms(ctx: Context, argument: bytes) -> int:
-    """What BLOCK is given. Raises CommandError."""
-    timeout = int64(argument, b"ERR timeout is not an integer or out of range")
-    if timeout < 0:
-        raise CommandError(b"ERR timeout is negative")
-    if timeout > INT64_MAX - ctx.now_ms:
-        raise CommandError(b"ERR timeout is out of range")
-    return timeout + ctx.now_ms if timeout else 0
-
-
-def wait(ctx: Context, args: list[bytes], reading: Reading, reply: Reply) -> None:
-    """Nothing is there: wait for it if that is wanted, or tell.
-
-    While it waits, `$` stands for the last entry that there was at the beginning.
-    """
-    end = reading.keys_at + len(reading.keys)
-    if reading.deadline_ms is not None and ctx.block(
-        b"stream",
-        reading.keys_at,
-        end,
-        reading.deadline_ms,
-        on_removal=reading.group is not None,
-        args=[*args[:end], *reading.ids] if reading.ids != args[end:] else None,
-    ):
-        return
-    reply.null_array()
-
-
-def parse_reading(ctx: Context, args: list[bytes], grouped: bool) -> Reading:
-    found = Reading([], [])
-    index = 1
-    while index < len(args):
-        option, more = word(args[index]), len(args) - 1 - index
-        if option == b"BLOCK" and more:
-            index += 1
-            found.deadline_ms = timeout_ms(ctx, args[index])
-        elif option == b"COUNT" and more:
-            index += 1
-            found.count = max(int64(args[index]), 0)
-        elif option == b"STREAMS" and more:
-            if more % 2:
-                raise CommandError(
-                    b"ERR Unbalanced '%s' list of streams: for each stream key an ID or '%s' "
-                    b"must be specified." % ((b"xreadgroup", b">") if grouped else (b"xread", b"$"))
-                )
-            middle = index + 1 + more // 2
-            found.keys_at = index + 1
-            found.keys, found.ids = args[index + 1 : middle], args[middle:]
-            break
-        elif option == b"GROUP" and more >= 2:
-            if not grouped:
-                raise CommandError(ONLY_IN_GROUP % b"GROUP")
-            found.group, found.consumer = args[index + 1], args[index + 2]
-            index += 2
-        elif option == b"CLAIM" and more:
-            if not grouped:
-                raise CommandError(ONLY_IN_GROUP % b"CLAIM")
-            index += 1
-            found.idle_ms = int64(
-                args[index], b"ERR min-idle-time is not an integer or out of range"
-            )
-            if found.idle_ms < 0:
-                raise CommandError(b"ERR min-idle-time must be a positive integer")
-        elif option == b"NOACK":
-            if not grouped:
-                raise CommandError(ONLY_IN_GROUP % b"NOACK")
-            found.acknowledged = True
-        else:
-            raise CommandError(SYNTAX)
-        index += 1
-    if not found.keys:
-        raise CommandError(SYNTAX)
-    if grouped and found.group is None:
-        raise CommandError(b"ERR Missing GROUP option for XREADGROUP")
-    return found
-
-
-def reply_streams(reply: Reply, count: int) -> None:
-    """The header of a reply of so many streams; each is a key and entries."""
-    if reply.resp == 2:
-        reply.array(count)
-    else:
-        reply.map(count)
-
-
-def reply_key(reply: Reply, key: bytes) -> None:
-    if reply.resp == 2:
-        reply.array(2)
-    reply.bulk(key)
-
-
-def look_again(ctx: Context, reading: Reading) -> None:
-    """Redis checks all keys before it looks at each once more, and counts both looks."""
-    for key in reading.keys:
-        ctx.exists(key, touch=True)
 
 
 @command(
@@ -659,35 +229,9 @@ def look_again(ctx: Context, reading: Reading) -> None:
     keys=Keys(1, -1, keyword="STREAMS", limit=2, flags="RO access"),
     cross=PerStream(),
 )
-def xread(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xread() -> None:
     """Return the entries of streams after given ids. O(log(S) + N) for N entries out of S."""
-    reading = parse_reading(ctx, args, grouped=False)
-    found: list[tuple[bytes, StreamView, StreamId]] = []
-    for at, (key, argument) in enumerate(zip(reading.keys, tuple(reading.ids), strict=True)):
-        view = StreamView.open(ctx, key)
-        if text(argument) == b"$":
-            reading.ids[at] = shown(LOWEST if view is None else view.last_id)
-            continue  # nothing is after it
-        if text(argument) == b">":
-            raise CommandError(NEW_WITHOUT_GROUP)
-        if text(argument) == b"+":
-            if view is not None and (top := view.top()) is not None:
-                found.append((key, view, top))
-            continue
-        id = strict_id(argument)
-        if view is not None:
-            top = view.top()
-            if top is not None and top > id:
-                found.append((key, view, following(id)))
-
-    look_again(ctx, reading)
-    if not found:
-        wait(ctx, args, reading, reply)
-        return
-    reply_streams(reply, len(found))
-    for key, view, low in found:
-        reply_key(reply, key)
-        view.reply_range(reply, low, HIGHEST, reading.count)
 
 
 # --- Groups -------------------------------------------------------------------------------------
@@ -699,26 +243,22 @@ def no_group(key: bytes, group: bytes, where: bytes = b"") -> CommandError:
     )
 
 
-def open_group(
-    ctx: Context, key: bytes, group: bytes, where: bytes = b"", *, write: bool = False
-) -> StreamView:
+def open_group(ctx: Context, key: bytes, group: bytes, *, write: bool = False) -> StreamView:
     """The stream of a group that exists. Raises CommandError."""
     view = StreamView.open(ctx, key, write=write)
     if view is None or not view.has_group(group):
-        raise no_group(key, group, where)
+        raise no_group(key, group)
     return view
 
 
-def see_consumer(ctx: Context, view: StreamView, key: bytes, group: bytes, name: bytes) -> bool:
+def see_consumer(ctx: Context, view: StreamView, key: bytes, group: bytes, name: bytes) -> None:
     """Let a consumer be seen, and created if need be, which is a change of its own.
 
     As in Redis, its creation isn't logged: whoever replays a claim makes the consumer as well.
     """
-    if not view.see_consumer(group, name, ctx.now_ms):
-        return False
-    ctx.propagate_nothing()
-    ctx.changed(key, b"xgroup-createconsumer")
-    return True
+    if view.see_consumer(group, name, ctx.now_ms):
+        ctx.propagate_nothing()
+        ctx.changed(key, b"xgroup-createconsumer")
 
 
 def log_claim(
@@ -730,12 +270,11 @@ def log_claim(
     id: StreamId,
     delivered_ms: int,
     deliveries: int,
-    last: StreamId | None = None,
 ) -> None:
     """Log who has an entry now as something that may be done twice."""
     if not ctx.logs:
         return  # there is more to write down than was done
-    last = view.group_position(group)[0] if last is None else last
+    last = view.group_position(group)[0]
     ctx.propagate(
         [
             *(b"XCLAIM", key, group, consumer, b"0", shown(id), b"TIME", b"%d" % delivered_ms),
@@ -756,111 +295,12 @@ def log_position(ctx: Context, view: StreamView, key: bytes, group: bytes) -> No
     keys=Keys(4, -1, keyword="STREAMS", limit=2, flags="RO access"),
     cross=PerStream(),
 )
-def xreadgroup(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xreadgroup() -> None:
     """Return what a group has not read yet, or what is pending for a consumer of it.
 
     O(N log(P)) for N entries while P are pending.
     """
-    reading = parse_reading(ctx, args, grouped=True)
-    group, consumer = reading.group, reading.consumer
-    assert group is not None
-    asked: list[tuple[bytes, StreamView, StreamId]] = []
-    for key, argument in zip(reading.keys, reading.ids, strict=True):
-        view = open_group(ctx, key, group, b" in XREADGROUP with GROUP option")
-        if text(argument) in (b"$", b"+"):
-            raise CommandError(LAST_IN_GROUP % (text(argument), text(argument)))
-        id = HIGHEST if text(argument) == b">" else strict_id(argument)
-        asked.append((key, view, id))
-
-    look_again(ctx, reading)
-    # Of several streams, how many will be in the reply is known only after them.
-    body = Reply(reply.resp) if len(asked) > 1 else reply
-    served = 0
-    for key, view, id in asked:
-        history = id != HIGHEST
-        top = None if history else view.top()
-        serve = history or (top is not None and top > view.group_position(group)[0])
-        idle = []
-        if reading.idle_ms is not None and not history:
-            idle = idlest(view, group, ctx.now_ms - reading.idle_ms, reading.count)
-            if not (serve or idle) and reading.deadline_ms is not None:
-                watch(ctx, key, group, reading.idle_ms)
-        made = see_consumer(ctx, view, key, group, consumer)
-        if made and reading.acknowledged:
-            ctx.propagate([b"XGROUP", b"CREATECONSUMER", key, group, consumer])
-        if not (serve or idle):
-            continue
-        served += 1
-        if body is reply:
-            reply_streams(reply, 1)
-        reply_key(body, key)
-        if history:
-            read_history(ctx, view, body, key, reading, following(id))
-        elif reading.idle_ms is not None:
-            read_claiming(ctx, view, body, key, reading, idle, has_new=serve)
-        else:
-            read_new(ctx, view, body, key, reading)
-    if not served:
-        wait(ctx, args, reading, reply)
-    elif body is not reply:
-        reply_streams(reply, served)
-        reply.raw(body.take())
-
-
-def read_claiming(
-    ctx: Context,
-    view: StreamView,
-    reply: Reply,
-    key: bytes,
-    reading: Reading,
-    idle: list[tuple[int, StreamId, int]],
-    *,
-    has_new: bool,
-) -> None:
-    """Idle entries first, then new ones. Each also shows its idle time and earlier deliveries."""
-    group, consumer = reading.group, reading.consumer
-    assert group is not None
-    rows = [(id, ctx.now_ms - delivered_ms, deliveries) for delivered_ms, id, deliveries in idle]
-    for id, _, deliveries in rows:
-        view.claim(group, consumer, id, ctx.now_ms, min(deliveries + 1, INT64_MAX), ctx.now_ms)
-        log_claim(ctx, view, key, group, consumer, id, ctx.now_ms, min(deliveries + 1, INT64_MAX))
-    ctx.changed(key, GROUP_STATE, len(rows))
-    if has_new and not 0 < reading.count == len(rows):
-        rest = replace(reading, count=reading.count and reading.count - len(rows))
-        rows += [(id, 0, 0) for id in read_new(ctx, view, Reply(), key, rest)]
-    reply.array(len(rows))
-    entry = Reply(reply.resp)
-    for id, idle_ms, deliveries in rows:
-        view.reply_one(entry, id, id)
-        reply.array(4)
-        reply.raw(entry.take().removeprefix(b"*2\r\n"))
-        reply.integer(min(idle_ms, INT64_MAX))
-        reply.integer(signed(deliveries))
-
-
-def read_new(
-    ctx: Context, view: StreamView, reply: Reply, key: bytes, reading: Reading
-) -> list[StreamId]:
-    group, consumer = reading.group, reading.consumer
-    assert group is not None
-    ids = view.read_new(reply, group, consumer, reading.count, reading.acknowledged, ctx.now_ms)
-    if reading.acknowledged:
-        log_position(ctx, view, key, group)
-    else:
-        for id in ids:
-            log_claim(ctx, view, key, group, consumer, id, ctx.now_ms, 1, last=id)
-    ctx.changed(key, GROUP_STATE)
-    return ids
-
-
-def read_history(
-    ctx: Context, view: StreamView, reply: Reply, key: bytes, reading: Reading, low: StreamId
-) -> None:
-    group, consumer = reading.group, reading.consumer
-    assert group is not None
-    view.read_history(reply, group, consumer, low, reading.count, ctx.now_ms)
-    ctx.propagate_nothing()  # a replica does not count how often an entry was asked for
-    ctx.changed(key, GROUP_STATE)  # as in Redis, even if nothing is pending
 
 
 @command(
@@ -870,14 +310,9 @@ def read_history(
     verbatim=True,
     keys=UPDATE,
 )
-def xack(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xack() -> None:
     """Acknowledge entries: they are pending no longer. O(log(P)) for each while P are pending."""
-    view = StreamView.open(ctx, args[1])
-    count = 0
-    if view is not None and view.has_group(args[2]):
-        count = view.acknowledge(args[2], [strict_id(arg) for arg in args[3:]])
-        ctx.changed(args[1], GROUP_STATE, count)
-    reply.integer(count)
 
 
 @command(
@@ -887,58 +322,9 @@ def xack(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=READ,
     tips=("nondeterministic_output",),
 )
-def xpending(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xpending() -> None:
     """Return which entries of a group are pending, or a summary. O(log(P) + N) for N out of P."""
-    if len(args) != 3 and not 6 <= len(args) <= 9:
-        raise CommandError(SYNTAX)
-    if len(args) == 3:
-        reply_pending_summary(open_group(ctx, args[1], args[2]), args[2], reply)
-        return
-
-    idle_ms = 0
-    at = 3
-    if word(args[3]) == b"IDLE":
-        idle_ms = int64(args[4])
-        if len(args) < 8:
-            raise CommandError(SYNTAX)
-        at = 5
-    count = max(int64(args[at + 2]), 0)
-    low, high = interval_start(args[at]), interval_end(args[at + 1])
-    consumer = args[at + 3] if at + 3 < len(args) else None
-
-    group = args[2]
-    view = open_group(ctx, args[1], group)
-    if count == 0 or (consumer is not None and not view.has_consumer(group, consumer)):
-        reply.array(0)
-        return
-    since = INT64_MAX if idle_ms == 0 else max(min(ctx.now_ms - idle_ms, INT64_MAX), INT64_MIN)
-    found = view.pending_range(group, consumer, low, high, count, since)
-    reply.array(len(found))
-    for id, owner, delivered_ms, deliveries in found:
-        reply.array(4)
-        reply.bulk(shown(id))
-        reply.bulk(owner)
-        reply.integer(max(ctx.now_ms - delivered_ms, 0))
-        reply.integer(deliveries)
-
-
-def reply_pending_summary(view: StreamView, group: bytes, reply: Reply) -> None:
-    reply.array(4)
-    ends = view.pending_ends(group)
-    if ends is None:
-        reply.integer(0)
-        reply.null()
-        reply.null()
-        reply.null_array()
-        return
-    count, first, last = ends
-    reply.integer(count)
-    reply.bulk(shown(first))
-    reply.bulk(shown(last))
-    owners = [(name, pending) for name, pending, _, _ in view.consumers(group) if pending]
-    reply.array(len(owners))
-    for name, pending in owners:
-        reply.bulks([name, b"%d" % pending])
 
 
 @dataclass(slots=True)

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 from protocol.commands import F, command
 from protocol.errors import NO_SUCH_KEY, SYNTAX, CommandError
 from shards.arguments.options import int64, word
-from shards.commands.stream import UPDATE, strict_id
+from shards.commands.stream import UPDATE
 from shards.commands.stream_producers import Producers
 from shards.lane.effects import GROUP_STATE
-from shards.views.stream import StreamView
+from shards.views.stream import StreamView, strict_id
 
 if TYPE_CHECKING:
     from protocol.reply import Reply

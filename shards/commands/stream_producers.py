@@ -79,9 +79,17 @@ class Producers:
             self._remove(oldest)
         self._insert(record)
 
-    def count_duplicate(self) -> None:
-        """This is a write, so that WAIT and WAITAOF after a retry cover the original entry."""
+    def deduplicate(self, producer: bytes, token: bytes) -> StreamId | None:
+        """If an XADD is a duplicate, count it and return the original's ID. O(log n)
+
+        Counting is a write, so that WAIT and WAITAOF after a retry cover the original entry.
+        """
+        original = self.find(producer, token)
+        # Redis 8 propagates a new entry with its ID, and a duplicate with "*".
+        if original is None and not self.ctx.replaying:
+            return None
         self._count(duplicates=1)
+        return original or self.view.last_id
 
     def configure(self, duration: int, maxsize: int) -> bool:
         """Set the limits; a change also drops all records. Whether anything was written. O(n)"""

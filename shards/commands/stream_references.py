@@ -1,7 +1,6 @@
-"""What deleting stream entries does about the consumer groups that refer to them.
+"""Trimming that considers the consumer groups that refer to an entry.
 
-KEEPREF leaves their pending entries alone, DELREF removes them, and ACKED deletes only entries that
-every group has read and acknowledged.
+DELREF removes their pending entries. ACKED trims only what every group has read and acknowledged.
 """
 
 from __future__ import annotations
@@ -13,28 +12,18 @@ from shards.views.stream import HIGHEST, LOWEST, StreamView
 if TYPE_CHECKING:
     from shards.views.stream import StreamId
 
-POLICIES = (b"KEEPREF", b"DELREF", b"ACKED")
-
 
 class References:
     """The groups of one stream, for the length of a command. Each check is O(groups)."""
 
     def __init__(self, view: StreamView, policy: bytes) -> None:
-        groups = view.groups() if policy != b"KEEPREF" else []
+        groups = view.groups()
         self.view = view
         self.policy = policy
         self.groups = [name for name, _, pending, *_ in groups if pending]
         self.last_deletable = HIGHEST
         if policy == b"ACKED" and groups:
             self.last_deletable = min(group[3] for group in groups)
-        self.acknowledged: dict[bytes, list[StreamId]] = {}
-
-    def acknowledge(self, group: bytes, id: StreamId) -> bool:
-        """Whether the entry was pending in the group."""
-        if not self.view.acknowledge(group, [id]):
-            return False
-        self.acknowledged.setdefault(group, []).append(id)
-        return True
 
     def release(self, id: StreamId) -> bool:
         """Apply the policy to an entry; whether it may be deleted."""
@@ -43,7 +32,7 @@ class References:
                 self.view.pending_at(group, id) for group in self.groups
             )
         for group in self.groups:
-            self.acknowledge(group, id)
+            self.view.acknowledge(group, [id])
         return True
 
     def trim(self, length: int, below: StreamId | None, limit: int) -> tuple[int, StreamId]:

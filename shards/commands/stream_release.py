@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Final
 from protocol.commands import F, command
 from protocol.errors import CommandError, quoted
 from shards.arguments.options import INT64_MAX, int64, word
-from shards.commands.stream import UPDATE, log_claim, open_group, shown, strict_id
+from shards.commands.stream import UPDATE, log_claim, open_group, shown
 from shards.lane.effects import GROUP_STATE
+from shards.views.stream import strict_id
 
 if TYPE_CHECKING:
     from protocol.reply import Reply

@@ -2,26 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from operator import itemgetter
-from typing import TYPE_CHECKING
-
 from protocol.commands import F, Keys, command
-from protocol.errors import NOT_FLOAT, SYNTAX, CommandError
-from protocol.numbers import parse_double
 from protocol.strategies import Compute, FirstNonEmpty, InPlace, Selection
-from shards.arguments.options import INT64_MAX, int64, word
-from shards.commands.drawing import NOT_A_COUNT, check_count, drawn
 from shards.lane.native_only import native_only
-from shards.views.zset import ZsetView
-
-if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from shards.lane.context import Context
-
-Item = tuple[bytes, float]
-
-COUNT_TOO_LARGE = b"ERR value is out of range"
 
 READ = Keys(1, flags="RO access")
 REMOVE = Keys(1, flags="RW delete")
@@ -29,49 +12,6 @@ POP = Keys(1, flags="RW access delete")
 STORE = Keys(1, flags="OW update")
 READ_MANY = Keys(2, count_at=1, flags="RO access")
 STORE_MANY = (STORE, Keys(3, count_at=2, flags="RO access"))
-
-RANDOM_RATIO = 3
-"""Of members to those wanted: from here on they are drawn one by one, below all are shuffled."""
-
-
-def score_of(argument: bytes, error: bytes = NOT_FLOAT) -> float:
-    """A score, which may be infinite. Raises `error`."""
-    score = parse_double(argument)
-    if score is None:
-        raise CommandError(error)
-    return score
-
-
-def reply_items(reply: Reply, items: list[Item], with_scores: bool) -> None:
-    """Members, or members and scores: flat in RESP2, pairs in RESP3."""
-    reply.array(2 * len(items) if with_scores and reply.resp == 2 else len(items))
-    write_items(reply, items, with_scores)
-
-
-def write_items(reply: Reply, items: list[Item], with_scores: bool) -> None:
-    """Those of an array that is announced."""
-    for member, score in items:
-        if with_scores and reply.resp == 3:
-            reply.array(2)
-        reply.bulk(member)
-        if with_scores:
-            reply.double(score)
-
-
-def item_bytes(item: Item) -> int:
-    return len(item[0])
-
-
-def store(
-    ctx: Context, key: bytes, items: list[Item], event: bytes, reply: Reply, count: int = 1
-) -> None:
-    """Set a key of any type to what a command has computed, or delete it if that is nothing."""
-    if items:
-        ZsetView.store(ctx, key, items)
-        ctx.changed(key, event, count)
-    elif ctx.clear(key):
-        ctx.changed(key, b"del")
-    reply.integer(len(items))
 
 
 # Adding
@@ -392,16 +332,6 @@ def bzpopmax() -> None:
 # Chance and scans
 
 
-def distinct(ctx: Context, view: ZsetView, count: int) -> list[Item]:
-    """`count` different members, fewer than there are. O(count), or O(n) if that is not far off."""
-    if count * RANDOM_RATIO > len(view):
-        return ctx.random.sample(view.items(), count)
-    chosen: dict[bytes, float] = {}
-    while len(chosen) < count:
-        chosen.update(view.random(count - len(chosen)))
-    return list(chosen.items())
-
-
 @command(
     "ZRANDMEMBER",
     arity=-2,
@@ -409,31 +339,9 @@ def distinct(ctx: Context, view: ZsetView, count: int) -> list[Item]:
     keys=READ,
     tips=("nondeterministic_output",),
 )
-def zrandmember(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def zrandmember() -> None:
     """Return random members of a sorted set. O(count), or O(n) for most of them."""
-    if len(args) == 2:
-        view = ZsetView.open(ctx, args[1])
-        reply.bulk_or_null(view.random(1)[0][0] if len(view) else None)
-        return
-    count = int64(args[2])
-    if count < -INT64_MAX:
-        raise CommandError(NOT_A_COUNT % (-INT64_MAX, INT64_MAX))
-    with_scores = len(args) == 4 and word(args[3]) == b"WITHSCORES"
-    if len(args) > 3 and not with_scores:
-        raise CommandError(SYNTAX)
-    if with_scores and abs(count) > INT64_MAX // 2:
-        raise CommandError(COUNT_TOO_LARGE)
-
-    view = ZsetView.open(ctx, args[1])
-    if count < 0 and len(view):
-        check_count(ctx, count)
-        reply.array(-count * 2 if with_scores and reply.resp == 2 else -count)
-        for items in drawn(ctx, reply, -count, view.random, item_bytes):
-            write_items(reply, items, with_scores)
-        return
-    everything = count >= len(view)
-    items = view.slice(0, -1, backwards=True) if everything else distinct(ctx, view, count)
-    reply_items(reply, items, with_scores)
 
 
 @command(
@@ -453,13 +361,6 @@ def zscan() -> None:
 
 
 # Several sorted sets
-
-
-BY_SCORE_AND_MEMBER = itemgetter(1, 0)
-
-
-def in_order(scores: Iterable[Item]) -> list[Item]:
-    return sorted(scores, key=BY_SCORE_AND_MEMBER)
 
 
 INTERSECTS = Compute(selective=Selection.INTERSECTION, type=b"zset")

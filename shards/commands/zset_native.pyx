@@ -1,11 +1,12 @@
 """Native handlers of the single-key and popping commands that zset.py declares, except ZSCAN."""
 
-from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdlib cimport free
 from libc.string cimport memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
 from protocol.native cimport likely, unlikely
-from protocol.numbers cimport format_double, parse_double, parse_int64
+from protocol.numbers cimport format_double, parse_double
 from protocol.reply cimport (
     reply_bulk, reply_header, reply_integer, reply_null, reply_null_array,
 )
@@ -14,19 +15,22 @@ from shards.commands.arguments_native cimport (
     read_pop_request, read_timeout,
 )
 from shards.commands.common_native cimport (
-    NEVER_WAITS, draws_too_much, first_of, is_word, reply_wrong_type, wait_for,
+    NEVER_WAITS, first_of, is_word, reply_wrong_type, wait_for,
 )
+from shards.commands.drawing cimport (
+    SPARSE_SHARE, Seen, read_draws, reply_draws, seen_add, seen_new,
+)
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.events cimport (
     EVENT_DEL, EVENT_ZADD, EVENT_ZINCR, EVENT_ZPOPMAX, EVENT_ZPOPMIN, EVENT_ZREM,
     EVENT_ZREMRANGEBYLEX, EVENT_ZREMRANGEBYRANK, EVENT_ZREMRANGEBYSCORE, Event,
 )
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, WANTS_ZSET, Arg, Argv, NativeLane, Shard, shard_changed,
-    shard_notify, shard_log, shard_log_arg, shard_log_number, shard_logs,
+    NATIVE_DONE, WANTS_ZSET, Arg, Argv, NativeLane, Shard, shard_changed, shard_notify, shard_log,
+    shard_log_arg, shard_log_number, shard_logs,
 )
-from shards.keyspace.keyspace cimport (
-    TYPE_ZSET, Entry, Key, entry_type, store_find, store_random, store_value_length,
-)
+from shards.keyspace.keyspace cimport TYPE_ZSET, Entry, Key, entry_type, store_random
 from shards.arguments.ranges cimport lex_end, score_end
 from shards.types.scoretree cimport BY_LEX, BY_SCORE, ZsetRange
 from shards.types.zset cimport (
@@ -40,9 +44,7 @@ from shards.views.zset cimport sorted_fresh, sorted_keep, sorted_keep_rest, sort
 
 cdef enum:
     DOUBLE_BYTES_MAX = 128
-    DRAWN_MAX = 1000                # with repetition; more is Python's, which has limits
     SAMPLED_MAX = 512               # members of a set that is walked for a sample
-    FEW_MAX = 128                   # members that are drawn one by one from a larger set
     SCORES_KEPT = 32                # of a ZADD, read once; more are read twice
 
 
@@ -616,8 +618,9 @@ cdef int zremrangebylex(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 # Chance
 
-cdef void reply_drawn(Buffer *out, int resp, const SortedCursor *cursor,
-                      bint with_scores) noexcept nogil:
+cdef size_t reply_drawn(Buffer *out, int resp, const SortedCursor *cursor,
+                        bint with_scores) noexcept nogil:
+    """Returns the length of the member."""
     cdef SortedItem item
     sorted_item(cursor, &item)
     if with_scores and resp > 2:
@@ -625,6 +628,7 @@ cdef void reply_drawn(Buffer *out, int resp, const SortedCursor *cursor,
     reply_bulk(out, item.member, item.length)
     if with_scores:
         reply_double(out, resp, item.score)
+    return item.length
 
 
 cdef void reply_sample(Shard *shard, Buffer *out, const SortedSet *set, uint64_t count,
@@ -645,41 +649,36 @@ cdef void reply_sample(Shard *shard, Buffer *out, const SortedSet *set, uint64_t
 
 cdef void reply_few(Shard *shard, Buffer *out, const SortedSet *set, uint64_t count,
                     bint with_scores) noexcept nogil:
-    """Up to FEW_MAX different members of a much larger set. Expected O(count^2)"""
-    cdef const void *chosen[FEW_MAX]
+    """`count` different members of a much larger set. Expected O(count)"""
     cdef SortedCursor cursor
-    cdef uint64_t drawn = 0, i
-    while drawn < count:
+    cdef Seen seen = seen_new(count)
+    while count:
         sorted_random(set, store_random(shard.store), &cursor)
-        chosen[drawn] = <void *>cursor.node if cursor.pack == NULL else <void *>cursor.p
-        i = 0
-        while chosen[i] != chosen[drawn]:
-            i += 1
-        if i == drawn:
+        if seen_add(&seen, <void *>cursor.node if cursor.pack == NULL else <void *>cursor.p):
             reply_drawn(out, shard.resp, &cursor, with_scores)
-            drawn += 1
+            count -= 1
+    free(seen.slots)
 
 
-cdef int zrandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef uint64_t draw(Shard *shard, const void *set, uint64_t count, bint with_values,
+                   Buffer *out) noexcept nogil:
+    cdef SortedCursor cursor
+    cdef uint64_t size = 0
+    for _ in range(count):
+        sorted_random(<const SortedSet *>set, store_random(shard.store), &cursor)
+        size += reply_drawn(out, shard.resp, &cursor, with_values)
+    return size
+
+
+cdef int zrandmember(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef SortedSet set
     cdef SortedCursor cursor
     cdef bint right, with_scores = argv.argc == 4
     cdef int64_t count = 1
     cdef uint64_t length
     cdef Entry *entry
-    if argv.argc > 4 or (with_scores and not is_word(&argv.args[3], b"withscores", 10)):
-        return NATIVE_DECLINED
-    if argv.argc > 2:
-        if not parse_int64(argv.args[2].data, argv.args[2].length, &count):
-            return NATIVE_DECLINED
-        if count < -DRAWN_MAX or count > INT64_MAX // 2:
-            return NATIVE_DECLINED
-        if count < 0 and draws_too_much(shard, argv, -count):
-            return NATIVE_DECLINED
-        entry = store_find(shard.store, &argv.key)
-        if (count > FEW_MAX and entry != NULL and entry_type(entry) == TYPE_ZSET
-                and store_value_length(shard.store, entry) > SAMPLED_MAX):
-            return NATIVE_DECLINED
+    if not read_draws(argv, b"withscores", &count, out):
+        return NATIVE_DONE
     entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
@@ -699,17 +698,12 @@ cdef int zrandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         reply_members(out, shard.resp, &cursor, length, True, with_scores)
     elif count > 0:
         reply_header(out, c"*", count * 2 if with_scores and shard.resp == 2 else count)
-        if length > SAMPLED_MAX:
+        if length > SAMPLED_MAX and <uint64_t>count * SPARSE_SHARE <= length:
             reply_few(shard, out, &set, <uint64_t>count, with_scores)
         else:
             reply_sample(shard, out, &set, <uint64_t>count, with_scores)
     else:
-        count = -count
-        reply_header(out, c"*", count * 2 if with_scores and shard.resp == 2 else count)
-        while count:
-            sorted_random(&set, store_random(shard.store), &cursor)
-            reply_drawn(out, shard.resp, &cursor, with_scores)
-            count -= 1
+        reply_draws(ctx, shard, argv, draw, &set, <uint64_t>-count, out)
     return NATIVE_DONE
 
 
@@ -736,7 +730,7 @@ def register(NativeLane lane):
     lane.add("ZREVRANGEBYLEX", zrevrangebylex)
     lane.add("ZCOUNT", zcount)
     lane.add("ZLEXCOUNT", zlexcount)
-    lane.add("ZRANDMEMBER", zrandmember)
+    add_with_context(lane, "ZRANDMEMBER", zrandmember)
     lane.add("ZMSCORE", zmscore)
     lane.add("ZREMRANGEBYRANK", zremrangebyrank)
     lane.add("ZREMRANGEBYSCORE", zremrangebyscore)

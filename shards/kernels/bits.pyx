@@ -3,9 +3,8 @@
 Words of 8 bytes are loaded through memcpy, as nothing about the strings is aligned.
 """
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
 from protocol.native cimport load64, store64
 
@@ -13,8 +12,6 @@ cdef extern from *:
     int popcount "__builtin_popcountll"(uint64_t) noexcept nogil
     int leading_zeros "__builtin_clzll"(uint64_t) noexcept nogil
     uint64_t swapped "__builtin_bswap64"(uint64_t) noexcept nogil
-
-AND, OR, XOR, NOT = range(4)
 
 
 cdef inline uint8_t first_mask(uint64_t first) noexcept nogil:
@@ -104,25 +101,3 @@ cdef void combine_in(Operation operation, uint8_t *out, size_t length, const uin
     else:
         for i in range(n):
             out[i] ^= source[i]
-
-
-def combine(int operation, list strings not None) -> bytes:
-    """AND, OR, XOR of strings, or NOT of the first; short ones are padded with zeros. O(bytes)"""
-    cdef size_t length = 0, n
-    cdef uint8_t *out
-    cdef bytes string, result
-    for string in strings:
-        length = max(length, <size_t>PyBytes_GET_SIZE(string))
-    result = PyBytes_FromStringAndSize(NULL, length)
-    out = <uint8_t *>PyBytes_AS_STRING(result)
-    string = strings[0]
-    n = PyBytes_GET_SIZE(string)
-    memcpy(out, PyBytes_AS_STRING(string), n)
-    memset(out + n, 0, length - n)
-    if operation == OPERATION_NOT:
-        combine_in(OPERATION_NOT, out, length, NULL, 0)
-        return result
-    for string in strings[1:]:
-        combine_in(<Operation>operation, out, length,
-                   <const uint8_t *>PyBytes_AS_STRING(string), PyBytes_GET_SIZE(string))
-    return result

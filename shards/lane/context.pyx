@@ -9,7 +9,7 @@ from random import Random
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint8_t, uint32_t
+from libc.stdint cimport int64_t, uint8_t
 
 from shards.keyspace.keyspace cimport Key, Keyspace, Store
 from shards.keyspace.store cimport store_has_passed
@@ -20,15 +20,12 @@ from shards.lane.effects cimport (
 )
 
 from shards.lane.keyspace_events cimport KeyspaceEvents
-from shards.lane.handler cimport WANTS_LIST, WANTS_STREAM, WANTS_ZSET
 
 from protocol.slots import key_slot
 
 from time import monotonic, sleep as _sleep
 
 SLEEP_STEP_SECONDS = 0.05
-
-cdef dict WANTED = {b"list": WANTS_LIST, b"zset": WANTS_ZSET, b"stream": WANTS_STREAM}
 
 
 class Settings:
@@ -221,18 +218,6 @@ cdef class Context:
 
     def propagate_nothing(self):
         log_nothing(self.keyspace.store)
-
-    def block(self, bytes wanted, uint32_t first, uint32_t end, int64_t deadline_ms,
-              bint on_removal=False, list args=None):
-        if not self.may_block:
-            return False
-        self.blocked.wants = WANTED[wanted]
-        self.blocked.on_removal = on_removal
-        self.blocked.first = first
-        self.blocked.end = end
-        self.blocked.deadline_ms = deadline_ms
-        self.waiting = args
-        return True
 
     def sleep(self, double seconds):
         # Waking up now and then uses a little CPU, so the shard counts as busy instead of stuck.

@@ -1,4 +1,11 @@
+from protocol.commands import Command
+
 class NativeLane:
     """Native handlers by command name; a family's kernel registers its own."""
 
     def __init__(self) -> None: ...
+    def put(self, name: str, address: int, takes_context: bool) -> None:
+        """Register a C function. Raises DeclarationError if the command already has one."""
+
+    def handler_of(self, command: Command) -> tuple[int, bool] | None:
+        """What `put` was given. Raises DeclarationError unless there is exactly one handler."""

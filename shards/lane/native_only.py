@@ -1,4 +1,4 @@
-"""Commands that have no Python handler, because their native handler never declines a call."""
+"""Declares that the handler of a command is native."""
 
 from __future__ import annotations
 

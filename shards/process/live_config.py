@@ -63,8 +63,6 @@ class LiveConfig:
             eviction=self.values["lazyfree-lazy-eviction"],
             server_del=self.values["lazyfree-lazy-server-del"],
         )
-        if "native-lane" in changes:
-            self.runner.native_lane = bool(changes["native-lane"])
         self.scripts.busy_ms = int(self.values["busy-reply-threshold"])
         self.scripts.calls_all = bool(self.values.get("disable-deny-scripts", False))
         self.runner.set_limits(self.settings.proto_max_bulk_len)

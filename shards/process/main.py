@@ -96,7 +96,6 @@ class ShardProcess:
         scripts.register(lane)
         self.runner = Runner(table, self.keyspace, context, lane)
         self.scripts = scripts.ShardScripts(self.runner, SCRIPT_BYTES_MAX)
-        self.runner.native_lane = bool(config["native-lane"])
         self.runner.memory_limit.join(boot.page, boot.eviction_board, boot.index)
         self.replica = ShardReplica(self.runner)
         self.surveying = Surveying(self.runner)

@@ -9,22 +9,9 @@ from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_HASH, Entry
 from shards.keyspace.store cimport Store, store_drop_if_empty, store_set_value, store_value_length
 from shards.types.field_ttls cimport earliest_deadline
 from shards.types.hash cimport (
-    Hash,
-    HashItem,
-    HashIterator,
-    hash_check,
-    hash_deadline,
-    hash_delete,
-    hash_get,
-    hash_has,
-    hash_length,
-    hash_make,
-    hash_next,
-    hash_random,
-    hash_scan,
-    hash_update,
+    Hash, HashItem, HashIterator, hash_check, hash_deadline, hash_delete, hash_get, hash_has,
+    hash_length, hash_make, hash_next, hash_scan, hash_update,
 )
-from shards.types.kinds cimport ENCODING_HT
 from shards.views.field_expiry cimport (
     expire_for_read, expire_for_write, expire_named, has_due_fields,
 )
@@ -129,16 +116,6 @@ cdef class HashView:
             return None
         return value_of(&item)
 
-    def value_length(self, bytes field not None) -> int:
-        """The bytes of a field's value; 0 if it is missing."""
-        cdef Hash hash
-        cdef HashItem item
-        if not self.load(&hash):
-            return 0
-        if not hash_get(&hash, PyBytes_AS_STRING(field), PyBytes_GET_SIZE(field), &item):
-            return 0
-        return item.value_length
-
     def set(self, bytes field not None, bytes value not None) -> bool:
         """Set a field and keep its TTL; True if it is new."""
         cdef Hash hash
@@ -221,30 +198,6 @@ cdef class HashView:
             buckets += 1
             if cursor == 0 or len(found) >= count or buckets // BUCKETS_A_FIELD >= count:
                 return cursor, found
-
-    def random_items(self, list randoms not None) -> list[tuple[bytes, bytes]]:
-        """One field with its value for each random 64-bit number. O(numbers)
-
-        The hash must not be empty. Of a listpack, which takes O(n) for each, they are taken from a
-        list.
-        """
-        cdef list found = []
-        cdef list whole
-        cdef Hash hash
-        cdef HashItem item
-        cdef uint64_t random, count
-        if not self.load(&hash) or hash_length(&hash) == 0:
-            raise ValueError("an empty hash")
-        if hash.encoding != ENCODING_HT and len(randoms) > 1:
-            whole = self.items()
-            count = len(whole)
-            for random in randoms:
-                found.append(whole[<Py_ssize_t>(((random >> 32) * count) >> 32)])
-            return found
-        for random in randoms:
-            hash_random(&hash, random, &item)
-            found.append((field_of(&item), value_of(&item)))
-        return found
 
     def check(self) -> None:
         """Raise AssertionError if an invariant is broken. O(n)"""

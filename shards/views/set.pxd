@@ -1,7 +1,6 @@
 """Sets of a keyspace: for native handlers as a Set, for Python as a SetView."""
 
 from shards.keyspace.entry cimport Entry, entry_encoding, entry_pointer, entry_set_pointer
-from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport Key, Store, store_pool
 from shards.types.set cimport Set
 from shards.views.view cimport View
@@ -28,8 +27,3 @@ cdef class SetView(View):
 
     cdef bint load(self, Set *set) noexcept
     cdef int save(self, const Set *set) except -1
-
-
-cdef class SetResult:
-    cdef Keyspace keyspace
-    cdef Set set                # owned; its value is NULL when it has been stored

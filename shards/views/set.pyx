@@ -1,42 +1,15 @@
-"""The set of a key, as Python handlers see it; and what is computed from several."""
+"""The set of a key, as Python handlers see it."""
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint32_t, uint64_t
-from libc.stdlib cimport free, malloc
+from libc.stdint cimport int64_t, uint64_t
 
-from protocol.native cimport out_of_memory
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_SET, Entry
-from shards.keyspace.store cimport (
-    Key,
-    store_clear,
-    store_delete,
-    store_drop_if_empty,
-    store_random,
-    store_set_value,
-)
+from shards.keyspace.store cimport store_drop_if_empty, store_set_value
 from shards.types.listpack cimport Element, element_text
 from shards.types.set cimport (
-    Set,
-    set_add,
-    set_check,
-    set_draw,
-    set_free,
-    set_has,
-    set_length,
-    set_make,
-    set_pop,
-    set_random,
-    set_remove,
-    set_sample,
-    set_scan,
-    set_visit,
+    Set, set_add, set_check, set_has, set_length, set_make, set_remove, set_scan, set_visit,
     set_will_grow,
-)
-from shards.types.set_algebra cimport (
-    set_intersect,
-    set_subtract,
-    set_unite,
 )
 
 
@@ -155,45 +128,6 @@ cdef class SetView:
             set_visit(&set, collect, <void *>found)
         return found
 
-    def random(self) -> bytes | None:
-        """A member, each as likely as any other; None of an empty set. Expected O(1)"""
-        cdef Set set
-        cdef Element member
-        if not self.load(&set):
-            return None
-        set_random(&set, store_random(self.keyspace.store), &member)
-        return text_of(&member)
-
-    def sample(self, uint64_t count) -> list[bytes]:
-        """So many different members by chance, or all. O(count), and O(n) if most are wanted"""
-        cdef list found = []
-        cdef Set set
-        if count and self.load(&set):
-            set_sample(&set, count, store_random(self.keyspace.store), collect, <void *>found)
-        return found
-
-    def draw(self, uint64_t count) -> list[bytes]:
-        """So many members, each drawn from all of them; none of an empty set. O(count)"""
-        cdef list found = []
-        cdef Set set
-        if count and self.load(&set):
-            set_draw(&set, count, store_random(self.keyspace.store), collect, <void *>found)
-        return found
-
-    def pop(self, uint64_t count) -> list[bytes]:
-        """Remove so many members by chance, the key with the last one. O(count)"""
-        cdef list found = []
-        cdef Set set
-        if count == 0 or not self.load(&set):
-            return found
-        if count >= set_length(&set):
-            set_visit(&set, collect, <void *>found)
-            store_delete(self.keyspace.store, &self.key)
-            return found
-        set_pop(&set, count, store_random(self.keyspace.store), collect, <void *>found)
-        self.save(&set)
-        return found
-
     def scan(self, uint64_t cursor, int64_t count) -> tuple[int, list[bytes]]:
         """One step of SSCAN: the next cursor (0: done) and about `count` members, or more. O(count)
 
@@ -219,87 +153,3 @@ cdef class SetView:
         cdef Set set
         if self.load(&set):
             set_check(&set)
-
-
-@cython.final
-cdef class SetResult:
-    """A set that was computed and belongs to no key yet."""
-
-    def __dealloc__(self):
-        if self.set.value != NULL:
-            set_free(&self.set)
-
-    def __len__(self) -> int:
-        return set_length(&self.set) if self.set.value != NULL else 0
-
-    def members(self) -> list[bytes]:
-        """All members. O(n)"""
-        cdef list found = []
-        if self.set.value != NULL:
-            set_visit(&self.set, collect, <void *>found)
-        return found
-
-    def replace(self, ctx, bytes key not None) -> bool:
-        """Put it in place of whatever a key holds; an empty one deletes the key. It is empty then.
-
-        False: nothing has changed, as there was no key and is none now.
-        """
-        cdef Key native = self.keyspace.key(key, ctx.database)
-        if len(self) == 0:
-            return store_clear(self.keyspace.store, &native)
-        store_set_value(self.keyspace.store, &native, TYPE_SET, self.set.encoding, self.set.value,
-                        EXPIRE_NONE)
-        self.set.value = NULL
-        return True
-
-
-# Several sets
-
-cdef Set *load_all(list views) except NULL:
-    """The sets of the views, missing ones with a value of NULL; to be freed."""
-    cdef Py_ssize_t i, count = len(views)
-    cdef Set *sets
-    if count == 0:
-        raise ValueError("no sets")
-    sets = <Set *>malloc(count * sizeof(Set))
-    if sets == NULL:
-        out_of_memory(count * sizeof(Set))
-    for i in range(count):
-        (<SetView?>views[i]).load(&sets[i])
-    return sets
-
-
-cdef SetResult new_result(list views):
-    """A result without a value; it is made where the first set is."""
-    cdef SetResult result = SetResult.__new__(SetResult)
-    cdef SetView first = views[0]
-    result.keyspace = first.keyspace
-    set_load(first.keyspace.store, &first.key, NULL, &result.set)
-    return result
-
-
-def unite(list views not None) -> SetResult:
-    """The members of any of the sets. O(members of all)"""
-    cdef Set *sets = load_all(views)
-    cdef SetResult result = new_result(views)
-    set_unite(&result.set, sets, len(views))
-    free(sets)
-    return result
-
-
-def subtract(list views not None) -> SetResult:
-    """The members of the first set that are in none of the others. O(members of all) at most"""
-    cdef Set *sets = load_all(views)
-    cdef SetResult result = new_result(views)
-    set_subtract(&result.set, sets, len(views))
-    free(sets)
-    return result
-
-
-def intersect(list views not None) -> SetResult:
-    """The members of all of the sets. O(members of the smallest * sets)"""
-    cdef Set *sets = load_all(views)
-    cdef SetResult result = new_result(views)
-    set_intersect(&result.set, sets, len(views))
-    free(sets)
-    return result

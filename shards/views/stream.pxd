@@ -1,6 +1,6 @@
 """Streams for handlers: the view of Python's, and how entries are written to a reply."""
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport uint64_t
 
 from protocol.buffer cimport Buffer
 from shards.keyspace.store cimport Key
@@ -11,22 +11,19 @@ from shards.types.stream cimport Consumer, Group, Stream, StreamCursor
 from shards.views.view cimport View
 
 
+# `ms-sequence`, or `ms` with the sequence `missing`. With `is_partial`, also `ms-*`, which sets it.
+cdef bint parse_id(const char *text, size_t n, uint64_t missing, Id *id,
+                   bint *is_partial) noexcept nogil
+# These raise CommandError. A bound may also be `-`, `+`, or `(` and an ID to exclude.
+cdef int require_id(const char *text, size_t n, Id *id) except -1
+cdef int require_bound(const char *text, size_t n, bint is_start, Id *id) except -1
+
 cdef int format_id(char *out, Id id) noexcept nogil             # how many bytes
 cdef void reply_id(Buffer *out, Id id) noexcept nogil
 cdef void reply_entry(Buffer *out, const StreamCursor *cursor) noexcept nogil   # its id and fields
-# Put the header of an array before its elements, which begin at `start`. O(bytes)
-cdef void insert_header(Buffer *out, size_t start, int64_t count) noexcept nogil
 # The entries low..high, at most `count` of them (0: all), as an array; how many there are.
 cdef uint64_t reply_entries(Buffer *out, const Stream *stream, Id low, Id high, uint64_t count,
                             bint reverse) noexcept nogil
-# The same of what a group has not read; they are pending for `reader` from then on unless they
-# count as acknowledged.
-cdef uint64_t deliver_new(Buffer *out, Pool *pool, Stream *stream, Group *group, Consumer *reader,
-                          uint64_t count, bint acknowledged, int64_t now_ms) noexcept nogil
-# What is pending for `reader` from `low` on, once more; null for an entry that is deleted.
-cdef void deliver_again(Buffer *out, int resp, const Pool *pool, const Stream *stream,
-                        const Group *group, const Consumer *reader, Id low, uint64_t count,
-                        int64_t now_ms) noexcept nogil
 
 
 cdef class StreamView(View):
@@ -36,3 +33,6 @@ cdef class StreamView(View):
     cdef Pool *pool(self) noexcept
     cdef Group *group(self, Stream *stream, bytes name) except NULL
     cdef Consumer *consumer(self, Group *group, bytes name) except NULL
+
+# The view of a stream that is already open. No access is counted.
+cdef StreamView view_of(Keyspace keyspace, const Key *key)

@@ -11,11 +11,16 @@ StreamId: TypeAlias = tuple[int, int]  # both of 64 bits
 LOWEST: StreamId
 HIGHEST: StreamId
 
-def fits(items: list[bytes]) -> bool:
-    """Whether an entry of these fields and values, alternating, is not too large to be stored."""
+BAD_ID: bytes
 
-def node_entries_max(ctx: Context) -> int:
-    """stream-node-max-entries as it is now; 0: no limit."""
+def read_id(argument: bytes) -> StreamId | None:
+    """`ms-sequence` or `ms`; None if it is neither."""
+
+def strict_id(argument: bytes) -> StreamId:
+    """Like `read_id`, but raises CommandError."""
+
+def interval_start(argument: bytes) -> StreamId:
+    """Like `strict_id`, but also accepts `-`, `+`, and `(` before an ID to exclude."""
 
 @final
 class StreamView(View):
@@ -36,8 +41,6 @@ class StreamView(View):
     @property
     def first_id(self) -> StreamId: ...
     @property
-    def edge_id(self) -> StreamId: ...  # of the first entry that takes memory, though deleted
-    @property
     def last_id(self) -> StreamId: ...
     @property
     def max_deleted_id(self) -> StreamId: ...
@@ -57,11 +60,8 @@ class StreamView(View):
     # Entries. O(log n), and what they touch
     def top(self) -> StreamId | None: ...  # the last entry's
     def has(self, id: StreamId) -> bool: ...
-    def append(self, id: StreamId, items: list[bytes]) -> None: ...  # above last_id; they fit
     def node_ids_after(self, id: StreamId) -> list[StreamId]: ...  # up to the end of one node
     def delete(self, ids: list[StreamId]) -> int: ...
-    def trim_length(self, length: int, *, whole_nodes: bool = False, limit: int = 0) -> int: ...
-    def trim_id(self, id: StreamId, *, whole_nodes: bool = False, limit: int = 0) -> int: ...
     def check(self) -> None: ...
     def reply_range(
         self, reply: Reply, low: StreamId, high: StreamId, count: int = 0, *, reverse: bool = False
@@ -93,7 +93,6 @@ class StreamView(View):
     def consumers(self, group: bytes) -> list[tuple[bytes, int, int, int]]:
         """By name: (name, pending, seen_ms, active_ms or -1). O(n)."""
 
-    def has_consumer(self, group: bytes, name: bytes) -> bool: ...
     def add_consumer(self, group: bytes, name: bytes, now_ms: int) -> bool: ...
     def see_consumer(self, group: bytes, name: bytes, now_ms: int) -> bool:
         """It asks for something. True: it was not known, and is now."""
@@ -102,22 +101,6 @@ class StreamView(View):
         """How many entries were pending for it; None: it was not there. O(pending)."""
 
     # Reading by groups
-    def read_new(
-        self,
-        reply: Reply,
-        group: bytes,
-        consumer: bytes,
-        count: int,
-        acknowledged: bool,
-        now_ms: int,
-    ) -> list[StreamId]:
-        """An array of what the group has not read, which is then pending unless acknowledged."""
-
-    def read_history(
-        self, reply: Reply, group: bytes, consumer: bytes, low: StreamId, count: int, now_ms: int
-    ) -> list[tuple[StreamId, int]]:
-        """An array of what is pending for a consumer; the ids delivered, and how often each."""
-
     # Pending entries. O(log n) for each
     def pending_range(
         self,
@@ -130,7 +113,6 @@ class StreamView(View):
     ) -> list[tuple[StreamId, bytes, int, int]]:
         """(id, consumer, delivered_ms, deliveries) of a group or of one consumer of it."""
 
-    def pending_ends(self, group: bytes) -> tuple[int, StreamId, StreamId] | None: ...
     def pending_at(self, group: bytes, id: StreamId) -> tuple[bytes, int, int] | None: ...
     def next_pending(self, group: bytes, id: StreamId) -> StreamId | None: ...  # from an id on
     def acknowledge(self, group: bytes, ids: list[StreamId]) -> int: ...

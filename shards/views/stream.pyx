@@ -4,21 +4,23 @@ A view keeps the key and nothing native: each method finds the stream again, by 
 computed already.
 """
 
+from protocol.errors import CommandError
+
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport INT64_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
-from libc.string cimport memcpy, memmove
 
-from protocol.buffer cimport Buffer, buffer_reserve
+from protocol.buffer cimport Buffer
 from protocol.native cimport out_of_memory
-from protocol.numbers cimport format_int64
-from protocol.reply cimport Reply, reply_bulk, reply_header, reply_null_array
+from protocol.numbers cimport format_int64, parse_int64
+from protocol.reply cimport Reply, insert_header, reply_bulk, reply_header
 from shards.keyspace.keyspace cimport (
     ENCODING_STREAM,
     EXPIRE_NONE,
     TYPE_STREAM,
     Entry,
+    Key,
     Keyspace,
     entry_pointer,
     entry_type,
@@ -28,68 +30,104 @@ from shards.keyspace.keyspace cimport (
 )
 from shards.memory.allocation cimport Pool
 from shards.types.idtree cimport (
-    SEEK_GREATER_OR_EQUAL,
-    Id,
-    IdCursor,
-    IdEntry,
-    IdTree,
-    IdNode,
-    id_compare,
-    idcursor_entry,
-    idcursor_next,
-    idnode_entries,
-    idtree_count,
-    idtree_seek,
-    idtree_seek_first,
-    idtree_seek_last,
+    SEEK_GREATER_OR_EQUAL, Id, IdCursor, IdEntry, IdTree, IdNode, id_compare, idcursor_entry,
+    idcursor_next, idnode_entries, idtree_count, idtree_seek,
 )
-from shards.types.listpack cimport Element, listpack_skip, listpack_text
+from shards.types.listpack cimport listpack_skip, listpack_text
 from shards.types.producers cimport producers_find
 from shards.types.stream cimport (
-    ENTRY_SAME_FIELDS,
-    READ_UNKNOWN,
-    TRIM_ID,
-    TRIM_LENGTH,
-    Consumer,
-    Group,
-    NamePlace,
-    Pending,
-    Stream,
-    StreamCursor,
-    Trim,
-    before_consumer,
-    before_group,
-    before_pending,
-    group_advance,
-    group_consumer,
-    group_lag,
-    id_increment,
-    names_next,
-    pending_find,
-    stream_acknowledge,
-    stream_add_consumer,
-    stream_add_group,
-    stream_append,
-    stream_assign,
-    stream_check,
-    stream_delete,
-    stream_fits,
-    stream_group,
-    stream_has,
-    stream_new,
-    stream_next,
-    stream_remove_consumer,
-    stream_remove_group,
-    stream_seek,
-    stream_edge,
-    stream_top,
-    stream_trim,
+    ENTRY_SAME_FIELDS, READ_UNKNOWN, Consumer, Group, NamePlace, Pending, Stream, StreamCursor,
+    before_consumer, before_group, group_advance, group_consumer, group_lag, id_decrement,
+    id_increment, names_next, pending_find, stream_acknowledge, stream_add_consumer,
+    stream_add_group, stream_assign, stream_check, stream_delete, stream_group, stream_has,
+    stream_new, stream_next, stream_remove_consumer, stream_remove_group, stream_seek, stream_top,
 )
 
 
 StreamId = tuple[int, int]
 LOWEST = (0, 0)
 HIGHEST = (UINT64_MAX, UINT64_MAX)
+BAD_ID = b"ERR Invalid stream ID specified as stream command argument"
+
+cdef enum:
+    ID_TEXT_BYTES_MAX = 127
+
+
+# IDs as arguments. As in Redis, a NUL ends one.
+
+cdef bint parse_part(const char *text, size_t n, uint64_t *value) noexcept nogil:
+    """Like strtoull, except that a negative int64 in its shortest form is invalid."""
+    cdef size_t at = 0
+    cdef int64_t number
+    cdef uint64_t total = 0, digit
+    while at < n and (text[at] == c" " or c"\t" <= text[at] <= c"\r"):
+        at += 1
+    cdef bint is_negative = at < n and text[at] == c"-"
+    at += is_negative or (at < n and text[at] == c"+")
+    if at == n or (is_negative and parse_int64(text, n, &number)):
+        return False
+    while at < n:
+        digit = <uint64_t>(text[at] - c"0")
+        if digit > 9 or total > UINT64_MAX // 10 or total * 10 > UINT64_MAX - digit:
+            return False
+        total = total * 10 + digit
+        at += 1
+    value[0] = 0 - total if is_negative else total
+    return True
+
+
+cdef bint parse_id(const char *text, size_t n, uint64_t missing, Id *id,
+                   bint *is_partial) noexcept nogil:
+    cdef size_t dash = 0, end = 0
+    if n > ID_TEXT_BYTES_MAX:
+        return False
+    while end < n and text[end]:
+        end += 1
+    while dash < end and text[dash] != c"-":
+        dash += 1
+    id.sequence = missing
+    if is_partial != NULL and end == dash + 2 and text[dash + 1] == c"*":
+        is_partial[0] = True
+        end = dash
+    return parse_part(text, dash, &id.ms) and (
+        dash == end or parse_part(text + dash + 1, end - dash - 1, &id.sequence))
+
+
+cdef int require_id(const char *text, size_t n, Id *id) except -1:
+    if not parse_id(text, n, 0, id, NULL):
+        raise CommandError(BAD_ID)
+    return 0
+
+
+cdef int require_bound(const char *text, size_t n, bint is_start, Id *id) except -1:
+    cdef bint is_exclusive = n > 1 and text[0] == c"("
+    if 0 < n <= ID_TEXT_BYTES_MAX and text[0] in b"-+" and (n == 1 or text[1] == 0):
+        id.ms = id.sequence = 0 if text[0] == c"-" else UINT64_MAX
+    elif not parse_id(text + is_exclusive, n - is_exclusive, 0 if is_start else UINT64_MAX, id,
+                      NULL):
+        raise CommandError(BAD_ID)
+    elif is_exclusive and is_start and not id_increment(id):
+        raise CommandError(b"ERR invalid start ID for the interval")
+    elif is_exclusive and not is_start and not id_decrement(id):
+        raise CommandError(b"ERR invalid end ID for the interval")
+    return 0
+
+
+def read_id(bytes argument not None):
+    cdef Id id
+    return pair(id) if parse_id(argument, len(argument), 0, &id, NULL) else None
+
+
+def strict_id(bytes argument not None):
+    cdef Id id
+    require_id(argument, len(argument), &id)
+    return pair(id)
+
+
+def interval_start(bytes argument not None):
+    cdef Id id
+    require_bound(argument, len(argument), True, &id)
+    return pair(id)
 
 
 # Replies
@@ -139,21 +177,6 @@ cdef void reply_entry(Buffer *out, const StreamCursor *cursor) noexcept nogil:
         content = listpack_skip(content)
 
 
-cdef void insert_header(Buffer *out, size_t start, int64_t count) noexcept nogil:
-    """Put the header of an array before its elements, which begin at `start`. O(bytes)."""
-    cdef char line[32]
-    cdef int n
-    line[0] = c"*"
-    n = 1 + format_int64(line + 1, count)
-    line[n] = c"\r"
-    line[n + 1] = c"\n"
-    n += 2
-    buffer_reserve(out, <size_t>n)
-    memmove(out.data + start + n, out.data + start, out.used - start)
-    memcpy(out.data + start, line, <size_t>n)
-    out.used += <size_t>n
-
-
 cdef uint64_t reply_entries(Buffer *out, const Stream *stream, Id low, Id high, uint64_t count,
                             bint reverse) noexcept nogil:
     cdef StreamCursor cursor
@@ -165,62 +188,6 @@ cdef uint64_t reply_entries(Buffer *out, const Stream *stream, Id low, Id high, 
         sent += 1
     insert_header(out, start, <int64_t>sent)
     return sent
-
-
-# What a group's consumer reads
-
-cdef uint64_t deliver_new(Buffer *out, Pool *pool, Stream *stream, Group *group, Consumer *reader,
-                          uint64_t count, bint acknowledged, int64_t now_ms) noexcept nogil:
-    cdef StreamCursor cursor
-    cdef Pending *pending
-    cdef size_t start = out.used
-    cdef uint64_t sent = 0
-    cdef Id low = group.last_id
-    cdef Id high
-    high.ms = high.sequence = UINT64_MAX
-    id_increment(&low)
-    stream_seek(stream, low, high, False, &cursor)
-    before_group(pool, stream, group)
-    before_consumer(pool, stream, group, reader)
-    while (count == 0 or sent < count) and stream_next(&cursor):
-        group_advance(stream, group, cursor.id)
-        reply_entry(out, &cursor)
-        if not acknowledged:
-            pending = stream_assign(pool, stream, group, cursor.id, reader)
-            pending.delivered_ms = now_ms
-            pending.deliveries = 1
-            reader.active_ms = now_ms
-        sent += 1
-    insert_header(out, start, <int64_t>sent)
-    return sent
-
-
-cdef void deliver_again(Buffer *out, int resp, const Pool *pool, const Stream *stream,
-                        const Group *group, const Consumer *reader, Id low, uint64_t count,
-                        int64_t now_ms) noexcept nogil:
-    cdef StreamCursor entry
-    cdef IdCursor cursor
-    cdef Pending *pending
-    cdef Id id
-    cdef size_t start = out.used
-    cdef uint64_t sent = 0
-    cdef bint more = idtree_seek(&reader.pending, low, SEEK_GREATER_OR_EQUAL, &cursor)
-    while more and (count == 0 or sent < count):
-        id = idcursor_entry(&cursor).id
-        pending = <Pending *>idcursor_entry(&cursor).value
-        stream_seek(stream, id, id, False, &entry)
-        if stream_next(&entry):
-            reply_entry(out, &entry)
-            before_pending(pool, stream, group, id)
-            pending.delivered_ms = now_ms
-            pending.deliveries += 1
-        else:
-            reply_header(out, c"*", 2)
-            reply_id(out, id)
-            reply_null_array(out, resp)
-        sent += 1
-        more = idcursor_next(&cursor)
-    insert_header(out, start, <int64_t>sent)
 
 
 cdef Id native_id(id) except *:
@@ -248,33 +215,13 @@ cdef uint64_t tree_nodes(const IdNode *node, int height) noexcept nogil:
     return count
 
 
-cdef Element *elements_of(list items) except NULL:
-    """Byte strings as elements, to be freed; they live as long as the list."""
-    cdef Py_ssize_t i, n = len(items)
-    cdef Element *elements = <Element *>malloc((n + 1) * sizeof(Element))
-    cdef bytes item
-    if elements == NULL:
-        out_of_memory((n + 1) * sizeof(Element))
-    for i in range(n):
-        item = items[i]
-        elements[i].data = PyBytes_AS_STRING(item)
-        elements[i].length = PyBytes_GET_SIZE(item)
-        elements[i].number = 0
-    return elements
-
-
-def fits(list items not None):
-    """Whether an entry of these fields and values, alternating, is not too large to be stored."""
-    cdef Element *elements = elements_of(items)
-    cdef bint result = stream_fits(elements, len(items))
-    free(elements)
-    return result
-
-
-def node_entries_max(ctx):
-    """stream-node-max-entries as it is now; 0: no limit."""
-    cdef Keyspace keyspace = ctx.keyspace
-    return keyspace.store.limits.stream_node_max_entries
+cdef StreamView view_of(Keyspace keyspace, const Key *key):
+    cdef StreamView view = StreamView.__new__(StreamView)
+    view.keyspace = keyspace
+    view.name = key.data[:key.length]
+    view.key = key[0]
+    view.key.data = view.name
+    return view
 
 
 @cython.final
@@ -330,10 +277,6 @@ cdef class StreamView:
         return pair(self.stream().first_id)
 
     @property
-    def edge_id(self):
-        return pair(stream_edge(self.stream()))
-
-    @property
     def last_id(self):
         return pair(self.stream().last_id)
 
@@ -369,14 +312,6 @@ cdef class StreamView:
     def has(self, id):
         return stream_has(self.stream(), native_id(id))
 
-    def append(self, id, list items not None):
-        cdef Id native = native_id(id)
-        cdef Stream *stream = self.changing()
-        cdef Element *elements = elements_of(items)
-        stream_append(self.pool(), stream, &self.keyspace.store.limits, native, elements,
-                      len(items) // 2)
-        free(elements)
-
     def node_ids_after(self, id):
         cdef StreamCursor cursor
         cdef Id low = native_id(id)
@@ -404,22 +339,6 @@ cdef class StreamView:
         finally:
             free(natives)
         return deleted
-
-    def trim_length(self, uint64_t length, *, bint whole_nodes=False, uint64_t limit=0):
-        cdef Trim trim
-        trim.kind = TRIM_LENGTH
-        trim.whole_nodes = whole_nodes
-        trim.limit = limit
-        trim.length = length
-        return stream_trim(self.pool(), self.changing(), &trim)
-
-    def trim_id(self, id, *, bint whole_nodes=False, uint64_t limit=0):
-        cdef Trim trim
-        trim.kind = TRIM_ID
-        trim.whole_nodes = whole_nodes
-        trim.limit = limit
-        trim.id = native_id(id)
-        return stream_trim(self.pool(), self.changing(), &trim)
 
     def check(self):
         stream_check(self.stream())
@@ -522,10 +441,6 @@ cdef class StreamView:
             found.append((name_of(consumer), idtree_count(&consumer.pending), consumer.seen_ms,
                           consumer.active_ms))
 
-    def has_consumer(self, bytes group not None, bytes name not None):
-        cdef Group *native = self.group(self.stream(), group)
-        return group_consumer(native, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name)) != NULL
-
     def add_consumer(self, bytes group not None, bytes name not None, int64_t now_ms):
         cdef Stream *stream = self.changing()
         return stream_add_consumer(self.pool(), stream, self.group(stream, group),
@@ -557,43 +472,6 @@ cdef class StreamView:
         stream_remove_consumer(self.pool(), stream, native, consumer)
         return count
 
-    # Reading by groups
-
-    def read_new(self, Reply reply not None, bytes group not None, bytes consumer not None,
-                 uint64_t count, bint acknowledged, int64_t now_ms):
-        cdef Stream *stream = self.changing()
-        cdef Group *native = self.group(stream, group)
-        cdef StreamCursor cursor
-        cdef Id low = native.last_id
-        cdef list delivered = []
-        id_increment(&low)
-        deliver_new(reply.out, self.pool(), stream, native, self.consumer(native, consumer), count,
-                    acknowledged, now_ms)
-        stream_seek(stream, low, native.last_id, False, &cursor)
-        while stream_next(&cursor):
-            delivered.append(pair(cursor.id))
-        return delivered
-
-    def read_history(self, Reply reply not None, bytes group not None, bytes consumer not None,
-                     low, uint64_t count, int64_t now_ms):
-        cdef Stream *stream = self.changing()
-        cdef Consumer *reader = self.consumer(self.group(stream, group), consumer)
-        cdef IdCursor cursor
-        cdef uint64_t seen = 0
-        cdef Id id
-        cdef list delivered = []
-        cdef bint more
-        deliver_again(reply.out, reply.resp, self.pool(), stream, self.group(stream, group), reader,
-                      native_id(low), count, now_ms)
-        more = idtree_seek(&reader.pending, native_id(low), SEEK_GREATER_OR_EQUAL, &cursor)
-        while more and (count == 0 or seen < count):
-            id = idcursor_entry(&cursor).id
-            if stream_has(stream, id):
-                delivered.append((pair(id), (<Pending *>idcursor_entry(&cursor).value).deliveries))
-            seen += 1
-            more = idcursor_next(&cursor)
-        return delivered
-
     # Pending entries
 
     def pending_range(self, bytes group not None, bytes consumer=None, low=LOWEST, high=HIGHEST,
@@ -619,15 +497,6 @@ cdef class StreamView:
                               pending.deliveries))
             more = idcursor_next(&cursor)
         return found
-
-    def pending_ends(self, bytes group not None):
-        cdef Group *native = self.group(self.stream(), group)
-        cdef IdCursor first, last
-        if not idtree_seek_first(&native.pending, &first):
-            return None
-        idtree_seek_last(&native.pending, &last)
-        return (idtree_count(&native.pending), pair(idcursor_entry(&first).id),
-                pair(idcursor_entry(&last).id))
 
     def pending_at(self, bytes group not None, id):
         cdef Pending *pending = pending_find(self.group(self.stream(), group), native_id(id))

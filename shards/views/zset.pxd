@@ -11,22 +11,8 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from protocol.native cimport unlikely
 from shards.keyspace.keyspace cimport (
-    EXPIRE_NONE,
-    TYPE_ZSET,
-    Entry,
-    Key,
-    Keyspace,
-    Store,
-    entry_encoding,
-    entry_pointer,
-    entry_set_pointer,
-    entry_type,
-    store_drop_if_empty,
-    store_pool,
-    store_random,
-    store_read,
-    store_set_value,
-    store_write,
+    EXPIRE_NONE, TYPE_ZSET, Entry, Key, Store, entry_encoding, entry_pointer, entry_set_pointer,
+    entry_type, store_drop_if_empty, store_pool, store_read, store_set_value, store_write,
 )
 from shards.types.zset cimport SortedSet, sorted_new
 from shards.views.view cimport View
@@ -92,5 +78,4 @@ cdef inline bint sorted_keep_rest(Store *store, const Key *key, Entry *entry,
 
 cdef class ZsetView(View):
 
-    cdef int replace(self, list items) except -1
     cdef Entry *entry(self, SortedSet *set) noexcept

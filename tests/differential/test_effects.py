@@ -565,7 +565,7 @@ def test_restored_keys_have_the_effects_of_redis(witness: Witness, oracle_server
         (b"RESTORE", b"k", b"1", payload, b"ABSTTL"),
         (b"GET", b"k"),
     ]
-    assert compare(witness, oracle_server, True, commands) == []
+    assert compare(witness, oracle_server, commands) == []
 
 
 @pytest.mark.parametrize("family", machine.FAMILIES, ids=lambda family: family.name)

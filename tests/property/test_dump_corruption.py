@@ -34,6 +34,7 @@ from shards.views.zset import ZsetView
 from tests.support import timings
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration, ServerPool
+from tests.support.shard import call_in, new_executor
 
 CORRUPTIONS = int(os.environ.get("SHARDIS_DUMP_CORRUPTIONS", "5000"))
 SOAK_CORRUPTIONS = int(os.environ.get("SHARDIS_SOAK_DUMP_CORRUPTIONS", "400000"))
@@ -153,6 +154,7 @@ def test_the_checksum_is_jones() -> None:
 def samples() -> list[bytes]:
     """The bodies of dumps, type and value."""
     ctx = fresh()
+    commands = new_executor(keyspace=ctx.keyspace).runner.context
     names = []
     for count in (3, 700):
         members = [b"member %d" % number for number in range(count)]
@@ -168,7 +170,8 @@ def samples() -> list[bytes]:
         view = StreamView.open(ctx, b"x%d" % count, write=True, create=True)
         assert view is not None
         for number in range(count):
-            view.append((number + 1, 5), [b"field", b"%d" % number, b"g", members[number]])
+            fields = "field", number, "g", members[number]
+            call_in(commands, "XADD", view.name, f"{number + 1}-5", *fields)
         view.delete([(2, 5)])
         view.add_group(b"group", (1, 0))
         view.add_consumer(b"group", b"consumer", 5)

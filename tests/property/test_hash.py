@@ -7,9 +7,6 @@ invariant, the count of bytes included, is checked after each of them.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from random import Random
-from types import SimpleNamespace
-from typing import Any
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -17,7 +14,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from shards.keyspace.keyspace import Keyspace
 from shards.views.hash import HashView
-from tests.support.shard import Shard
+from tests.support.resp_client import parse
+from tests.support.shard import Shard, call_in, new_executor
 from tests.support.soak import scaled
 
 KEYS = [b"h", b"other"]
@@ -53,13 +51,18 @@ class Model:
         return len(self.content) - before
 
 
+def draw(context, key: bytes, count: int) -> list[tuple[bytes, bytes]]:
+    reply = call_in(context, "HRANDFIELD", key, -count, "WITHVALUES")
+    words = [one.value for one in parse(reply).value]
+    return list(zip(words[::2], words[1::2], strict=True))
+
+
 class HashMachine(RuleBasedStateMachine):
     @initialize(entries=st.integers(0, 6), longest=st.sampled_from([0, 1, 4, 20]))
     def create(self, entries: int, longest: int) -> None:
         self.shard = Shard()
         self.keyspace = self.shard.keyspace
-        self.context: Any = SimpleNamespace(keyspace=self.keyspace, database=0)
-        self.random = Random(0)
+        self.context = self.shard.context
         self.models: dict[bytes, Model] = {}
         self.scanned: dict[bytes, set[bytes]] = {}
         self.limit(entries, longest)
@@ -111,7 +114,7 @@ class HashMachine(RuleBasedStateMachine):
         view = self.open(key, write=False)
         value = self.content(key).get(one)
         assert view.get(one) == value
-        assert view.value_length(one) == len(value or b"")
+        assert call_in(self.context, "HSTRLEN", key, one) == b":%d\r\n" % len(value or b"")
         assert (one in view) == (value is not None)
 
     @rule(source=keys)
@@ -130,8 +133,7 @@ class HashMachine(RuleBasedStateMachine):
     @rule(count=st.integers(1, 40))
     def random_items(self, count: int) -> None:
         for key, model in self.models.items():
-            randoms = [self.random.getrandbits(64) for _ in range(count)]
-            drawn = self.open(key, write=False).random_items(randoms)
+            drawn = draw(self.context, key, count)
             assert len(drawn) == count
             assert set(drawn) <= set(model.content.items())
 
@@ -176,16 +178,15 @@ TestHash.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40
 
 
 def test_fields_are_drawn_evenly() -> None:
-    keyspace = Keyspace()
-    context: Any = SimpleNamespace(keyspace=keyspace, database=0)
-    random = Random(1)
+    keyspace = Keyspace(16, bytes(16), 1)
+    context = new_executor(keyspace=keyspace).runner.context
     for fields_count in (7, 600):
         view = HashView.open(context, b"%d" % fields_count, True)
         for number in range(fields_count):
             view.set(b"%d" % number, b"value")
         draws = fields_count * 200
         seen = dict.fromkeys(view.fields(), 0)
-        for one, _ in view.random_items([random.getrandbits(64) for _ in range(draws)]):
+        for one, _ in draw(context, view.name, draws):
             seen[one] += 1
         spread = sum((count - 200) ** 2 / 200 for count in seen.values())
         assert spread < fields_count + 5 * (2 * fields_count) ** 0.5  # chi squared

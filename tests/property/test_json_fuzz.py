@@ -54,10 +54,16 @@ def stored(shard):
     return document.texts(compile_path(b"$"))
 
 
+def call_compiled(shard, name, key, *args):
+    """Send an equivalent call that cannot take the shortcut for simple paths."""
+    if name == b"JSON.GET":
+        return shard.call(name, key, "NOESCAPE", *args)
+    return shard.call("JSON.MSET" if name == b"JSON.SET" and len(args) == 2 else name, key, *args)
+
+
 @pytest.mark.parametrize("seed", range(scaled(3, 200)))
-def test_both_lanes_treat_damaged_arguments_alike(seed):
-    rng, native, python = Random(seed), Shard(), Shard()
-    python.executor.runner.native_lane = False
+def test_damaged_arguments_give_the_same_result_with_and_without_the_path_compiler(seed):
+    rng, direct, compiled = Random(seed), Shard(), Shard()
     for step in range(1000):
         if step % 20 == 0:
             document = {"a": random_value(rng, 3), "b": [random_value(rng)]}
@@ -67,13 +73,13 @@ def test_both_lanes_treat_damaged_arguments_alike(seed):
             call = [word.encode() for word in random_call(rng, "k", document, **options)]
             at = rng.randrange(2, len(call))
             call[at] = damage(rng, call[at]) if rng.random() < 0.8 else call[at].lstrip(b"$.")
-        before, reply = stored(native), native.call(*call)
-        assert reply == python.call(*call), call
+        before, reply = stored(direct), direct.call(*call)
+        assert reply == call_compiled(compiled, *call), call
         assert b"internal error" not in reply, call
-        assert stored(native) == stored(python), call
-        assert stored(native) == before or not reply.startswith(b"-"), call
-    native.keyspace.check()
-    python.keyspace.check()
+        assert stored(direct) == stored(compiled), call
+        assert stored(direct) == before or not reply.startswith(b"-"), call
+    direct.keyspace.check()
+    compiled.keyspace.check()
 
 
 @pytest.mark.parametrize("seed", range(scaled(2, 200)))

@@ -16,14 +16,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from protocol.numbers import parse_int64
 from shards.keyspace.keyspace import Keyspace
-from shards.views.set import (
-    SetView,
-    intersect,
-    subtract,
-    unite,
-)
+from shards.views.set import SetView
 from tests.support.resp_client import parse
-from tests.support.shard import Shard
+from tests.support.shard import Shard, call_in, new_executor
 from tests.support.soak import scaled
 
 KEYS = [b"s", b"other", b"third"]
@@ -36,6 +31,10 @@ members = st.one_of(
     st.binary(max_size=3),
 )
 some_members = st.lists(members, min_size=1, max_size=8)
+
+
+def bulks(reply: bytes) -> list[bytes]:
+    return [one.value for one in parse(reply).value]
 
 
 @dataclass(frozen=True)
@@ -141,7 +140,7 @@ class SetMachine(RuleBasedStateMachine):
     def pop(self, key: bytes, share: int) -> None:
         size = len(self.content(key))
         count = size * share // 6
-        popped = self.view(key).pop(count)
+        popped = bulks(self.shard.call("SPOP", key, count))
         assert len(popped) == len(set(popped)) == count
         assert set(popped) <= self.content(key)
         if not count:
@@ -160,41 +159,38 @@ class SetMachine(RuleBasedStateMachine):
 
     @rule(key=keys, count=st.integers(0, 20))
     def draw(self, key: bytes, count: int) -> None:
-        content, view = self.content(key), self.view(key)
-        sample = view.sample(count)
+        content = self.content(key)
+        sample = bulks(self.shard.call("SRANDMEMBER", key, count))
         assert len(sample) == len(set(sample)) == min(count, len(content))
-        drawn = view.draw(count)
+        drawn = bulks(self.shard.call("SRANDMEMBER", key, -count))
         assert len(drawn) == (count if content else 0)
         assert {*sample, *drawn} <= content
-        one = view.random()
+        one = parse(self.shard.call("SRANDMEMBER", key)).value
         assert one in content if content else one is None
 
     @rule(some=st.lists(keys, min_size=1, max_size=4))
     def combine(self, some: list[bytes]) -> None:
-        views = [self.view(key) for key in some]
         sets = [self.content(key) for key in some]
         common = set.intersection(*sets)
         assert {one.value for one in parse(self.shard.call("SINTER", *some)).value} == common
         for limit, count in ((0, len(common)), (2, min(len(common), 2))):
             reply = self.shard.call("SINTERCARD", len(some), *some, "LIMIT", limit)
             assert reply == b":%d\r\n" % count
-        union, difference = unite(views), subtract(views)
-        assert set(union.members()) == set.union(*sets)
-        assert len(union) == len(union.members())
-        assert set(difference.members()) == sets[0].difference(*sets[1:])
+        assert sorted(bulks(self.shard.call("SUNION", *some))) == sorted(set.union(*sets))
+        assert set(bulks(self.shard.call("SDIFF", *some))) == sets[0].difference(*sets[1:])
 
     @rule(key=keys, some=st.lists(keys, min_size=1, max_size=3), which=st.integers(0, 2))
     def store(self, key: bytes, some: list[bytes], which: int) -> None:
-        views = [self.view(one) for one in some]
         sets = [self.content(one) for one in some]
-        result = [unite, subtract, intersect][which](views)
+        name, changes = ["SUNIONSTORE", "SDIFFSTORE", "SINTERSTORE"][which], self.keyspace.changes
         wanted = [
             set.union(*sets),
             sets[0].difference(*sets[1:]),
             set.intersection(*sets),
         ][which]
         existed = key in self.models
-        assert result.replace(self.context, key) == bool(wanted or existed)
+        assert self.shard.call(name, key, *some) == b":%d\r\n" % len(wanted)
+        assert self.keyspace.changes - changes == bool(wanted or existed)
         self.models.pop(key, None)
         if wanted:
             # In which order members came is the structure's own matter, and the encoding with it.
@@ -281,9 +277,8 @@ def test_a_scan_finds_what_stays_while_the_set_grows_and_shrinks() -> None:
 def test_each_member_is_as_likely_as_any_other() -> None:
     """Of 30 members each is drawn 1000 times on average; five standard deviations are allowed."""
     for limits in ({}, {"set-max-listpack-entries": 0}):
-        keyspace = Keyspace(random_seed=3)
-        keyspace.set_limits(limits)
-        context: Any = SimpleNamespace(keyspace=keyspace, database=0)
+        context = new_executor(keyspace=Keyspace(random_seed=3)).runner.context
+        context.keyspace.set_limits(limits)
         for form in (b"%d", b"m%d"):
             names = [form % i for i in range(30)]
             key = b"s" + form
@@ -292,12 +287,12 @@ def test_each_member_is_as_likely_as_any_other() -> None:
             drawn = dict.fromkeys(names, 0)
             sampled = dict.fromkeys(names, 0)
             popped = dict.fromkeys(names, 0)
-            for name in view.draw(30_000):
+            for name in bulks(call_in(context, "SRANDMEMBER", key, -30_000)):
                 drawn[name] += 1
             for _ in range(6000):
-                for name in view.sample(5):
+                for name in bulks(call_in(context, "SRANDMEMBER", key, 5)):
                     sampled[name] += 1
-                gone = view.pop(5)
+                gone = bulks(call_in(context, "SPOP", key, 5))
                 for name in gone:
                     popped[name] += 1
                 view.add(gone)

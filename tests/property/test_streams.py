@@ -1,4 +1,4 @@
-"""Streams of a keyspace, through their view, against lists and dicts of Python.
+"""Streams of a keyspace, through commands and their view, against lists and dicts.
 
 Nodes hold a few entries or a few bytes, and the limits change, so that nodes split and go all the
 time. Every invariant, the count of bytes included, is checked after each step.
@@ -7,7 +7,6 @@ time. Every invariant, the count of bytes included, is checked after each step.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 from typing import Any
 
 from hypothesis import settings
@@ -18,6 +17,7 @@ from protocol.reply import Reply
 from shards.keyspace.keyspace import Keyspace
 from shards.views.stream import HIGHEST, LOWEST, StreamView
 from tests.support.resp_client import parse
+from tests.support.shard import call_in, new_executor
 from tests.support.soak import scaled
 
 StreamId = tuple[int, int]
@@ -69,8 +69,8 @@ class StreamMachine(RuleBasedStateMachine):
     def create(self) -> None:
         self.keyspace = Keyspace()
         self.now_ms = 1000
-        context: Any = SimpleNamespace(keyspace=self.keyspace, database=0)
-        view = open_stream(context, b"s")
+        self.context = new_executor(lambda: self.now_ms, keyspace=self.keyspace).runner.context
+        view = open_stream(self.context, b"s")
         assert view is not None
         self.view = view
         self.model = StreamModel()
@@ -85,7 +85,7 @@ class StreamMachine(RuleBasedStateMachine):
     def append(self, step: tuple[int, int], content: list[bytes]) -> None:
         ms, sequence = self.model.last
         id = (ms + step[0], step[1] if step[0] else sequence + 1 + step[1])
-        self.view.append(id, content)
+        call_in(self.context, "XADD", "s", b"%d-%d" % id, *content)
         self.model.entries.append((id, content))
         self.model.last = id
         self.model.added += 1
@@ -108,7 +108,7 @@ class StreamMachine(RuleBasedStateMachine):
     @rule(length=st.integers(0, 20), whole=st.booleans(), limit=st.sampled_from([0, 0, 1, 6]))
     def trim_length(self, length: int, whole: bool, limit: int) -> None:
         before = len(self.model.entries)
-        gone = self.view.trim_length(length, whole_nodes=whole, limit=limit if whole else 0)
+        gone = self.trim("MAXLEN", length, whole, limit)
         assert gone <= max(before - length, 0)
         if not whole:
             assert gone == max(before - length, 0)
@@ -119,7 +119,7 @@ class StreamMachine(RuleBasedStateMachine):
     @rule(id=ids, whole=st.booleans())
     def trim_id(self, id: StreamId, whole: bool) -> None:
         below = sum(known < id for known, _ in self.model.entries)
-        gone = self.view.trim_id(id, whole_nodes=whole)
+        gone = self.trim("MINID", b"%d-%d" % id, whole, 0)
         assert gone <= below
         assert whole or gone == below
         del self.model.entries[:gone]
@@ -156,10 +156,7 @@ class StreamMachine(RuleBasedStateMachine):
         self.see(group_name, group, name)
         expected = [entry for entry in self.model.entries if entry[0] > group.last]
         expected = expected[:count] if count else expected
-        reply = Reply(2)
-        found = self.view.read_new(reply, group_name, name, count, acknowledged, self.now_ms)
-        assert found == [id for id, _ in expected]
-        assert entries_of(reply.take()) == expected
+        assert self.read(group_name, name, count, b">", *["NOACK"] * acknowledged) == expected
         for id, _ in expected:
             group.last = id
             if not acknowledged:
@@ -171,16 +168,14 @@ class StreamMachine(RuleBasedStateMachine):
         group_name, group = self.group(data)
         self.see(group_name, group, name)
         pending = group.consumers[name]
-        expected = [id for id in sorted(pending) if id >= low]
+        expected = [id for id in sorted(pending) if id > low]
         expected = expected[:count] if count else expected
         known = dict(self.model.entries)
-        reply = Reply(2)
-        found = self.view.read_history(reply, group_name, name, low, count, self.now_ms)
-        assert entries_of(reply.take()) == [(id, known.get(id)) for id in expected]
+        found = self.read(group_name, name, count, b"%d-%d" % low)
+        assert found == [(id, known.get(id)) for id in expected]
         for id in expected:
             if id in known:
                 pending[id] = (self.now_ms, pending[id][1] + 1)
-        assert found == [(id, pending[id][1]) for id in expected if id in known]
 
     @precondition(lambda self: self.model.groups)
     @rule(data=st.data(), name=names, id=ids, deliveries=st.integers(0, 9))
@@ -214,6 +209,15 @@ class StreamMachine(RuleBasedStateMachine):
         """Go on with a copy; the memory of the original is counted off."""
         self.keyspace.copy(0, b"s", b"t", 0)
         self.keyspace.rename(0, b"t", b"s")
+
+    def trim(self, strategy, threshold, whole: bool, limit: int) -> int:
+        words = ["~", threshold, "LIMIT", limit] if whole else [threshold]
+        return int(call_in(self.context, "XTRIM", "s", strategy, *words)[1:])
+
+    def read(self, group: bytes, consumer: bytes, count: int, id: bytes, *options: str):
+        words = ["GROUP", group, consumer, "COUNT", count, *options, "STREAMS", "s", id]
+        streams = parse(call_in(self.context, "XREADGROUP", *words)).value
+        return entries_of(streams[0].value[1].dump()) if streams else []
 
     def group(self, data: st.DataObject) -> tuple[bytes, GroupModel]:
         name = data.draw(st.sampled_from(sorted(self.model.groups)))

@@ -9,14 +9,12 @@ from __future__ import annotations
 import math
 from types import SimpleNamespace
 
-import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from protocol.errors import CommandError
-from shards.arguments.ranges import Range
 from shards.views.zset import ADD_GT, ADD_LT, ADD_NX, ADD_XX, ZsetView
+from tests.support.resp_client import Node, parse
 from tests.support.shard import Shard
 from tests.support.soak import scaled
 
@@ -42,6 +40,11 @@ def by_score(end: bytes) -> tuple[float, bool]:
     return float(end.removeprefix(b"(")), end[:1] == b"("
 
 
+def scored(array: Node) -> list[tuple[bytes, float]]:
+    words = [one.value for one in array.value]
+    return list(zip(words[::2], map(float, words[1::2]), strict=True))
+
+
 class SortedSets(RuleBasedStateMachine):
     @initialize(entries=st.integers(0, 6), value=st.integers(1, 10))
     def create(self, entries: int, value: int) -> None:
@@ -53,6 +56,9 @@ class SortedSets(RuleBasedStateMachine):
 
     def view(self, key: bytes = b"z") -> ZsetView:
         return ZsetView.open(self.ctx, key, write=True)
+
+    def call(self, *args) -> Node:
+        return parse(self.shard.call(*args))
 
     def sorted(self, key: bytes = b"z") -> list[tuple[bytes, float]]:
         return sorted(self.model[key].items(), key=lambda item: (item[1], item[0]))
@@ -99,11 +105,12 @@ class SortedSets(RuleBasedStateMachine):
     def increment(self, score: float, member: bytes) -> None:
         old = self.model[b"z"].get(member)
         total = score if old is None else old + score
+        changes = self.keyspace.changes
+        reply = self.shard.call("ZINCRBY", "z", repr(score), member)
         if math.isnan(total):
-            with pytest.raises(CommandError):
-                self.view().increment(score, member, 0)
+            assert reply == b"-ERR resulting score is not a number (NaN)\r\n"
             return
-        assert self.view().increment(score, member, 0) == (total, total != old)
+        assert (float(parse(reply).value), self.keyspace.changes - changes) == (total, total != old)
         if total != old:
             self.model[b"z"][member] = total
 
@@ -115,7 +122,7 @@ class SortedSets(RuleBasedStateMachine):
     @rule(count=st.integers(0, 4), last=st.booleans())
     def pop(self, count: int, last: bool) -> None:
         expected = self.sorted()[::-1] if last else self.sorted()
-        assert self.view().pop(count, last) == expected[:count]
+        assert scored(self.call("ZPOPMAX" if last else "ZPOPMIN", "z", count)) == expected[:count]
         for member, _ in expected[:count]:
             del self.model[b"z"][member]
 
@@ -141,12 +148,22 @@ class SortedSets(RuleBasedStateMachine):
         how: tuple[bool, int, int, bool],
     ) -> None:
         backwards, offset, limit, remove = how
-        view, is_lex = self.view(key), key == b"lex"
-        within = Range.members(*ends) if is_lex else Range.scores(*ends)
-        assert view.count(within) == len(inside)
+        is_lex = key == b"lex"
+        assert int(self.call("ZLEXCOUNT" if is_lex else "ZCOUNT", key, *ends).value) == len(inside)
         wanted = (inside[::-1] if backwards else inside)[offset:] if offset >= 0 else []
         wanted = wanted[:limit] if limit >= 0 else wanted
-        assert view.between(within, backwards, offset, limit) == wanted
+        call = [
+            "ZRANGE",
+            key,
+            *((*ends[::-1], "REV") if backwards else ends),
+            "LIMIT",
+            offset,
+            limit,
+        ]
+        if is_lex:
+            assert [(one.value, 7.0) for one in self.call(*call, "BYLEX").value] == wanted
+        else:
+            assert scored(self.call(*call, "BYSCORE", "WITHSCORES")) == wanted
         if remove:
             name = "ZREMRANGEBYLEX" if is_lex else "ZREMRANGEBYSCORE"
             assert self.shard.call(name, key, *ends) == b":%d\r\n" % len(inside)
@@ -190,19 +207,21 @@ class SortedSets(RuleBasedStateMachine):
         view, order = self.view(), [found for found, _ in self.sorted()]
         score = self.model[b"z"].get(member)
         assert view.score(member) == score
-        assert view.rank(member) == (None if score is None else (order.index(member), score))
+        found = self.call("ZRANK", "z", member, "WITHSCORE").value
+        ranked = found and (int(found[0].value), float(found[1].value))
+        assert ranked == (None if score is None else (order.index(member), score))
 
     @rule()
     def replace(self) -> None:
         if self.model[b"z"]:
             items = self.sorted()
-            ZsetView.store(self.ctx, b"z", items)
+            self.call("ZUNIONSTORE", "z", 1, "z")
             longest = max(len(member) for member, _ in items)
             assert self.is_packed() == (len(items) <= self.entries and longest <= self.value)
 
     @rule(count=st.integers(1, 5))
     def chance(self, count: int) -> None:
-        found = self.view().random(count)
+        found = scored(self.call("ZRANDMEMBER", "z", -count, "WITHSCORES"))
         assert len(found) == (count if self.model[b"z"] else 0)
         assert all(self.model[b"z"][member] == score for member, score in found)
 
@@ -210,11 +229,12 @@ class SortedSets(RuleBasedStateMachine):
     def scan(self, count: int) -> None:
         cursor, found = 0, {}
         while True:
-            cursor, pairs = self.view().scan(cursor, count)
-            found.update(pairs)
+            following, pairs = self.call("ZSCAN", "z", cursor, "COUNT", count).value
+            cursor = int(following.value)
+            found.update(scored(pairs))
             if not cursor:
                 break
-        assert {member: float(text) for member, text in found.items()} == self.model[b"z"]
+        assert found == self.model[b"z"]
 
     @rule()
     def copy(self) -> None:

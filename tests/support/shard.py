@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from actors.ipc.mailbox import MemoryLink
+from protocol.reply import Reply
 from protocol.table import NativeTable
 from router.table import full_table
 from shards.execution.batch.executor import Executor
@@ -43,6 +44,14 @@ def new_executor(
         keyspace = Keyspace(16, bytes(16), 1)
     context = Context(keyspace, Settings({}), TABLE.table, 16, Random(0))
     return Executor(Runner(TABLE, keyspace, context, LANE, now_ms), epoch)
+
+
+def call_in(context: Context, *args: Word) -> bytes:
+    """The RESP2 reply of a command, run directly on an executor's context."""
+    reply = Reply(2)
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in args]
+    context.runner.run_arguments(words, reply)
+    return reply.take()
 
 
 def header(command: Sequence[Word]) -> tuple[int, int, int, int, int]:

@@ -11,7 +11,7 @@ from protocol.strategies import with_keys
 from router.worker.blocking.request import commit, lock_and_read
 from router.worker.commands.plans import LOOKED_AT, merge_streams
 from router.worker.transactions.merge import bulk, first_error, is_error, is_null
-from shards.commands.stream import read_id
+from shards.views.stream import read_id
 
 from libc.stdint cimport int32_t, uint16_t
 
@@ -184,6 +184,7 @@ def pop(Request request):
 
 
 # Move
+
 
 def move(Request request, bint is_replicated, dict recording):
     cdef list args = request.args, halves

@@ -39,7 +39,8 @@ from router.worker.transactions.merge import (
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import ABSENT, Step
 from shards.arguments.timeouts import timeout_ms
-from shards.commands.stream import BAD_ID, NEW_WITHOUT_GROUP, read_id
+from shards.commands.stream import NEW_WITHOUT_GROUP
+from shards.views.stream import BAD_ID, read_id
 
 OK: Final = b"+OK\r\n"
 NO_TYPE: Final = b"+none\r\n"

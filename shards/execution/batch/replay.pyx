@@ -229,14 +229,12 @@ cdef class Replay:
         cdef int64_t until = clock_ns(CLOCK_MONOTONIC) + budget_us * 1000
         cdef int windows = 0
         cdef bint more = True
-        cdef bint native = self.runner.native_lane
         cdef uint32_t guards = self.runner.guards
         cdef int64_t bulk_bytes_max = self.runner.shard.bulk_bytes_max
         settings = self.runner.context.settings
         settings_bytes_max = settings.proto_max_bulk_len
         self._set_clock()
         self.runner.guards = guards & GUARD_SLOTS if self.replicated else 0
-        self.runner.native_lane = True
         self.store.replaying = self.time_ms == 0    # else it has never run, and says when a key has gone
         if self.store.replaying:                    # the limit may have been higher then
             self.runner.shard.bulk_bytes_max = settings.proto_max_bulk_len = INT64_MAX
@@ -255,7 +253,6 @@ cdef class Replay:
             self.runner.shard.bulk_bytes_max = bulk_bytes_max
             settings.proto_max_bulk_len = settings_bytes_max
             self.runner.guards = guards
-            self.runner.native_lane = native
             if self.out.size > OUT_KEEP_BYTES:
                 buffer_free(&self.out)
         return not more

@@ -30,8 +30,6 @@ cdef uint32_t tentative_count(Runner runner, const RunHeader *run) noexcept:
 
 cdef int run_tentatively(Runner runner, Call *call, const RunHeader *run, uint32_t count,
                          const char **raw, Buffer *out) except -1:
-    if not runner.native_lane:      # a Python handler cannot return its script
-        return RAN_ELSEWHERE
     if count == 1:                  # a script rolls itself back
         return run_commands(runner, call, run, count, raw, out)
     cdef Undo undo = runner.context.scripts.undo

@@ -16,7 +16,6 @@ from shards.lane.handler import NativeLane
 class Runner:
     """Runs the commands of one shard incarnation, one at a time, and keeps their figures."""
 
-    native_lane: bool
     @property
     def gate(self) -> Gate | None: ...
     def set_gate(self, gate: Gate) -> None: ...

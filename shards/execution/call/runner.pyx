@@ -2,10 +2,9 @@
 
 import logging
 
-from protocol.commands import DeclarationError, F, Place
+from protocol.commands import F, Place
 from protocol.error_stats import add_error, error_code
 from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
-from shards.lane.native_only import is_native_only
 from protocol.requests import encode
 from shards.lane.context import NeedKeys
 
@@ -20,7 +19,7 @@ from protocol.envelope cimport (
     RUN_ATOMIC, RUN_COMMIT, RUN_INTERNAL, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_TRANSACTION,
 )
 from protocol.histogram cimport Histograms, histogram_record
-from protocol.native cimport DEBUG, CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, fatal, likely, ticks, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
@@ -29,14 +28,17 @@ from sessions.cluster.gate cimport Gate, gate_refresh, gate_serves
 from sessions.core.session cimport Session
 from shards.execution.state.last_use cimport LastUse
 from shards.execution.state.memory_limit cimport MemoryLimit
-from shards.keyspace.keyspace cimport Entry, Key, Keyspace, Store, blob_release, store_find, store_hash, store_is_expired
+from shards.keyspace.keyspace cimport (
+    Entry, Key, Keyspace, Store, blob_release, store_find, store_hash, store_is_expired,
+)
 from shards.inspect.survey cimport Survey
 from shards.execution.state.tracking cimport LIMITED_AT_ONCE, TrackingTable, remember
 from shards.lane.effects cimport effects_begin, effects_end
 from shards.lane.context cimport Context
+from shards.lane.context_handler cimport arg_list, context_handler
 from shards.lane.handler cimport (
-    NATIVE_BLOCKS, NATIVE_DECLINED, NATIVE_DONE, NATIVE_ELSEWHERE, WANTS_NOTHING, Arg, Argv, NativeLane, Shard,
-    key_at, native_handler,
+    NATIVE_BLOCKS, NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard, key_at,
+    native_handler,
 )
 
 cdef enum:
@@ -71,6 +73,37 @@ cdef inline bint redirects(Runner runner, const Call *call, Buffer *out) except 
     return error is not None
 
 
+cdef int run_with_context(Runner runner, const Call *call, Buffer *out) except -1:
+    """Run a context handler or a Python handler, and turn its exception into an error reply."""
+    cdef context_handler handler = <context_handler><void *>runner.natives[2 * call.id + 1]
+    cdef Context context = runner.context
+    cdef size_t start = out.used
+    cdef bytes message
+    runner.user = call.user
+    context.now_ms = runner.shard.store.now_ms
+    context.database = call.database
+    if runner.depth == 0:
+        context.cluster = call.flags & CALL_PORT != 0 or (
+            runner.gate is not None and not runner.shard.store.replaying)
+    try:
+        if handler != NULL:
+            return handler(context, &runner.shard, &call.argv, out)
+        return runner.run_python(call, out)
+    except CommandError as error:
+        message = error.message
+    except Exception as mistake:
+        if runner.depth and isinstance(mistake, NeedKeys):
+            out.used = start
+            effects_end(runner.shard.store)
+            raise                   # for the command that runs this one
+        # The keyspace is consistent after each of its calls, so the shard keeps serving.
+        logger.exception("%s failed", runner.table.table.by_id[call.id].name)
+        message = INTERNAL_ERROR
+    out.used = start
+    reply_error(out, message, len(message))
+    return NATIVE_DONE
+
+
 cdef void set_guard(Runner runner, uint32_t guard, bint on) noexcept:
     runner.guards = runner.guards & ~guard | (guard if on else 0)
 
@@ -101,12 +134,10 @@ cdef class Runner:
 
     def __cinit__(self, NativeTable table, Keyspace keyspace, object context, NativeLane lane, clock=None):
         cdef size_t n = table.count
-        cdef native_handler handler
         self.table = table
         self.keyspace = keyspace
         self.context = context
         self.clock = clock
-        self.native_lane = True
         self.shard.store = keyspace.store
         self.shard.bulk_bytes_max = 512 << 20
         self.memory_limit = MemoryLimit(keyspace)
@@ -124,13 +155,9 @@ cdef class Runner:
         self.rejected = self.calls + 2 * n
         self.command_ticks = self.calls + 3 * n
         for command in table.table:
-            # Two for each command: with `native-lane no`, and with `yes`.
-            handler = <native_handler><void *><size_t>lane.handlers.get(command.name, 0)
-            self.natives[2 * command.id + 1] = handler
-            if is_native_only(command):
-                if handler == NULL:
-                    raise DeclarationError(f"{command.name}: it has no native handler")
-                self.natives[2 * command.id] = handler
+            # Each command has a slot for a native_handler, then one for a context_handler.
+            address, takes_context = lane.handler_of(command) or (0, False)
+            self.natives[2 * command.id + takes_context] = <native_handler><void *><size_t>address
         context.runner = self
         self.set_slots(None)
         self.ticks_per_ms = tick_rate()
@@ -315,11 +342,11 @@ cdef class Runner:
     # -- commands
 
     cdef int run_one(self, Call *call, Buffer *out) except -1:
-        cdef native_handler handler = self.natives[2 * call.id + self.native_lane]
+        cdef native_handler handler = self.natives[2 * call.id]
         cdef size_t start = out.used
-        cdef int status = NATIVE_DECLINED
+        cdef int status
         cdef int ran = 0
-        cdef uint64_t now, elapsed, touches = 0
+        cdef uint64_t now, elapsed
         if unlikely(self.begun >= self.next_ms_ticks):
             self.tick(self.begun)
         self.shard.database = call.database
@@ -330,19 +357,15 @@ cdef class Runner:
         if self.guards == 0 or not self.refused(call, out):
             effects_begin(self.shard.store, call.database, call.argv.raw, call.argv.raw_length,
                           self.table.specs[call.id].logging, call.transaction)
-            if DEBUG:
-                touches = self.shard.store.touches
             if likely(handler != NULL):
                 status = handler(&self.shard, &call.argv, out)
-                if DEBUG and status == NATIVE_DECLINED:
-                    self.check_declined(call, touches, out.used - start)
+            else:
+                status = run_with_context(self, call, out)
             if unlikely(status != NATIVE_DONE):
-                if status == NATIVE_DECLINED:
-                    if self.run_python(call, out):
-                        ran = RAN_BLOCKED
-                elif status == NATIVE_BLOCKS:
+                if status == NATIVE_BLOCKS:
                     ran = RAN_BLOCKED
-                    self.waiting = None
+                    self.waiting = self.context.waiting
+                    self.context.waiting = None
                 elif status == NATIVE_ELSEWHERE:
                     ran = RAN_ELSEWHERE
                 else:
@@ -486,9 +509,7 @@ cdef class Runner:
         return ran
 
     cdef void check_declined(self, const Call *call, uint64_t touches, size_t replied) noexcept:
-        """A native handler has declined: it must have left no trace (debug builds)."""
-        if self.shard.store.touches != touches or replied:
-            fatal(b"fast path of %b declined after side effects" % self.table.table.by_id[call.id].name.encode())
+        """Unused; it only fills its slot in the method table."""
 
     def run_arguments(self, list args not None, Reply reply not None):
         """Run a command for a Python handler that runs; where and how is that one's. O(the command)
@@ -531,50 +552,14 @@ cdef class Runner:
         return 0
 
     cdef bint run_python(self, const Call *call, Buffer *out) except -1:
-        """Whether it blocks."""
-        cdef uint32_t i
-        cdef size_t start = out.used
-        cdef const Argv *argv = &call.argv
         cdef Reply reply = self.reply if self.depth == 0 else Reply(2)
-        cdef list arguments = [
-            PyBytes_FromStringAndSize(argv.args[i].data, argv.args[i].length) for i in range(argv.argc)
-        ]
-        command = self.table.table.by_id[call.id]
-        cdef Context context = self.context
-        self.user = call.user
-        context.now_ms = self.keyspace.store.now_ms
-        context.database = call.database
-        if self.depth == 0:
-            context.cluster = call.flags & CALL_PORT != 0 or (
-                self.gate is not None and not self.shard.store.replaying)
-            self.cluster = call.cluster
-        context.may_block = call.may_block
-        context.blocked.wants = WANTS_NOTHING
         reply.out = out
         reply.resp = call.resp
         try:
-            command.handler(context, arguments, reply)
-        except CommandError as error:
-            out.used = start
-            reply.error(error.message)
-        except Exception as mistake:
-            out.used = start
-            if self.depth and isinstance(mistake, NeedKeys):
-                effects_end(self.shard.store)
-                raise                   # for the command that runs this one
-            # The keyspace is whole after each of its calls, so the shard goes on rather than lose
-            # it; the log has the story.
-            logger.exception("%s failed", command.name)
-            reply.error(INTERNAL_ERROR)
+            self.table.table.by_id[call.id].handler(self.context, arg_list(&call.argv, 0), reply)
         finally:
             reply.out = &reply.own
-        if unlikely(context.blocked.wants != WANTS_NOTHING and out.used == start):
-            context.may_block = False
-            self.shard.block = context.blocked
-            self.waiting = context.waiting
-            context.waiting = None
-            return True
-        return False
+        return NATIVE_DONE
 
     # -- figures
 

@@ -3,7 +3,6 @@ from typing import Any, final
 
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
-from protocol.reply import Reply
 from sessions.acl.accounts import Accounts
 from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
@@ -50,7 +49,6 @@ class ShardScripts:
     def lacking(
         self, keys: list[bytes], remote_of: Callable[[list[bytes]], list[bytes]]
     ) -> list[bytes]: ...
-    def run(self, arguments: list[bytes], how: int, reply: Reply) -> None: ...
 
 def register(lane: NativeLane) -> None:
     """Add the native handlers of EVAL and its relatives."""

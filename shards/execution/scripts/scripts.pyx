@@ -17,7 +17,6 @@ from lua.session import ScriptSession
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
 from protocol.probes import UNKNOWN_SCRIPT
-from protocol.requests import encode
 from sessions.cluster.routes import script_error
 from shards.execution.speculation.lock_queries import LockQueries
 from shards.lane.context import NeedKeys
@@ -44,20 +43,20 @@ from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
 from shards.execution.call.runner cimport (
-    CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, Call, Runner, owns_slot, parse_command,
+    CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, Call, Runner, owns_slot,
 )
 from shards.execution.call.script_stats cimport ScriptStats, error_code
 from shards.execution.call.tickets cimport ticket_of_command
 from shards.execution.speculation.attempt cimport Attempt
-from shards.execution.speculation.speculator cimport (
-    Speculator, new_speculator, outer_call, settle_denials,
-)
+from shards.execution.speculation.speculator cimport Speculator, new_speculator, settle_denials
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from sessions.buffers.queue cimport split_command
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from shards.keyspace.keyspace cimport Key
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.effects cimport AUDIENCE_ALL
 from shards.lane.handler cimport (
     NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard, key_at,
@@ -88,8 +87,6 @@ cdef const char *DOWN = b"Script attempted to execute a command while the cluste
 cdef const char *DOWN_READS = (
     b"Script attempted to execute a write command while the cluster is down and readonly")
 cdef const char *NOT_ONE_SLOT = b"Script attempted to access keys that do not hash to the same slot"
-
-cdef bytes NOT_WITHOUT_NATIVES = b"ERR Cross-shard scripts require 'native-lane yes'"
 
 logger = logging.getLogger("shardis")
 
@@ -153,7 +150,6 @@ cdef class ShardScripts(Caller):
     cdef readonly Undo undo             # of the running script or its EXEC, if `may_move`
     cdef Attempt attempt                # the speculative execution that it is part of; or None
     cdef bytes how                      # by command id: lua.scripts.Evaluation
-    cdef Buffer outer_args              # storage for the Args of a call from Python
     cdef ScriptStats stats
     cdef readonly Speculator speculator
     cdef readonly object lock_queries
@@ -172,17 +168,6 @@ cdef class ShardScripts(Caller):
 
     def __dealloc__(self):
         buffer_free(&self.args)
-        buffer_free(&self.outer_args)
-
-    def run(self, list arguments not None, int how, Reply reply not None):
-        """`evaluate` for the Python handlers."""
-        cdef bytes raw = encode(arguments)
-        cdef Call call = outer_call(self.runner, reply.resp)
-        call.id = <uint16_t>self.runner.table.lookup_list(arguments)
-        call.cluster = self.runner.cluster
-        parse_command(&self.outer_args, raw, len(raw), &call.argv)
-        if self.evaluate(&call, how, reply.out) == NATIVE_ELSEWHERE:
-            raise CommandError(NOT_WITHOUT_NATIVES)
 
     def lacking(self, list keys not None, remote_of not None):
         """The undeclared keys that the running command may not use yet; see `Context.need`."""
@@ -295,9 +280,8 @@ cdef class ShardScripts(Caller):
         runner.shard.store.no_touch = outer.flags & RUN_NO_TOUCH != 0
         runner.begun = begun
         runner.next_ms_ticks = next_ms_ticks
-        if unlikely(self.args.size + self.outer_args.size > ARGS_KEEP * sizeof(Arg)):
+        if unlikely(self.args.size > ARGS_KEEP * sizeof(Arg)):
             buffer_free(&self.args)
-            buffer_free(&self.outer_args)
         return NATIVE_ELSEWHERE if ended else NATIVE_DONE
 
     cdef int call(self, Machine *m, int32_t id) noexcept:
@@ -625,7 +609,7 @@ cdef int run_restricted(Runner runner, Call *call, Buffer *out, int audience) ex
         return runner.run_inline(call, out)
 
 
-cdef int evaluate(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int evaluate(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     """The native handler of EVAL and its relatives."""
     cdef ShardScripts scripts = <ShardScripts>shard.scripts
     cdef const Call *call = <const Call *>argv      # its first field
@@ -634,4 +618,4 @@ cdef int evaluate(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 def register(NativeLane lane not None):
     for name in HOW:
-        lane.add(name, evaluate)
+        add_with_context(lane, name, evaluate)

@@ -9,9 +9,9 @@ from protocol.errors import CommandError, wrong_count
 from protocol.numbers import parse_int64
 from shards.lane.effects import NO_EVENT
 from shards.lane.native_only import native_only
-from shards.modules.bloom.filter import FULL, Filter
+from shards.modules.bloom.filter import Filter
 from shards.modules.bloom.layout import unpack
-from shards.modules.bloom.options import Options, defaults, parse_insert, parse_reserve
+from shards.modules.bloom.options import parse_insert, parse_reserve
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -38,33 +38,6 @@ def existing(ctx: Context, key: bytes) -> Filter:
     return view
 
 
-def create(view: Filter, options: Options) -> None:
-    if not options.creates:
-        raise CommandError(NOT_FOUND)
-    if not view.create(options.capacity, options.error, options.expansion, options.scales):
-        raise CommandError(b"ERR could not create filter")
-
-
-def insert(ctx: Context, key: bytes, options: Options, items: list[bytes]) -> list[bool | bytes]:
-    """A new filter is logged with its options, since a replica may have other defaults."""
-    view = Filter.open(ctx, key, write=True)
-    is_new = not view.exists
-    if is_new:
-        create(view, options)
-        ctx.propagate([b"BF.INSERT", key, *options.as_arguments(), b"ITEMS", *items])
-    results = view.add(items)
-    ctx.changed(key, NO_EVENT, is_new + results.count(True))
-    return results
-
-
-def write_results(reply: Reply, results: list[bool | bytes]) -> None:
-    for result in results:
-        if isinstance(result, bytes):
-            reply.error(result)
-        else:
-            reply.boolean(result)
-
-
 @command("BF.RESERVE", arity=-4, flags=F.WRITE | F.DENYOOM | F.FAST, keys=WRITES["keys"])
 def bf_reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Create an empty Bloom filter. O(1)"""
@@ -72,7 +45,7 @@ def bf_reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
     view = Filter.open(ctx, args[1], write=True)
     if view.exists:
         raise CommandError(b"ERR item exists")
-    create(view, options)
+    view.create(options)
     ctx.changed(args[1], NO_EVENT)
     scaling = [b"EXPANSION", b"%d" % options.expansion] if options.scales else [b"NONSCALING"]
     ctx.propagate([*args[:4], *scaling])
@@ -80,28 +53,25 @@ def bf_reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 @command("BF.ADD", arity=3, **WRITES)
-def bf_add(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def bf_add() -> None:
     """Add an item, and return whether it was new. O(layers x hashes)"""
-    results = insert(ctx, args[1], defaults(ctx.settings), args[2:])
-    if results == [FULL] and ctx.replaying:  # RedisBloom propagates the command even then
-        results = [False]
-    write_results(reply, results)
 
 
 @command("BF.MADD", arity=-3, **WRITES)
-def bf_madd(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def bf_madd() -> None:
     """Add items, and return which were new. O(layers x hashes) for each."""
-    results = insert(ctx, args[1], defaults(ctx.settings), args[2:])
-    reply.array(len(results))
-    write_results(reply, results)
 
 
 @command("BF.INSERT", arity=-4, **WRITES)
 def bf_insert(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add items, with options for a new filter. O(layers x hashes) for each."""
-    results = insert(ctx, args[1], *parse_insert(ctx.settings, args))
-    reply.array(len(results))
-    write_results(reply, results)
+    options, items = parse_insert(ctx.settings, args)
+    view = Filter.open(ctx, args[1], write=True)
+    if not (view.exists or options.creates):
+        raise CommandError(NOT_FOUND)
+    view.insert(ctx, options, items, reply)
 
 
 @command("BF.EXISTS", arity=3, **READS)

@@ -2,17 +2,16 @@
 
 from typing import final
 
+from protocol.reply import Reply
 from shards.lane.context import Context
 from shards.lane.handler import NativeLane
 from shards.modules.bloom.layout import Shape
+from shards.modules.bloom.options import Options
 from shards.views.view import View
-
-FULL: bytes
-"""The error for a new item in a full filter that does not scale."""
 
 @final
 class Filter(View):
-    """The Bloom filter of a key. Only `exists` and the `create` methods work without one."""
+    """The Bloom filter of a key. `shape`, `read` and `write` require that it exists."""
 
     @staticmethod
     def open(ctx: Context, name: bytes, write: bool = False) -> Filter:
@@ -24,8 +23,8 @@ class Filter(View):
     def shape(self) -> Shape:
         """O(layers)"""
 
-    def create(self, capacity: int, error: float, growth: int, scales: bool) -> bool:
-        """Store an empty filter. False: it would be too large. O(1)"""
+    def create(self, options: Options) -> None:
+        """Store an empty filter. Raises CommandError if it would be too large. O(1)"""
 
     def create_like(self, shape: Shape) -> bool:
         """Store a filter with zeroed bitmaps. False: the shape is invalid. O(layers)"""
@@ -36,7 +35,7 @@ class Filter(View):
     def write(self, layer: int, offset: int, data: bytes) -> None:
         """Overwrite bytes of a layer's bitmap. O(len(data))"""
 
-    def add(self, items: list[bytes]) -> list[bool | bytes]:
-        """For each item, whether it was new, or an error. Stops when the filter is full."""
+    def insert(self, ctx: Context, options: Options, items: list[bytes], reply: Reply) -> None:
+        """Do what BF.MADD does, with these options for a new filter."""
 
 def register(lane: NativeLane) -> None: ...

@@ -4,14 +4,16 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer, buffer_append
-from protocol.reply cimport reply_header, reply_integer
+from protocol.reply cimport Reply, insert_header, reply_header, reply_integer
 from shards.commands.arguments_native cimport fail
+from shards.commands.common_native cimport raise_wrong_type
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, EntryType, entry_pointer, entry_type
-from shards.keyspace.store cimport store_find, store_pool, store_read, store_set_value, store_write
+from shards.keyspace.store cimport store_pool, store_read, store_set_value, store_write
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
+from shards.lane.effects cimport effects_changed
 from shards.lane.events cimport EVENT_NONE
-from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Argv, NativeLane, Shard, shard_changed,
-)
+from shards.lane.handler cimport NATIVE_DONE, Argv, NativeLane, Shard, shard_changed
 from shards.memory.allocation cimport Pool
 from shards.modules.bloom.chain cimport (
     ADD_FULL, ADDED, ADDED_NOTHING, EXACT_SIZE, NONSCALING, WIDE_HASHES, Added, Chain, Layer,
@@ -21,12 +23,12 @@ from shards.modules.bloom.chain cimport (
 from shards.types.datatype cimport ENCODING_MODULE
 from shards.views.view cimport View
 
+from protocol.errors import CommandError
 from shards.modules.bloom.datatype import TYPE
 from shards.modules.bloom.layout import LayerShape, Shape
+from shards.modules.bloom.options import defaults
 
 cdef EntryType TYPE_BLOOM = <EntryType><int>TYPE
-FULL = b"ERR non scaling filter is full"
-CANNOT_GROW = b"ERR problem inserting into filter"
 
 
 cdef class Filter(View):
@@ -56,14 +58,23 @@ cdef class Filter(View):
             chain_free(self.pool(), chain)
         return is_complete
 
-    def create(self, uint64_t capacity, double error, uint32_t growth, bint scales):
-        cdef uint32_t options = EXACT_SIZE | WIDE_HASHES | (0 if scales else NONSCALING)
-        cdef Layer layer
+    def create(self, options):
+        cdef uint32_t flags = EXACT_SIZE | WIDE_HASHES | (0 if options.scales else NONSCALING)
         # The error rates of all layers add up to the one that was asked for.
-        if not plan_layer(&layer, capacity, error * 0.5 if scales else error, options):
-            return False
-        cdef Chain *chain = chain_new(self.pool(), options, growth)
-        return self.store(chain, chain_append(self.pool(), chain, &layer))
+        cdef double error = options.error * 0.5 if options.scales else options.error
+        cdef Layer layer
+        cdef Chain *chain
+        if plan_layer(&layer, options.capacity, error, flags):
+            chain = chain_new(self.pool(), flags, options.expansion)
+            if self.store(chain, chain_append(self.pool(), chain, &layer)):
+                return
+        raise CommandError(b"ERR could not create filter")
+
+    cdef Chain *create_for(self, ctx, options, list items) except NULL:
+        """A new filter is logged with its options, since a replica may have other defaults."""
+        self.create(options)
+        ctx.propagate([b"BF.INSERT", self.name, *options.as_arguments(), b"ITEMS", *items])
+        return self.chain()
 
     def create_like(self, shape):
         cdef Layer layer
@@ -106,22 +117,25 @@ cdef class Filter(View):
         self.check_range(layer, offset, len(data))
         chain_write(self.pool(), self.chain(), layer, offset, data, len(data))
 
-    def add(self, list items not None):
-        cdef Chain *chain = self.chain()
-        cdef Added added
+    def insert(self, ctx, options, list items not None, Reply reply not None):
+        cdef bint is_new = not self.exists
+        cdef Chain *chain = self.create_for(ctx, options, items) if is_new else self.chain()
+        cdef size_t start = reply.out.used
+        cdef uint64_t before = chain.items, count = 0
         cdef bytes item
-        results = []
         for item in items:
-            added = chain_add(self.pool(), chain, item, len(item))
-            if added == ADD_FULL:
-                results.append(FULL)
+            count += 1
+            if not reply_added(reply.resp, reply.out,
+                               chain_add(self.pool(), chain, item, len(item))):
                 break
-            results.append(added == ADDED if added <= ADDED else CANNOT_GROW)
-        return results
+        insert_header(reply.out, start, count)
+        if is_new or chain.items != before:
+            effects_changed(
+                self.keyspace.store, &self.key, EVENT_NONE, is_new + chain.items - before)
 
 
-cdef inline void reply_boolean(const Shard *shard, Buffer *out, bint value) noexcept nogil:
-    if shard.resp == 2:
+cdef inline void reply_boolean(int resp, Buffer *out, bint value) noexcept nogil:
+    if resp == 2:
         reply_integer(out, value)
     elif value:
         buffer_append(out, b"#t\r\n", 4)
@@ -135,7 +149,7 @@ cdef int exists(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef bint is_filter = entry != NULL and entry_type(entry) == TYPE_BLOOM
     cdef uint32_t i
     for i in range(2, argv.argc):
-        reply_boolean(shard, out, is_filter and chain_has(
+        reply_boolean(shard.resp, out, is_filter and chain_has(
             <const Chain *>entry_pointer(entry), argv.args[i].data, argv.args[i].length))
     return NATIVE_DONE
 
@@ -145,46 +159,57 @@ cdef int mexists(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return exists(shard, argv, out)
 
 
-cdef int add_items(Shard *shard, const Argv *argv, Buffer *out, bint is_list) noexcept:
-    """Declines unless the filter exists and cannot turn out to be full."""
-    cdef Entry *entry = store_find(shard.store, &argv.key)
-    if entry == NULL or entry_type(entry) != TYPE_BLOOM:
-        return NATIVE_DECLINED
-    cdef Chain *chain = <Chain *>entry_pointer(entry)
-    cdef const Layer *last = &chain.layers[chain.count - 1]
-    if chain.options & NONSCALING and last.items + argv.argc - 2 > last.capacity:
-        return NATIVE_DECLINED
-    entry = store_write(shard.store, &argv.key)
-    if entry == NULL:
-        return NATIVE_DECLINED
-    chain = <Chain *>entry_pointer(entry)
+cdef bint reply_added(int resp, Buffer *out, Added added) noexcept nogil:
+    """False: the filter is full, which ends the command."""
+    if added == ADDED or added == ADDED_NOTHING:
+        reply_boolean(resp, out, added == ADDED)
+    elif added == ADD_FULL:
+        fail(out, b"ERR non scaling filter is full")
+    else:
+        fail(out, b"ERR problem inserting into filter")
+    return added != ADD_FULL
+
+
+cdef int add_items(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
+                   bint is_list) except -1:
+    cdef Entry *entry = store_write(shard.store, &argv.key)
     cdef Pool *pool = store_pool(shard.store, argv.key.database)
-    cdef uint64_t changes = 0
+    cdef size_t start = out.used
+    cdef uint64_t changes = entry == NULL
+    cdef Chain *chain
     cdef Added added
-    cdef uint32_t i
-    if is_list:
-        reply_header(out, c"*", argv.argc - 2)
+    cdef uint32_t i, count = 0
+    if entry == NULL:
+        chain = (<Filter>Filter.open(ctx, arg_bytes(&argv.args[1]), True)).create_for(
+            ctx, defaults(ctx.settings), arg_list(argv, 2))
+    elif entry_type(entry) == TYPE_BLOOM:
+        chain = <Chain *>entry_pointer(entry)
+    else:
+        return raise_wrong_type()
     for i in range(2, argv.argc):
         added = chain_add(pool, chain, argv.args[i].data, argv.args[i].length)
+        if added == ADD_FULL and not is_list and shard.store.replaying:
+            added = ADDED_NOTHING       # RedisBloom propagates BF.ADD even then
         changes += added == ADDED
-        if added == ADDED or added == ADDED_NOTHING:
-            reply_boolean(shard, out, added == ADDED)
-        else:
-            fail(out, b"ERR problem inserting into filter")
+        count += 1
+        if not reply_added(shard.resp, out, added):
+            break
+    if is_list:
+        insert_header(out, start, count)
     shard_changed(shard, &argv.key, EVENT_NONE, changes)
     return NATIVE_DONE
 
 
-cdef int add(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return add_items(shard, argv, out, False)
+cdef int add(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return add_items(ctx, shard, argv, out, False)
 
 
-cdef int madd(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return add_items(shard, argv, out, True)
+cdef int madd(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return add_items(ctx, shard, argv, out, True)
 
 
 def register(NativeLane lane):
-    lane.add("BF.ADD", add)
-    lane.add("BF.MADD", madd)
+    add_with_context(lane, "BF.ADD", add)
+    add_with_context(lane, "BF.MADD", madd)
     lane.add("BF.EXISTS", exists)
     lane.add("BF.MEXISTS", mexists)

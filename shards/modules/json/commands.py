@@ -9,7 +9,8 @@ from protocol.errors import SYNTAX, CommandError, wrong_count
 from protocol.reply import Reply
 from protocol.strategies import PerKey, Validated
 from shards.arguments.options import Option, Options, word
-from shards.modules.json import errors, precision, replies, writes
+from shards.lane.native_only import native_only
+from shards.modules.json import precision, replies, writes
 from shards.modules.json.document import admit_document, open_document, store_document
 from shards.modules.json.operands import (
     GROWS,
@@ -41,24 +42,9 @@ SET_OPTIONS = Options(
 
 
 @command("JSON.SET", arity=-4, **GROWS)
-def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def set_() -> None:
     """Replace the values at a path, or add a member. O(path + values)"""
-    options = SET_OPTIONS.parse(args, 4)
-    path, narrow_type = compile_path(args[2]), options.pop(b"FPHA", None)
-    condition = next(iter(options), b"")
-    for outline in outlines_if_large(ctx, args[3:4]):
-        writes.plan_set(ctx, open_document(ctx, args[1], write=True), path, outline, condition)
-    value = parse(args[3])
-    if narrow_type is not None:
-        precision.narrow_arrays(value, narrow_type)
-    document = open_document(ctx, args[1], write=True)
-    addresses = writes.plan_set(ctx, document, path, value, condition)
-    if not addresses:
-        reply.null()
-        return
-    writes.apply_set(ctx, args[1], document, addresses, value)
-    ctx.changed(args[1], b"json.set")
-    reply.ok()
 
 
 def validate_triplets(
@@ -143,9 +129,8 @@ def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("JSON.GET", arity=-2, **READS)
-def get(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the values at some paths as JSON text. O(paths + reply)"""
+def parse_get(args: list[bytes]) -> tuple[dict[bytes, Path], Layout | None]:
+    """JSON.GET's paths, by their text, and its whitespace."""
     whitespace = {b"INDENT": b"", b"NEWLINE": b"", b"SPACE": b""}
     paths: dict[bytes, Path] = {}
     rest = iter(args[2:])
@@ -159,15 +144,14 @@ def get(ctx: Context, args: list[bytes], reply: Reply) -> None:
             raise CommandError(b"ERR the FORMAT option of JSON.GET is not supported")
         elif keyword != b"NOESCAPE":
             paths[argument] = compile_path(argument)
-    document = open_document(ctx, args[1])
-    if document is None:
-        reply.null()
-        return
     layout = Layout(*whitespace.values()) if any(whitespace.values()) else None
-    text = document.format(paths or {b".": compile_path(b".")}, layout)
-    if text is None:
-        raise CommandError(errors.NO_PATH)
-    reply.bulk(text)
+    return paths or {b".": compile_path(b".")}, layout
+
+
+@command("JSON.GET", arity=-2, **READS)
+@native_only
+def get() -> None:
+    """Return the values at some paths as JSON text. O(paths + reply)"""
 
 
 @command(

@@ -1,10 +1,16 @@
-"""Native JSON.SET and JSON.GET, for one path of plain names and indexes.
+"""The handlers of JSON.SET and JSON.GET.
 
-Options, other paths and all errors are declined, so each handler decides with a pure lookup and
-opens the key only then.
+A path of plain names and indexes is followed directly in the tree. Other paths go through the
+compiler and selector that all JSON commands share.
 """
 
-from shards.modules.json import limits
+from protocol.errors import CommandError
+from shards.modules.json import errors, limits, precision, writes
+from shards.modules.json.commands import SET_OPTIONS, parse_get
+from shards.modules.json.document import find_document, open_document
+from shards.modules.json.operands import outlines_if_large
+from shards.modules.json.path import compile_path
+from shards.modules.json.values import parse
 
 from libc.stdint cimport uint64_t
 
@@ -12,20 +18,18 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.reply cimport reply_bulk, reply_null
 from shards.commands.common_native cimport is_word
 from shards.keyspace.entry cimport EXPIRE_KEEP, Entry, entry_pointer, entry_type
-from shards.keyspace.store cimport (
-    store_find, store_is_expired, store_pool, store_read, store_set_value, store_write,
-)
+from shards.keyspace.store cimport store_pool, store_read, store_set_value, store_write
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
 from shards.lane.effects cimport event_named
 from shards.lane.events cimport Event
-from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed,
-)
+from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed
 from shards.memory.allocation cimport Pool
 from shards.modules.json.datatype cimport TYPE_JSON
 from shards.modules.json.node cimport VALUE_BYTES, Item, Node, node_child, node_read
-from shards.modules.json.text cimport write_item
+from shards.modules.json.text cimport check_reply_size, write_item
 from shards.modules.json.tree cimport Place, Step, Tree, tree_find, tree_free, tree_new, tree_put
-from shards.modules.json.values cimport Extent, build, loads, measure
+from shards.modules.json.values cimport Extent, build, measure
 from shards.types.datatype cimport ENCODING_MODULE
 
 cdef enum:
@@ -43,7 +47,6 @@ cdef Event JSON_SET = event_named(b"json.set")
 cdef size_t DEPTH_MAX = limits.DEPTH_MAX
 cdef uint64_t DOCUMENT_BYTES_MAX = limits.DOCUMENT_BYTES_MAX
 cdef uint64_t UNMEASURED_BYTES_MAX = limits.UNMEASURED_BYTES_MAX
-cdef uint64_t REPLY_BYTES_MAX = limits.REPLY_BYTES_MAX
 
 cdef Buffer scratch             # empty between commands
 
@@ -101,9 +104,11 @@ cdef bint parse_simple(const Arg *text, SimplePath *path) noexcept:
     return at == end
 
 
-cdef inline Tree *live_tree(Shard *shard, const Entry *entry) noexcept:
-    if entry == NULL or entry_type(entry) != TYPE_JSON or store_is_expired(shard.store, entry):
+cdef inline Tree *tree_in(const Entry *entry) except? NULL:
+    if entry == NULL:
         return NULL
+    if entry_type(entry) != TYPE_JSON:
+        raise CommandError(errors.WRONG_KEY_TYPE)
     return <Tree *>entry_pointer(entry)
 
 
@@ -116,7 +121,6 @@ cdef bint set_root(Shard *shard, const Argv *argv, value) noexcept:
     if extent.depth > DEPTH_MAX or extent.size > DOCUMENT_BYTES_MAX:
         tree_free(pool, tree)
         return False
-    store_write(shard.store, &argv.key)
     store_set_value(shard.store, &argv.key, TYPE_JSON, ENCODING_MODULE, tree, EXPIRE_KEEP)
     return True
 
@@ -130,30 +134,48 @@ cdef bint can_put(const Tree *tree, const SimplePath *path) noexcept:
                                    and parent != NULL and parent.is_object)
 
 
-cdef int json_set(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef SimplePath path
-    cdef Extent extent
-    if (argv.argc != 4 or argv.args[3].length > UNMEASURED_BYTES_MAX
-            or not parse_simple(&argv.args[2], &path)):
-        return NATIVE_DECLINED
-    cdef Entry *entry = store_find(shard.store, &argv.key)
-    cdef Tree *tree = live_tree(shard, entry)
-    if (tree == NULL or not can_put(tree, &path)) if path.count else (entry != NULL and not tree):
-        return NATIVE_DECLINED
-    try:
-        value = loads(argv.args[3].data, argv.args[3].length)
-        extent = measure(value) if path.count else Extent(0, 0)
-    except ValueError:
-        return NATIVE_DECLINED
+cdef bint set_directly(Shard *shard, const Argv *argv, Tree *tree, const SimplePath *path,
+                       value) except -1:
+    """Set a value if it has a place and is safely within the limits, so it needs no plan."""
     if path.count == 0:
-        if not set_root(shard, argv, value):
-            return NATIVE_DECLINED
-    elif (path.count + extent.depth > DEPTH_MAX
-          or tree.size + extent.size + VALUE_BYTES + PATH_BYTES_MAX > DOCUMENT_BYTES_MAX):
-        return NATIVE_DECLINED
-    else:
-        tree = <Tree *>entry_pointer(store_write(shard.store, &argv.key))
-        tree_put(store_pool(shard.store, argv.key.database), tree, path.steps, path.count, value)
+        return set_root(shard, argv, value)
+    if tree == NULL or not can_put(tree, path):
+        return False
+    cdef Extent extent = measure(value)
+    if (path.count + extent.depth > DEPTH_MAX
+            or tree.size + extent.size + VALUE_BYTES + PATH_BYTES_MAX > DOCUMENT_BYTES_MAX):
+        return False
+    tree_put(store_pool(shard.store, argv.key.database), tree, path.steps, path.count, value)
+    return True
+
+
+cdef int json_set(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef SimplePath simple
+    cdef bytes condition = b"", text = arg_bytes(&argv.args[3])
+    cdef bint is_large = argv.args[3].length > UNMEASURED_BYTES_MAX
+    narrow_type = path = None
+    if argv.argc > 4:
+        options = SET_OPTIONS.parse(arg_list(argv, 4), 0)
+        narrow_type = options.pop(b"FPHA", None)
+        condition = next(iter(options), b"")
+    if condition or is_large or not parse_simple(&argv.args[2], &simple):
+        path = compile_path(arg_bytes(&argv.args[2]))
+    if is_large:
+        for outline in outlines_if_large(ctx, [text]):
+            document = open_document(ctx, arg_bytes(&argv.args[1]), True)
+            writes.plan_set(ctx, document, path, outline, condition)
+    value = parse(text)
+    if narrow_type is not None:
+        precision.narrow_arrays(value, narrow_type)
+    cdef Tree *tree = tree_in(store_write(shard.store, &argv.key))
+    if path is not None or not set_directly(shard, argv, tree, &simple, value):
+        key, path = arg_bytes(&argv.args[1]), path or compile_path(arg_bytes(&argv.args[2]))
+        document = find_document(ctx.keyspace, ctx.database, key) if tree != NULL else None
+        addresses = writes.plan_set(ctx, document, path, value, condition)
+        if not addresses:
+            reply_null(out, shard.resp)
+            return NATIVE_DONE
+        writes.apply_set(ctx, key, document, addresses, value)
     shard_changed(shard, &argv.key, JSON_SET, 1)
     buffer_append(out, b"+OK\r\n", 5)
     return NATIVE_DONE
@@ -164,43 +186,52 @@ cdef bint is_option(const Arg *arg) noexcept:
             or is_word(arg, "noescape", 8) or is_word(arg, "format", 6))
 
 
-cdef int json_get(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef SimplePath path
+cdef int reply_value(Buffer *out, const Tree *tree, const SimplePath *path) except -1:
     cdef Place place
     cdef Item item
-    path.count = 0
-    path.is_legacy = True
-    if argv.argc > 2 and (argv.argc > 3 or not parse_simple(&argv.args[2], &path)
-                          or (path.is_legacy and is_option(&argv.args[2]))):
-        return NATIVE_DECLINED
-    cdef Entry *entry = store_find(shard.store, &argv.key)
-    if entry == NULL:
-        store_read(shard.store, &argv.key, True)
-        reply_null(out, shard.resp)
-        return NATIVE_DONE
-    cdef const Tree *tree = live_tree(shard, entry)
-    if tree == NULL:
-        return NATIVE_DECLINED
     cdef bint exists = tree_find(tree, path.steps, path.count, &place) == path.count
     if path.is_legacy and not exists:
-        return NATIVE_DECLINED
-    if not path.is_legacy:
-        buffer_append(&scratch, b"[", 1)
-    if exists:
-        node_read(place.node, place.slot, &item)
-        write_item(&scratch, &item)
-    if not path.is_legacy:
-        buffer_append(&scratch, b"]", 1)
-    cdef bint fits = scratch.used <= REPLY_BYTES_MAX
-    if fits:
-        store_read(shard.store, &argv.key, True)
+        raise CommandError(errors.NO_PATH)
+    try:
+        if not path.is_legacy:
+            buffer_append(&scratch, b"[", 1)
+        if exists:
+            node_read(place.node, place.slot, &item)
+            write_item(&scratch, &item)
+            check_reply_size(scratch.used)
+        if not path.is_legacy:
+            buffer_append(&scratch, b"]", 1)
         reply_bulk(out, scratch.data, scratch.used)
-    scratch.used = 0
-    if scratch.size > SCRATCH_BYTES_KEPT:
-        buffer_free(&scratch)
-    return NATIVE_DONE if fits else NATIVE_DECLINED
+    finally:
+        scratch.used = 0
+        if scratch.size > SCRATCH_BYTES_KEPT:
+            buffer_free(&scratch)
+    return 0
+
+
+cdef int json_get(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef SimplePath simple
+    cdef bytes text
+    simple.count = 0
+    simple.is_legacy = True
+    paths = layout = None
+    if argv.argc > 2 and (argv.argc > 3 or not parse_simple(&argv.args[2], &simple)
+                          or (simple.is_legacy and is_option(&argv.args[2]))):
+        paths, layout = parse_get(arg_list(argv, 0))
+    cdef const Tree *tree = tree_in(store_read(shard.store, &argv.key, True))
+    if tree == NULL:
+        reply_null(out, shard.resp)
+    elif paths is None:
+        reply_value(out, tree, &simple)
+    else:
+        document = find_document(ctx.keyspace, ctx.database, arg_bytes(&argv.args[1]))
+        text = document.format(paths, layout)
+        if text is None:
+            raise CommandError(errors.NO_PATH)
+        reply_bulk(out, text, len(text))
+    return NATIVE_DONE
 
 
 def register(NativeLane lane):
-    lane.add("JSON.SET", json_set)
-    lane.add("JSON.GET", json_get)
+    add_with_context(lane, "JSON.SET", json_set)
+    add_with_context(lane, "JSON.GET", json_get)

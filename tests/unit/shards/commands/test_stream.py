@@ -8,12 +8,10 @@ from typing import Any
 
 import pytest
 
-from protocol.errors import CommandError
-from protocol.reply import Reply
 from shards.commands import stream as family
-from shards.keyspace.keyspace import Keyspace
-from shards.lane.effects import GROUP_STATE
+from shards.commands.stream_reading_native import LAST_IN_GROUP
 from shards.views.stream import StreamView
+from tests.support.handlers import Handlers
 from tests.unit.shards.execution.batch.test_executor import START_MS, Shard
 
 Call = Callable[..., bytes]
@@ -149,15 +147,18 @@ def test_a_group_shares_entries_until_they_are_acknowledged(call: Call) -> None:
             b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
         ),
         ("XRANGE s (18446744073709551615 + x y", b"ERR syntax error"),
-        ("XRANGE s (18446744073709551615-18446744073709551615 +", family.BAD_START),
-        ("XRANGE s - (0-0", family.BAD_END),
+        (
+            "XRANGE s (18446744073709551615-18446744073709551615 +",
+            b"ERR invalid start ID for the interval",
+        ),
+        ("XRANGE s - (0-0", b"ERR invalid end ID for the interval"),
         (
             "XREAD STREAMS s t 0",
             b"ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be "
             b"specified.",
         ),
         ("XREAD STREAMS s >", family.NEW_WITHOUT_GROUP),
-        ("XREADGROUP GROUP g c STREAMS s $", family.LAST_IN_GROUP % (b"$", b"$")),
+        ("XREADGROUP GROUP g c STREAMS s $", LAST_IN_GROUP % (b"$", b"$")),
         (
             "XREADGROUP GROUP x c STREAMS s >",
             b"NOGROUP No such key 's' or consumer group 'x' in XREADGROUP with GROUP option",
@@ -199,90 +200,65 @@ def test_another_type_is_refused(call: Call, command: str) -> None:
     assert call(*command.split()) == WRONG_TYPE
 
 
-class Recorder:
-    """What a handler tells its shard."""
+UNNAMED_CHANGE = (b"", 1)  # counted, but without a keyspace event
 
-    def __init__(self) -> None:
-        self.keyspace = Keyspace()
-        self.keyspace.now_ms = self.now_ms = START_MS
-        self.database = 0
-        self.logs = True
-        self.replaying = False
-        self.random = Random(0)
-        self.told: list[tuple[Any, ...]] = []
 
-    def changed(self, key: bytes, event: bytes, count: int = 1) -> None:
-        if count:
-            self.told.append((event, count))
-
-    def notify(self, key: bytes, event: bytes) -> None:
-        self.told.append((event, 0))
-
-    def propagate(self, args: list[bytes]) -> None:
-        self.told.append(tuple(args))
-
-    def exists(self, key: bytes, touch: bool = False) -> bool:
-        return self.keyspace.exists(0, key, touch)
-
-    def propagate_raw(self) -> None:
-        """It is logged as it came."""
-
-    def propagate_nothing(self) -> None:
-        """Whoever would log the call as it came must not."""
-
-    def run(self, handler: Callable[..., None], command: str) -> list[tuple[Any, ...]]:
-        self.told.clear()
-        handler(self, command.encode().split(), Reply(2))
-        return list(self.told)
+class Recorder(Handlers):
+    def told(self, command: str) -> list[tuple[Any, ...]]:
+        """What is logged, unless that is the call itself, and then the events with their counts."""
+        args = command.encode().split()
+        self.run(*args)
+        rewritten = [tuple(logged) for logged in self.propagated if logged != args]
+        return rewritten + [(event, count) for event, _, count in self.counted_events]
 
 
 def test_what_the_server_chose_is_logged() -> None:
     shard = Recorder()
     id = b"%d-0" % START_MS
     logged = (b"XADD", b"s", id, b"f", b"v")
-    assert shard.run(family.xadd, "XADD s * f v") == [logged, (b"xadd", 1)]
-    assert shard.run(family.xadd, "XADD s MAXLEN 1 9999999999999-1 f v") == [
+    assert shard.told("XADD s * f v") == [logged, (b"xadd", 1)]
+    assert shard.told("XADD s MAXLEN 1 9999999999999-1 f v") == [
         (b"xadd", 1),
         (b"xtrim", 0),
     ]
-    assert shard.run(family.xadd, "XADD s NOMKSTREAM MAXLEN ~ 1 LIMIT 5 9999999999999-* f v") == [
+    assert shard.told("XADD s NOMKSTREAM MAXLEN ~ 1 LIMIT 5 9999999999999-* f v") == [
         (
             *(b"XADD", b"s", b"NOMKSTREAM", b"MAXLEN", b"=", b"2", b"LIMIT", b"5"),
             *(b"9999999999999-2", b"f", b"v"),
         ),
         (b"xadd", 1),
     ]
-    assert shard.run(family.xtrim, "XTRIM s MINID 9999999999999-2") == [(b"xtrim", 1)]
-    assert shard.run(family.xdel, "XDEL s 9999999999999-2 1") == [(b"xdel", 1)]
+    assert shard.told("XTRIM s MINID 9999999999999-2") == [(b"xtrim", 1)]
+    assert shard.told("XDEL s 9999999999999-2 1") == [(b"xdel", 1)]
 
 
 def test_deliveries_are_logged_as_claims() -> None:
     shard = Recorder()
-    shard.run(family.xadd, "XADD s 1-1 f v")
-    shard.run(family.xadd, "XADD s 2-1 f v")
-    assert shard.run(family.xgroup_create, "XGROUP CREATE s g 0") == [(b"xgroup-create", 1)]
+    shard.told("XADD s 1-1 f v")
+    shard.told("XADD s 2-1 f v")
+    assert shard.told("XGROUP CREATE s g 0") == [(b"xgroup-create", 1)]
     now = b"%d" % START_MS
     options = (b"TIME", now, b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"1-1")
-    assert shard.run(family.xreadgroup, "XREADGROUP GROUP g c COUNT 1 STREAMS s >") == [
-        (b"xgroup-createconsumer", 1),
+    assert shard.told("XREADGROUP GROUP g c COUNT 1 STREAMS s >") == [
         (b"XCLAIM", b"s", b"g", b"c", b"0", b"1-1", *options),
-        (GROUP_STATE, 1),
+        (b"xgroup-createconsumer", 1),
+        UNNAMED_CHANGE,
     ]
-    assert shard.run(family.xreadgroup, "XREADGROUP GROUP g c NOACK STREAMS s >") == [
+    assert shard.told("XREADGROUP GROUP g c NOACK STREAMS s >") == [
         (b"XGROUP", b"SETID", b"s", b"g", b"2-1", b"ENTRIESREAD", b"2"),
-        (GROUP_STATE, 1),
+        UNNAMED_CHANGE,
     ]
-    assert shard.run(family.xreadgroup, "XREADGROUP GROUP g c STREAMS s >") == []
-    shard.run(family.xdel, "XDEL s 1-1")
+    assert shard.told("XREADGROUP GROUP g c STREAMS s >") == []
+    shard.told("XDEL s 1-1")
     options = (b"TIME", now, b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"2-1")
-    assert shard.run(family.xclaim, "XCLAIM s g d 0 1-1") == [
-        (b"xgroup-createconsumer", 1),
+    assert shard.told("XCLAIM s g d 0 1-1") == [
         (b"XCLAIM", b"s", b"g", b"c", b"0", b"1-1", *options),
-        (GROUP_STATE, 1),
-    ]
-    assert shard.run(family.xreadgroup, "XREADGROUP GROUP g e NOACK STREAMS s >") == [
         (b"xgroup-createconsumer", 1),
+        UNNAMED_CHANGE,
+    ]
+    assert shard.told("XREADGROUP GROUP g e NOACK STREAMS s >") == [
         (b"XGROUP", b"CREATECONSUMER", b"s", b"g", b"e"),
+        (b"xgroup-createconsumer", 1),
     ]
 
 
@@ -311,9 +287,8 @@ def test_each_read_of_a_history_is_a_change(shard: Shard) -> None:
 
 def test_a_mistake_raises_before_anything_is_told() -> None:
     shard = Recorder()
-    with pytest.raises(CommandError):
-        shard.run(family.xadd, "XADD s 1-x f v")
-    assert shard.told == []
+    assert shard.run("XADD", "s", "1-x", "f", "v").startswith(b"-ERR Invalid stream ID")
+    assert shard.events == shard.propagated == []
     assert shard.keyspace.size(0) == 0
 
 

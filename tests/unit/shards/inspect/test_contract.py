@@ -104,7 +104,7 @@ def test_the_views_of_streams_say_before_what_they_change(watched: Watched) -> N
     with watched as ctx:
         stream = StreamView.open(ctx, b"x", create=True)
         assert stream is not None
-        stream.append((1, 1), [b"f", b"v"])
+        stream.set_ids((1, 1))
         ctx.changed(b"x", b"xadd")
     with watched as ctx:
         stream = StreamView.open(ctx, b"x")

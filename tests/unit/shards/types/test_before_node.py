@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import Random
 from typing import Any
 
 import pytest
 
-from protocol.commands import CommandTable
-from shards.keyspace.keyspace import Keyspace
-from shards.lane.context import Context, Settings
+from shards.lane.context import Context
 from shards.views.hash import HashView
 from shards.views.list import ListView
 from shards.views.set import SetView
 from shards.views.stream import StreamView
 from shards.views.zset import ZsetView
+from tests.support.shard import call_in, new_executor
 
 
 class Nodes:
@@ -37,10 +35,8 @@ SMALL, LARGE = 4, 3000  # members: one allocation, and a structure of many nodes
 
 
 def stream(ctx: Context, size: int) -> None:
-    view = StreamView.open(ctx, b"k", create=True)
-    assert view is not None
     for number in range(size):
-        view.append((number + 1, 0), [b"f", b"%d" % number])
+        call_in(ctx, "XADD", "k", number + 1, "f", number)
 
 
 def words(size: int) -> list[bytes]:
@@ -76,9 +72,9 @@ CHANGES: list[tuple[str, str, Change]] = [
     ("zset", "add", lambda ctx: ZsetView.open(ctx, b"k", write=True).add([1.5], [b"x"], 0)),
     ("zset", "move", lambda ctx: ZsetView.open(ctx, b"k", write=True).add([2.5], [b"member:1"], 0)),
     ("zset", "remove", lambda ctx: ZsetView.open(ctx, b"k", write=True).remove([b"member:1"])),
-    ("stream", "append", lambda ctx: opened(ctx).append((10**6, 0), [b"f", b"v"])),
+    ("stream", "append", lambda ctx: call_in(ctx, "XADD", "k", 10**6, "f", "v")),
     ("stream", "delete", lambda ctx: opened(ctx).delete([(2, 0)])),
-    ("stream", "trim", lambda ctx: opened(ctx).trim_length(1)),
+    ("stream", "trim", lambda ctx: call_in(ctx, "XTRIM", "k", "MAXLEN", 1)),
 ]
 NO_CHANGES: list[tuple[str, Change]] = [
     ("list", lambda ctx: ListView.open(ctx, b"k").range(0, -1)),
@@ -98,8 +94,7 @@ def opened(ctx: Context) -> StreamView:
 
 
 def filled(kind: str, size: int) -> tuple[Context, Nodes]:
-    keyspace = Keyspace()
-    ctx = Context(keyspace, Settings({}), CommandTable([]), 16, Random(0))
+    ctx = new_executor().runner.context
     MAKE[kind](ctx, size)
     nodes = Nodes()
     ctx.effects.attach(nodes)

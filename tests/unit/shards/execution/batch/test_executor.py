@@ -762,7 +762,7 @@ def test_a_worker_that_has_gone_leaves_nothing_held() -> None:
     assert shard.call("STRLEN", "k") == b":3000\r\n"
 
 
-# Both lanes
+# Python handlers
 
 
 def test_an_error_takes_back_what_a_python_handler_has_written(
@@ -783,38 +783,6 @@ def test_an_error_takes_back_what_a_python_handler_has_written(
     assert part.data == b"+OK\r\n-ERR the other half is missing\r\n$1\r\nv\r\n"
     assert part.commands == 3
     assert shard.executor.runner.errors == {b"ERR": 1}
-
-
-CALLS: list[list[bytes | str | int]] = [
-    ["SET", "k", "v"], ["GET", "k"], ["GET", "none"], ["SET", "k", "v", "NX"],
-    ["SET", "k", "w", "GET"], ["SET", "k", "v", "EX", "100"], ["TTL", "k"],
-    ["SET", "k", "v", "KEEPTTL"], ["PTTL", "k"], ["SET", "k", "v", "EX", "0"],
-    ["SET", "k", "v", "NX", "XX"], ["SET", "n", "10"], ["INCR", "n"], ["DECR", "n"],
-    ["INCRBY", "n", "5"], ["DECRBY", "n", "x"], ["INCR", "k"], ["APPEND", "k", "more"],
-    ["STRLEN", "k"], ["STRLEN", "none"], ["GETRANGE", "k", "1", "-2"],
-    ["SETRANGE", "k", "1", "zz"], ["MSET", "a", "1", "b", "2"], ["MGET", "a", "b", "none"],
-    ["EXISTS", "a", "a", "none"], ["DEL", "a", "none"], ["UNLINK", "b"], ["TYPE", "k"],
-    ["TYPE", "none"], ["SETNX", "k", "x"], ["GETSET", "k", "y"], ["GETDEL", "k"],
-    ["SETEX", "k", "10", "v"], ["PSETEX", "k", "0", "v"], ["EXPIRE", "k", "100"],
-    ["PERSIST", "k"], ["EXPIRE", "none", "1"], ["INCRBYFLOAT", "n", "0.5"], ["INCR", "n"],
-    ["TOUCH", "n"], ["RENAME", "n", "m"], ["RENAME", "n", "m"], ["DBSIZE"], ["GETEX", "m"],
-]  # fmt: skip
-
-
-@pytest.mark.parametrize("resp", [2, 3])
-def test_both_lanes_answer_with_the_same_bytes(resp: int) -> None:
-    native, python = Shard(), Shard()
-    python.executor.runner.native_lane = False
-    for call in CALLS:
-        assert native.call(*call, resp=resp) == python.call(*call, resp=resp), call
-    assert native.keyspace.changes == python.keyspace.changes
-    assert sorted(native.keyspace.keys(0)) == sorted(python.keyspace.keys(0))
-    assert native.executor.runner.errors == python.executor.runner.errors
-    figures = [
-        {name: (row[0], row[3]) for name, row in shard.executor.runner.command_statistics().items()}
-        for shard in (native, python)
-    ]
-    assert figures[0] == figures[1]
 
 
 # Figures

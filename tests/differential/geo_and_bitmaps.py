@@ -1,31 +1,21 @@
-"""Geo and bitmaps: what both lanes say, count and store for the same random commands."""
+"""Random geo and bitmap commands, many of them invalid."""
 
-from __future__ import annotations
-
-from collections.abc import Callable
 from random import Random
 
-import pytest
-
-from shards.kernels.geohash import coordinate
-from tests.unit.shards.execution.batch.test_executor import Shard
-
-COMMANDS = 4000
 KEYS = ("a", "b", "c", "string", "absent")
 MEMBERS = ("x", "y", "7", "-12345", "m" * 30, "m" * 90, "none")
 UNITS = ("m", "km", "FT", "mi", "inch")
 INTEGERS = ("0", "1", "-1", "2", "7", "-9", "100", "9223372036854775807", "-9223372036854775808")
 
 
-def position(random: Random) -> list[str]:
+def position(random: Random, member: str | None = None) -> list[str]:
+    """No two members share a position, because Redis orders ties arbitrarily with COUNT."""
+    fixed = [["11.1", "51"], ["-.5", "5."], ["1e1", "0x1p3"], ["-0", "12.3456789012345678"]]
     return random.choice(
         [
             [f"{random.uniform(-181, 181):.6f}", f"{random.uniform(-86, 86):.6f}"],
             [f"{random.uniform(10, 12):.3f}", f"{random.uniform(50, 52):.3f}"],
-            ["11.1", "51"],
-            ["-.5", "5."],
-            ["1e1", "0x1p3"],
-            ["-0", "12.3456789012345678"],
+            *(one for one, owner in zip(fixed, MEMBERS, strict=False) if member in (None, owner)),
             ["1.2.3", ""],
         ]
     )
@@ -57,7 +47,7 @@ def geo_command(random: Random) -> list[str]:
     match random.choice(["GEOADD", "GEOADD", "one", "GEODIST", "search", "store", "old", "old"]):
         case "GEOADD":
             flags = random.choice([[], [], ["CH"], ["NX"], ["XX", "CH"], ["nx", "XX"]])
-            places = [word for member in members for word in (*position(random), member)]
+            places = [word for member in members for word in (*position(random, member), member)]
             return ["GEOADD", key, *flags, *places]
         case "one":
             return [random.choice(["GEOPOS", "GEOHASH"]), key, *members]
@@ -98,33 +88,3 @@ def bitmap_command(random: Random) -> list[str]:
         if kind != "GET":
             fields.append(random.choice(INTEGERS))
     return [random.choice(["BITFIELD", "BITFIELD", "BITFIELD_RO"]), key, *fields]
-
-
-@pytest.mark.parametrize("resp", [2, 3])
-@pytest.mark.parametrize("family", [geo_command, bitmap_command])
-def test_both_lanes_do_the_same(family: Callable[[Random], list[str]], resp: int) -> None:
-    random = Random(resp)
-    native, python = Shard(), Shard()
-    python.executor.runner.native_lane = False
-    for shard in (native, python):
-        shard.call("SET", "string", "text")
-    for number in range(COMMANDS):
-        call = ["DEL", *KEYS[:3]] if number % 400 == 0 else family(random)
-        assert native.call(*call, resp=resp) == python.call(*call, resp=resp), call
-        assert native.keyspace.changes == python.keyspace.changes, call
-    for key in KEYS:
-        assert native.call("DUMP", key) == python.call("DUMP", key)
-        assert native.call("OBJECT", "ENCODING", key) == python.call("OBJECT", "ENCODING", key)
-    assert native.keyspace.hits == python.keyspace.hits
-    assert native.keyspace.misses == python.keyspace.misses
-    assert native.executor.runner.errors == python.executor.runner.errors
-
-
-def test_coordinates_are_those_of_printf() -> None:
-    random = Random(1)
-    values = [0.0, -0.0, 1.0, -180.0, 0.5, 5e-18, -5e-18, 1 - 2**-53, 2**-18, 2**-60, 2**-70, 1e-30]
-    values += [random.uniform(-180, 180) for _ in range(2000)]
-    values += [random.uniform(-1, 1) * 10 ** -random.randrange(20) for _ in range(2000)]
-    for value in values:
-        expected = (b"%.17f" % value).rstrip(b"0").rstrip(b".")
-        assert coordinate(value) == (b"0" if expected == b"-0" else expected), value
