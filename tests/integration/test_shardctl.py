@@ -6,13 +6,13 @@ import json
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Callable
 
 import pytest
 
 from shardctl.common.client import Client, Target
 from shardctl.common.figures import take_status
+from tests.support.fake_server import eventually
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import SECONDS_MAX, as_json, command, shardctl
 
@@ -111,18 +111,16 @@ def test_a_stopped_server_is_told_from_a_running_one(
 
 
 def test_a_shard_that_is_down_is_degraded_not_gone(own_server: Callable[..., Shardis]) -> None:
-    """Killed as often as it comes back, until a look falls in between."""
-    server = own_server(shards=2)
-    deadline = time.monotonic() + SECONDS_MAX
-    code = 0
-    while code == 0 and time.monotonic() < deadline:
-        with Client(Target(port=server.port)) as client:
-            victim = take_status(client).shards[1]
-        if victim["state"] == "up":
-            os.kill(victim["pid"], signal.SIGKILL)
-        done = shardctl(server, "status", "--sample", "0", "--json")
-        code = done.returncode
-    assert code == 1, done
+    """Its successor takes 1,000 seconds to load the snapshot."""
+    server = own_server(shards=2, extra=("--shard-loss-policy", "continue"))
+    with Client(Target(port=server.port)) as client:
+        client.call("MSET", *(f"{{a}}{number}" for number in range(2000)))
+        client.call("SAVE")
+        client.call("CONFIG", "SET", "key-load-delay", "1000000")
+        os.kill(take_status(client).shards[1]["pid"], signal.SIGKILL)
+        eventually(lambda: take_status(client).shards[1]["state"] == "down", SECONDS_MAX)
+    done = shardctl(server, "status", "--sample", "0", "--json")
+    assert done.returncode == 1, done
     assert [shard["state"] == "up" for shard in json.loads(done.stdout)["shards"]] == [True, False]
 
 
