@@ -26,13 +26,16 @@ OPERATIONS = [
     *files(
         "integration",
         """colocation connection_spread data_safety default_shards departures faults growing
-        host_changes idle_clients invisible_moves key_group* listening long_uptime machine_limits
-        memory_in_transit merged_copy moving_slots one_directory one_history open_slots operations
-        own_server power_loss renamed_directory replaced_install replica replication_chain
-        resident_memory restarting router_disk slot_migrations startup stuck_processes supervisor
-        upgrad*""",
+        held_keys host_changes idle_clients invisible_moves key_group* listening long_uptime
+        machine_limits memory_in_transit merged_copy moving_slots one_directory one_history
+        open_slots operations own_server power_loss renamed_directory replaced_install replica
+        replication_chain reported_version resident_memory restarting router_disk saving
+        slot_migrations startup stuck_processes supervisor upgrad*""",
     ),
-    *files("integration/replication", "health hung_disk incomplete_aof memory roles stopped_link"),
+    *files(
+        "integration/replication",
+        "health hung_disk incomplete_aof memory roles serving stopped_link",
+    ),
     *files("bus", "failover process rebalance_databases replicated_migrations"),
     *files("node", "data_path"),
     *files("sentinel", "failover shardis_servers"),
