@@ -20,6 +20,7 @@ from router.worker.dispatch.dispatch import WorkerDispatcher
 from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
 from shards.execution.state.locks import CHANGES
+from shards.execution.scripts import scripts
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
@@ -53,6 +54,7 @@ def main() -> None:
     keyspace = Keyspace(16, bytes(16), 1)
     lane = NativeLane()
     native.register(lane)
+    scripts.register(lane)
     executor = Executor(Runner(table, keyspace, Context(keyspace, Settings({}), table.table), lane))
     near, far = MemoryLink.pair("main")
     near_bulk, far_bulk = MemoryLink.pair("bulk")
