@@ -19,8 +19,8 @@ from router.table import full_table
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
-from shards.execution.state.locks import CHANGES
 from shards.execution.scripts import scripts
+from shards.execution.state.locks import CHANGES
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane

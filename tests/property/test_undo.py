@@ -107,7 +107,7 @@ def test_what_is_not_committed_leaves_no_trace(family: machine.Family, large: bo
 
 
 def test_what_is_committed_stays_and_is_one_record() -> None:
-    one = Rehearsal(True)
+    one = Rehearsal()
     one.run([b"SET", b"a", b"1"], 0)
     one.shard.context.effects.attach(one.recorder)
     one.begin()
@@ -132,7 +132,7 @@ def test_what_is_committed_stays_and_is_one_record() -> None:
 
 
 def test_a_database_that_was_emptied_comes_back_as_it_was() -> None:
-    one = Rehearsal(True)
+    one = Rehearsal()
     one.run([b"MSET", b"a", b"1", b"b", b"2"], 0)
     before = contents(one.shard)
     one.begin()
@@ -154,7 +154,7 @@ def test_a_database_that_was_emptied_comes_back_as_it_was() -> None:
 
 def test_uncommitted_changes_are_not_evicted_between_commands() -> None:
     """The DEL would precede the transaction in the AOF, and a rollback would have no value."""
-    one = Rehearsal(True)
+    one = Rehearsal()
     one.run([b"SADD", b"a", b"x" * 100], 0)
     one.begin()
     one.run([b"SADD", b"a", b"y"], RUN_TRANSACTION | RUN_UNDO)

@@ -81,10 +81,10 @@ HUGE = [
 ]
 
 
-@pytest.fixture(params=["native", pytest.param("python", marks=pytest.mark.slow)])
-def shard(request: pytest.FixtureRequest) -> Iterator[Driver]:
+@pytest.fixture
+def shard() -> Iterator[Driver]:
     """A shard with collections of all kinds, and a ceiling on what it may allocate."""
-    driver = Driver(request.param == "native")
+    driver = Driver()
     numbers = range(20_000)
     for words in (
         ["HSET", "hash", "f", "v"],
