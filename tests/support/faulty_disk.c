@@ -90,6 +90,12 @@ static long long now_us(void) {
     return now.tv_sec * 1000000LL + now.tv_nsec / 1000;
 }
 
+static int is_instant(void) {
+    int fd = open_control("instant", O_RDONLY);
+    if (fd >= 0) close(fd);
+    return fd >= 0;
+}
+
 /* A sync covers only what was written before it began. */
 static int sync_file(long call, int fd) {
     struct file file;
@@ -98,7 +104,7 @@ static int sync_file(long call, int fd) {
     record("begin", &file);
     while ((left = began + delay_us(file.path) - now_us()) > 0)
         usleep(left < POLL_US ? left : POLL_US);
-    int result = syscall(call, fd), error = errno;
+    int result = is_instant() ? 0 : syscall(call, fd), error = errno;
     record(result == 0 ? "synced" : "failed", &file);
     errno = error;
     return result;

@@ -89,6 +89,10 @@ class FaultyDisk:
         server.command = lambda: [*self.prefix, *command()]  # type: ignore[method-assign]
         return server
 
+    def skip_real_syncs(self) -> None:
+        """Make a sync take only its configured delay, however busy the real disk is."""
+        (self._control / "instant").touch()
+
     def set_delay(self, seconds: float, matching: str = "") -> None:
         """Delay the syncs of paths that contain `matching`, including those in flight."""
         self._delay = seconds, matching

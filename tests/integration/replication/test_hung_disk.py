@@ -24,7 +24,9 @@ OPTIONS = ("--health-grace-period", "1", "--appendonly", "yes", "--appendfsync",
 
 @pytest.fixture
 def disk(tmp_path):
-    return FaultyDisk(tmp_path)
+    disk = FaultyDisk(tmp_path)
+    disk.skip_real_syncs()
+    return disk
 
 
 @pytest.fixture
@@ -40,6 +42,12 @@ def primary(disk):
 
 
 def test_a_hung_fsync_is_a_fault_on_the_loop_and_on_the_thread(disk, primary):
+    def considers_its_disk_fast():
+        assert call(primary, "SET", "a", 0) == OK
+        last = [sync for sync in disk.syncs() if "shard-1" in sync.path][-1]
+        return last.thread == last.pid
+
+    until(considers_its_disk_fast)
     for on_loop in (True, False):  # the first hang makes the shard consider its disk slow
         with disk.hung("shard-1"), primary.client(PATIENCE_SECONDS) as writer:
             writer.send(encode("SET", "a", 1))
