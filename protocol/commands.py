@@ -10,124 +10,30 @@ declared twice. A wrong declaration stops the import.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field, replace
-from enum import Enum, IntFlag, auto
+from dataclasses import replace
 from types import ModuleType
 from typing import Any, TypeVar
 
+from protocol.declaration import Command as Command
+from protocol.declaration import DeclarationError as DeclarationError
+from protocol.declaration import F as F
+from protocol.declaration import Keys as Keys
+from protocol.declaration import Place as Place
+from protocol.declaration import has_several
 from protocol.strategies import Compute, FanOut, PerKey, Strategy
 from protocol.strategies import Request as Request
 from protocol.strategies import Response as Response
+from protocol.strategy_rules import check_references, check_strategy
 
 Handler = TypeVar("Handler", bound=Callable[..., Any])
-
-
-class F(IntFlag):
-    """Command flags, by Redis's names (COMMAND INFO prints them in lower case)."""
-
-    WRITE = auto()
-    READONLY = auto()
-    DENYOOM = auto()
-    ADMIN = auto()
-    PUBSUB = auto()
-    NOSCRIPT = auto()
-    BLOCKING = auto()
-    LOADING = auto()
-    STALE = auto()
-    SKIP_MONITOR = auto()
-    SKIP_SLOWLOG = auto()
-    ASKING = auto()
-    FAST = auto()
-    NO_AUTH = auto()
-    MAY_REPLICATE = auto()
-    NO_ASYNC_LOADING = auto()
-    NO_MULTI = auto()
-    MOVABLEKEYS = auto()
-    ALLOW_BUSY = auto()
-    NO_MANDATORY_KEYS = auto()
-    PROTECTED = auto()
-    TOUCHES_ARBITRARY_KEYS = auto()
-    # Ours: understood between our own processes, refused from a client as an unknown command.
-    INTERNAL = auto()
-
-
-class Place(Enum):
-    """Where a command runs."""
-
-    SESSION = 0  # in the process that holds the connection; needs no key and no shard
-    SHARD = 1  # in the shard of its keys (any shard when it has none)
-    ADMIN = 2  # in the router process: configuration, INFO, topology
-    FANOUT = 3  # on every shard; the answers are merged by the response policy
-    HOST = 4  # by the process that holds the connection, which asks the shards concerned
-
-
-@dataclass(frozen=True, slots=True)
-class Keys:
-    """One key specification: where keys are, and how they are accessed.
-
-    Either a range from index `first` to `last` (negative: counted from the end, relative to the
-    command's end as in COMMAND INFO) in steps, or `count_at`: the index of a key count, keys
-    following at `first`. `keyword` starts the search after that word instead (from index
-    `first`, negative: from the end). `flags` are Redis's key-spec flags, space separated.
-    """
-
-    first: int
-    last: int | None = None  # None: the same as first
-    step: int = 1
-    flags: str = ""
-    count_at: int = 0
-    keyword: str = ""
-    limit: int = 0
-    notes: str = ""
-
-    @property
-    def last_index(self) -> int:
-        return self.first if self.last is None else self.last
-
-
-def has_several(keys: Iterable[Keys]) -> bool:
-    """Whether these specifications can name more than one key."""
-    real = [spec for spec in keys if "not_key" not in spec.flags.lower().split()]
-    return len(real) > 1 or any(spec.count_at or spec.last_index != spec.first for spec in real)
-
-
-@dataclass(frozen=True, slots=True)
-class Command:
-    """The declaration of one command or subcommand."""
-
-    name: str  # upper case; a subcommand is "CONTAINER|NAME"
-    arity: int  # Redis's convention: the name counts, negative means at least
-    flags: F
-    keys: tuple[Keys, ...]
-    place: Place
-    request: Request
-    response: Response
-    tips: tuple[str, ...]  # tips other than the two policies, in Redis's order
-    acl: tuple[str, ...]  # categories instead of its group's; those of its flags come to them
-    group: str
-    handler: Callable[..., Any] | None
-    route_at: int = 0  # index of an argument to route by although it is no declared key; 0: none
-    # A log may have the call as it came. Else the handler says what is to be logged once it has
-    # changed something: chance, clocks and waiting are nothing to repeat.
-    verbatim: bool = False
-    cross: Strategy | None = None  # how it runs when its keys are on different shards
-    id: int = -1  # index in the table
-    subcommands: tuple[Command, ...] = field(default=())
-
-    @property
-    def container(self) -> str | None:
-        return self.name.partition("|")[0] if "|" in self.name else None
-
-
-class DeclarationError(Exception):
-    """A command is declared wrongly: our own mistake, found at import."""
+NO_FLAGS = F(0)
 
 
 def command(
     name: str,
     *,
     arity: int,
-    flags: F = F(0),
+    flags: F = NO_FLAGS,
     keys: Keys | tuple[Keys, ...] = (),
     place: Place = Place.SHARD,
     request: Request = Request.DEFAULT,
@@ -151,10 +57,8 @@ def command(
         if F.WRITE in flags:
             raise DeclarationError(f"{name}: a multi-key write needs a strategy (cross=...)")
         cross = Compute()
-    if isinstance(cross, PerKey) and specs[0].last_index != -1:
-        if F.WRITE in flags:
-            raise DeclarationError(f"{name}: a PerKey write must end with its keys and values")
-    elif isinstance(cross, PerKey):  # clients could not split the others by these tips
+    if isinstance(cross, PerKey) and specs and specs[0].last_index == -1:
+        # Clients could not split the others by these tips.
         request, response = Request.MULTI_SHARD, cross.merge
     if isinstance(cross, FanOut):
         place, request = Place.FANOUT, cross.request
@@ -186,6 +90,7 @@ def command(
             verbatim=verbatim,
             cross=cross,
         )
+        check_strategy(declared)
         declarations = getattr(handler, "commands", ())
         handler.commands = (*declarations, declared)  # type: ignore[attr-defined]
         return handler
@@ -218,13 +123,16 @@ class CommandTable:
     @classmethod
     def from_modules(cls, modules: Iterable[ModuleType]) -> CommandTable:
         """The table of every handler defined in these modules. Raises DeclarationError."""
-        return cls(
+        table = cls(
             declared
             for module in modules
             for value in vars(module).values()
             if callable(value) and getattr(value, "__module__", None) == module.__name__
             for declared in getattr(value, "commands", ())
         )
+        for declared in table:
+            check_references(declared, table.by_name)
+        return table
 
     def __iter__(self) -> Iterator[Command]:
         return iter(self.by_id)

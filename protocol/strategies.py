@@ -3,6 +3,7 @@
 A command declares one beside its handler, as `@command(..., cross=...)`. Batches, stepwise plans,
 wake-ups and replicas implement the strategies, and know no command names. A strategy's functions
 take the whole command as a list of arguments, and may run in any process.
+strategy_rules.py checks that a command fits its strategy.
 """
 
 from __future__ import annotations
@@ -124,7 +125,7 @@ class Compute:
     """Runs the ordinary handler on one shard, with copies of the other keys (SUNIONSTORE, SORT).
 
     This fits any command that writes at most one key, and is the default for reads. Keys with the
-    RO flag are sources. The last of the others is the destination.
+    RO flag are sources. The other one is the destination.
     """
 
     selective: Selection | None = None

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from protocol.command_info import key_flags
 from protocol.commands import CommandTable, F, Keys, command
 from protocol.key_specs import key_positions
-from protocol.strategies import Compute
+from protocol.strategies import Compute, Stepwise
 from tests.support.resp_client import RespClient, parse
 
 
@@ -32,7 +32,8 @@ for name, arity, keys in (
         ),
     ),
 ):
-    command(name, arity=arity, flags=F.WRITE, keys=keys, group="generic", cross=Compute())(handler)
+    cross = Stepwise() if name == "MIGRATE" else Compute()
+    command(name, arity=arity, flags=F.WRITE, keys=keys, group="generic", cross=cross)(handler)
 TABLE = CommandTable(handler.commands)  # type: ignore[attr-defined]
 WORDS = ("a", "", "1", "get", "SET", "incrby", "overflow", "store", "by", "limit", "keys", "auth")
 CALLS = st.tuples(

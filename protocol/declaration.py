@@ -1,0 +1,111 @@
+"""The parts of a command's declaration. Other packages import them from protocol.commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from enum import Enum, IntFlag, auto
+from typing import Any
+
+from protocol.strategies import Request, Response, Strategy
+
+
+class F(IntFlag):
+    """Command flags, by Redis's names (COMMAND INFO prints them in lower case)."""
+
+    WRITE = auto()
+    READONLY = auto()
+    DENYOOM = auto()
+    ADMIN = auto()
+    PUBSUB = auto()
+    NOSCRIPT = auto()
+    BLOCKING = auto()
+    LOADING = auto()
+    STALE = auto()
+    SKIP_MONITOR = auto()
+    SKIP_SLOWLOG = auto()
+    ASKING = auto()
+    FAST = auto()
+    NO_AUTH = auto()
+    MAY_REPLICATE = auto()
+    NO_ASYNC_LOADING = auto()
+    NO_MULTI = auto()
+    MOVABLEKEYS = auto()
+    ALLOW_BUSY = auto()
+    NO_MANDATORY_KEYS = auto()
+    PROTECTED = auto()
+    TOUCHES_ARBITRARY_KEYS = auto()
+    # Ours: understood between our own processes, refused from a client as an unknown command.
+    INTERNAL = auto()
+
+
+class Place(Enum):
+    """Where a command runs."""
+
+    SESSION = 0  # in the process that holds the connection; needs no key and no shard
+    SHARD = 1  # in the shard of its keys (any shard when it has none)
+    ADMIN = 2  # in the router process: configuration, INFO, topology
+    FANOUT = 3  # on every shard; the answers are merged by the response policy
+    HOST = 4  # by the process that holds the connection, which asks the shards concerned
+
+
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """One key specification: where keys are, and how they are accessed.
+
+    Either a range from index `first` to `last` (negative: counted from the end, relative to the
+    command's end as in COMMAND INFO) in steps, or `count_at`: the index of a key count, keys
+    following at `first`. `keyword` starts the search after that word instead (from index
+    `first`, negative: from the end). `flags` are Redis's key-spec flags, space separated.
+    """
+
+    first: int
+    last: int | None = None  # None: the same as first
+    step: int = 1
+    flags: str = ""
+    count_at: int = 0
+    keyword: str = ""
+    limit: int = 0
+    notes: str = ""
+
+    @property
+    def last_index(self) -> int:
+        return self.first if self.last is None else self.last
+
+
+def has_several(keys: Iterable[Keys]) -> bool:
+    """Whether these specifications can name more than one key."""
+    real = [spec for spec in keys if "not_key" not in spec.flags.lower().split()]
+    return len(real) > 1 or any(spec.count_at or spec.last_index != spec.first for spec in real)
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """The declaration of one command or subcommand."""
+
+    name: str  # upper case; a subcommand is "CONTAINER|NAME"
+    arity: int  # Redis's convention: the name counts, negative means at least
+    flags: F
+    keys: tuple[Keys, ...]
+    place: Place
+    request: Request
+    response: Response
+    tips: tuple[str, ...]  # tips other than the two policies, in Redis's order
+    acl: tuple[str, ...]  # categories instead of its group's; those of its flags come to them
+    group: str
+    handler: Callable[..., Any] | None
+    route_at: int = 0  # index of an argument to route by although it is no declared key; 0: none
+    # A log may have the call as it came. Else the handler says what is to be logged once it has
+    # changed something: chance, clocks and waiting are nothing to repeat.
+    verbatim: bool = False
+    cross: Strategy | None = None  # how it runs when its keys are on different shards
+    id: int = -1  # index in the table
+    subcommands: tuple[Command, ...] = field(default=())
+
+    @property
+    def container(self) -> str | None:
+        return self.name.partition("|")[0] if "|" in self.name else None
+
+
+class DeclarationError(Exception):
+    """A command is declared wrongly: our own mistake, found at import."""
