@@ -7,6 +7,8 @@ from mmap import mmap
 from pathlib import Path
 from typing import Final
 
+from persistence.files.rdb_length import unpack_length
+
 REDIS: Final = b"REDIS"
 VALKEY: Final = b"VALKEY"
 SIGNATURE: Final = re.compile(rb"%b\d{4}|%b\d{3}" % (REDIS, VALKEY))
@@ -75,17 +77,6 @@ def _parse_fields(head: bytes) -> tuple[dict[bytes, bytes], bool]:
     return fields, True
 
 
-def read_length(data: bytes | mmap, at: int) -> tuple[int, int]:
-    """An RDB length, and its end. Raises IndexError."""
-    first = data[at]
-    if first < 0x40:
-        return first, at + 1
-    if first < 0x80:
-        return (first & 0x3F) << 8 | data[at + 1], at + 2
-    size = 4 if first == 0x80 else 8
-    return int.from_bytes(data[at + 1 : at + 1 + size], "big"), at + 1 + size
-
-
 def _string(data: bytes, at: int) -> tuple[bytes, int]:
     """An RDB string, and its end. Raises IndexError."""
     first = data[at]
@@ -93,10 +84,10 @@ def _string(data: bytes, at: int) -> tuple[bytes, int]:
     if is_integer:
         size, at = 1 << first - 0xC0, at + 1
     elif first == LZF:
-        size, at = read_length(data, at + 1)
-        _, at = read_length(data, at)
+        size, at = unpack_length(data, at + 1)
+        _, at = unpack_length(data, at)
     else:
-        size, at = read_length(data, at)
+        size, at = unpack_length(data, at)
     if at + size > len(data):
         raise IndexError("truncated string")
     text = data[at : at + size]

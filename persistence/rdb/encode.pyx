@@ -1,19 +1,15 @@
 """Writing values in Redis's RDB format; see encode.pxd."""
 
 from libc.stdint cimport (
-    INT8_MAX, INT8_MIN, INT16_MAX, INT16_MIN, INT32_MAX, INT32_MIN, int64_t, uint8_t, uint32_t,
-    uint64_t,
+    INT8_MAX, INT8_MIN, INT16_MAX, INT16_MIN, INT32_MAX, INT32_MIN, int64_t, uint8_t, uint64_t,
 )
 from libc.string cimport memcpy, memmove
 
+from persistence.files.rdb_length cimport LENGTH_BYTES_MAX, length_put
 from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
 from shards.types.listpack cimport string_is_integer
 from shards.types.lzf cimport lzf_compress
 
-
-cdef extern from *:
-    uint32_t swapped32 "__builtin_bswap32"(uint32_t) noexcept nogil
-    uint64_t swapped64 "__builtin_bswap64"(uint64_t) noexcept nogil
 
 cdef enum:
     INTEGER_TEXT_MAX = 11       # bytes of a string that may be written as an int32
@@ -30,25 +26,18 @@ cdef inline void append_byte(Buffer *out, uint8_t byte) noexcept nogil:
 
 
 cdef void encode_length(Buffer *out, uint64_t length) noexcept nogil:
-    cdef uint32_t short_length
-    if length < 1 << 6:
-        append_byte(out, <uint8_t>length)
-    elif length < 1 << 14:
-        append_byte(out, <uint8_t>(LENGTH_14_BITS | length >> 8))
-        append_byte(out, <uint8_t>length)
-    elif length >> 32 == 0:
-        append_byte(out, LENGTH_32_BITS)
-        short_length = swapped32(<uint32_t>length)
-        buffer_append(out, &short_length, 4)
+    cdef uint8_t packed[LENGTH_BYTES_MAX]
+    cdef size_t size = length_put(packed, length)
+    if size == 1:       # a constant size needs no call of memcpy
+        append_byte(out, packed[0])
     else:
-        append_byte(out, LENGTH_64_BITS)
-        length = swapped64(length)
-        buffer_append(out, &length, 8)
+        buffer_append(out, packed, size)
 
 
 cdef inline size_t length_bytes(uint64_t length) noexcept nogil:
     """How many `encode_length` writes."""
-    return 1 if length < 1 << 6 else 2 if length < 1 << 14 else 5 if length >> 32 == 0 else 9
+    cdef uint8_t packed[LENGTH_BYTES_MAX]
+    return length_put(packed, length)
 
 
 cdef bint encode_integer(Buffer *out, int64_t number) noexcept nogil:

@@ -24,9 +24,8 @@ from persistence.rdb.merging import (
     SIGNATURE_BYTES,
     MergeError,
     Output,
-    end_of_head,
 )
-from persistence.rdb.records import scan
+from persistence.rdb.records import end_of_head, scan
 from protocol.knobs import knob
 
 TURN_BYTES: Final = knob("merge-turn-bytes", 4 << 20, lowest=256)

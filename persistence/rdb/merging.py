@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from mmap import mmap
 from pathlib import Path
 from struct import pack
 from typing import BinaryIO, Final
@@ -17,8 +16,9 @@ from typing import BinaryIO, Final
 from persistence.files.crc64 import checksum
 from persistence.files.direct_writer import DirectWriter
 from persistence.files.durable import sync_directory
-from persistence.files.rdb_header import HEAD_BYTES, has_signature, read_length
+from persistence.files.rdb_header import HEAD_BYTES, has_signature
 from persistence.files.save_stamp import COPY_FIELD, SAVE_FIELD
+from persistence.rdb.records import end_of_head
 from protocol.knobs import knob
 
 SIGNATURE_BYTES: Final = 9
@@ -26,9 +26,6 @@ END: Final = b"\xff"
 CHECKSUM_BYTES: Final = 8
 AUX: Final = 0xFA
 LIBRARY: Final = 0xF5
-MODULE_AUX: Final = 0xF7
-MODULE_FLOAT_BYTES: Final = {3: 4, 4: 8}  # by the tag of a module's field
-MODULE_STRING: Final = 5
 HEAD_BYTES_MAX: Final = 64 << 20
 """Of aux fields and libraries; more is no head of a file that a shard has written."""
 PIECE_BYTES: Final = knob("merge-piece-bytes", 1 << 20, lowest=512)
@@ -138,41 +135,3 @@ def _copy(file: BinaryIO, output: Output, *, with_head: bool) -> None:
     found = int.from_bytes(last[1:], "little")
     if last[:1] != END or (found and found != checksum(END, sum_of_file)):
         raise MergeError(f"{path} is corrupt")
-
-
-def end_of_head(data: bytes | mmap) -> int:
-    """Where the first key or database is. Raises IndexError."""
-    at = SIGNATURE_BYTES
-    while data[at] in (AUX, LIBRARY, MODULE_AUX):
-        if data[at] == MODULE_AUX:
-            at = _after_module_data(data, at + 1)
-            continue
-        strings = 2 if data[at] == AUX else 1
-        at += 1
-        for _ in range(strings):
-            at = _after_string(data, at)
-    return at
-
-
-def _after_module_data(data: bytes | mmap, at: int) -> int:
-    _, at = read_length(data, at)  # the module's ID
-    while True:
-        tag, at = read_length(data, at)
-        if tag == 0:
-            return at
-        if tag in MODULE_FLOAT_BYTES:
-            at += MODULE_FLOAT_BYTES[tag]
-        else:
-            at = _after_string(data, at) if tag == MODULE_STRING else read_length(data, at)[1]
-
-
-def _after_string(data: bytes | mmap, at: int) -> int:
-    first = data[at]
-    if first < 0xC0:
-        length, at = read_length(data, at)
-        return at + length
-    if first < 0xC3:
-        return at + 1 + (1 << (first - 0xC0))
-    packed, at = read_length(data, at + 1)
-    _, at = read_length(data, at)
-    return at + packed

@@ -5,11 +5,9 @@ from libc.stdint cimport int8_t, int16_t, int32_t, int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, malloc, strtod
 from libc.string cimport memcpy
 
-from persistence.rdb.encode cimport (
-    LENGTH_14_BITS, LENGTH_32_BITS, LENGTH_64_BITS, STRING_INT8, STRING_INT16, STRING_INT32,
-    STRING_LZF,
-)
-from protocol.native cimport load16, load32, load64
+from persistence.files.rdb_length cimport length_get, length_size
+from persistence.rdb.encode cimport STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF
+from protocol.native cimport load16, load32
 from protocol.numbers cimport format_int64
 from shards.types.lzf cimport lzf_decompress
 
@@ -26,17 +24,9 @@ cdef uint64_t length_or_form(Reader *reader, bint *form) noexcept nogil:
     if p == NULL:
         return 0
     first = p[0]
-    if first < LENGTH_14_BITS:
-        return first
-    if first < LENGTH_32_BITS:
-        p = take(reader, 1)
-        return (<uint64_t>first & 63) << 8 | p[0] if p != NULL else 0
-    if first == LENGTH_32_BITS:
-        p = take(reader, 4)
-        return swapped32(load32(p)) if p != NULL else 0
-    if first == LENGTH_64_BITS:
-        p = take(reader, 8)
-        return swapped64(load64(p)) if p != NULL else 0
+    cdef size_t size = length_size(first)
+    if size:
+        return length_get(p, size) if size == 1 or take(reader, size - 1) != NULL else 0
     if first >= STRING_INT8:
         form[0] = True
         return first

@@ -19,6 +19,7 @@ from typing import IO, Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.files.crc64 import checksum
+from persistence.files.rdb_length import pack_length
 from persistence.rdb.merging import CHECKSUM_BYTES, END, SIGNATURE_BYTES
 from persistence.snapshot.snapshot_file import ENDS_INSIDE_VALUE, ENDS_SNAPSHOT
 from protocol.knobs import knob
@@ -127,13 +128,13 @@ def _size_hints(reply: SnapshotReply) -> bytes:
             keys[database] += count
             expiring[database] += with_ttl
     return b"".join(
-        SELECTDB + _length(database) + RESIZEDB + _length(count) + _length(expiring[database])
+        SELECTDB
+        + pack_length(database)
+        + RESIZEDB
+        + pack_length(count)
+        + pack_length(expiring[database])
         for database, count in sorted(keys.items())
     )
-
-
-def _length(number: int) -> bytes:
-    return bytes([number]) if number < 0x40 else b"\x81" + number.to_bytes(8, "big")
 
 
 @asynccontextmanager

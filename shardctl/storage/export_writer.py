@@ -15,6 +15,7 @@ from pathlib import Path
 from struct import pack
 from typing import BinaryIO, Final
 
+from persistence.files.rdb_length import pack_length
 from persistence.rdb.dump import dump_to_send
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.merging import (
@@ -24,10 +25,10 @@ from persistence.rdb.merging import (
     SIGNATURE_BYTES,
     MergeError,
     Output,
-    end_of_head,
     merge,
     replacing,
 )
+from persistence.rdb.records import end_of_head
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.storage.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
 from shardctl.storage.export_modules import module_keys
@@ -174,7 +175,7 @@ class _Converter:
     def _write_database(self, keyspace: Keyspace, database: int) -> None:
         context = Context(keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
         context.database = database
-        self._write(SELECT + _length(database))
+        self._write(SELECT + pack_length(database))
         for key in list(keyspace.keys(database)):
             dumped = dump_to_send(context, key, self._wanted.version == RDB_70)
             assert dumped is not None
@@ -206,7 +207,7 @@ class _Converter:
                 self.dropped_ttls += 1
             fields.append(pair)
         kind = VALKEY_TIMED_HASH if self._wanted.has_field_ttls else HASH
-        return kind + _length(len(fields)) + b"".join(fields) if fields else b""
+        return kind + pack_length(len(fields)) + b"".join(fields) if fields else b""
 
 
 def _name(key: bytes, database: int) -> str:
@@ -214,12 +215,4 @@ def _name(key: bytes, database: int) -> str:
 
 
 def _string(data: bytes) -> bytes:
-    return _length(len(data)) + data
-
-
-def _length(number: int) -> bytes:
-    if number < 1 << 6:
-        return bytes([number])
-    if number < 1 << 14:
-        return pack(">H", 0x4000 | number)
-    return pack(">BI", 0x80, number) if number < 1 << 32 else pack(">BQ", 0x81, number)
+    return pack_length(len(data)) + data
