@@ -105,7 +105,6 @@ cdef struct Version:            # a copy of REPORTED for code that Lua may jump 
     char text[16]
     int number
     bint has_74
-    int waitaof_id              # scripts may call it since 7.4, despite its flags of 7.2; or -1
 
 cdef Version reported
 
@@ -364,8 +363,7 @@ cdef int run_command(Machine *m) noexcept:
     if unlikely(not takes(spec, m.argc)):
         m.refusal = b"Wrong number of args calling Redis command from script"
         return CALL_REFUSED
-    if unlikely(spec.flags & FLAG_NOSCRIPT and not interpreter.caller.calls_all
-                and id != reported.waitaof_id):
+    if unlikely(spec.flags & FLAG_NOSCRIPT and not interpreter.caller.calls_all):
         m.refusal = b"This Redis command is not allowed from script"
         return CALL_REFUSED
     if unlikely(interpreter.caller.refused_data is not None) and not spec.flags & FLAG_STALE:
@@ -437,6 +435,8 @@ cdef int redis_log(lua_State *L) noexcept:
         return raise_text(L, b"First argument must be a number (log level).")
     level = <int>lua_tonumber(L, 1)
     if level < 0 or level > 3:
+        if reported.has_74:
+            return raise_text(L, b"Invalid log level.")
         return raise_text(L, b"Invalid debug level.")
     m.reply.used = 0
     for i in range(2, argc + 1):
@@ -1170,7 +1170,6 @@ cdef class Interpreter:
         snprintf(reported.text, sizeof(reported.text), b"%s", <const char *>version)
         reported.number = version_number(REPORTED.text)
         reported.has_74 = REPORTED.has_74
-        reported.waitaof_id = table.find(b"WAITAOF", 7) if reported.has_74 else -1
         self.table = table
         self.caller = caller
         m.owner = <void *>self

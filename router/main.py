@@ -51,15 +51,18 @@ DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 
 def load_program(config: Config) -> Program:
     """The server itself. Imports everything that workers and shards will need."""
+    from protocol.commands import CommandTable
     from protocol.table import NativeTable
     from replication.process.replicator import replicator_main
     from router.control.commands.info_sections import InfoSections
     from router.control.commands.membership import routed_to_bus
-    from router.table import full_table
+    from router.table import as_of_74, full_table
     from router.worker.worker import worker_main
     from shards.process.main import shard_main
 
     table = full_table()
+    if REPORTED.has_74:
+        table = CommandTable(map(as_of_74, table))
     if is_cluster_node(config.values):
         table = routed_to_bus(table)
     native = NativeTable(table)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from protocol.commands import CommandTable
+from dataclasses import replace
+
+from protocol.commands import Command, CommandTable, F
 from router.control.commands import MODULES as ADMIN_COMMANDS
 from sessions.commands import MODULES as SESSION_COMMANDS
 from shards.commands import FAMILIES
@@ -14,3 +16,13 @@ def full_table() -> CommandTable:
     return CommandTable.from_modules(
         [*SESSION_COMMANDS, *ADMIN_COMMANDS, *FAMILIES, *MODULE_FAMILIES]
     )
+
+
+def as_of_74(command: Command) -> Command:
+    """Apply Redis 7.4's changes to a declaration, which follows Redis 7.2."""
+    if command.name in ("WAIT", "WAITAOF"):
+        return replace(command, flags=command.flags & ~F.NOSCRIPT | F.BLOCKING)
+    if command.name == "SINTERSTORE":
+        target, sources = command.keys
+        return replace(command, keys=(replace(target, flags="OW update"), sources))
+    return command

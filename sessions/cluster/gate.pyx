@@ -2,6 +2,7 @@
 
 from protocol.commands import F
 from protocol.errors import CROSS_SLOT
+from protocol.version import REPORTED
 from sessions.cluster.routes import NO_CLUSTER, Request, Routes
 
 cimport cython
@@ -76,6 +77,7 @@ cdef class Gate:
             channels = shard_channels(self.table, spec, len(args))
             if channels:
                 keys += args[1:1 + channels]
+                is_channel = not is_exec or REPORTED.has_74
             else:
                 keys += [args[at] for at in self.table.keys(id, args) or ()]
             if spec.flags & FLAG_WRITE:
@@ -83,7 +85,6 @@ cdef class Gate:
             elif spec.flags & (FLAG_SCRIPT | FLAG_READONLY) == FLAG_SCRIPT and self.declares_writes:
                 writes = writes or self.declares_writes(args)
             if not is_exec:
-                is_channel = channels != 0
                 is_migrate = spec.extractor == EXTRACT_MIGRATE
                 asking = asking or spec.flags & FLAG_ASKING != 0
         return Request(

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 from protocol.errors import CLUSTER_DOWN, CLUSTER_DOWN_READS, CROSS_SLOT, SLOT_UNSERVED, TRY_AGAIN
 from protocol.slots import SLOTS, key_slot
+from protocol.version import REPORTED
 from sessions.cluster.view import UNASSIGNED, ClusterView, NodeView, owner_code
 
 COMPARED_SLOTS: Final = 256
@@ -25,9 +27,22 @@ _SCRIPT_ERRORS: Final = {
 }
 
 
-def script_error(refusal: bytes) -> bytes:
-    """What a script gets in place of a redirection. The result is a constant."""
-    return _SCRIPT_ERRORS.get(refusal, SCRIPT_NOT_LOCAL)
+@cache
+def _script_errors_74(command: str) -> dict[bytes, bytes]:
+    name = command.lower().encode()
+    return _SCRIPT_ERRORS | {
+        SLOT_UNSERVED: b"Script attempted to access a slot not served",
+        CROSS_SLOT: b"Command '%b' in script attempted to access keys that don't hash to the same "
+        b"slot" % name,
+        TRY_AGAIN: b"Unable to execute command '%b' in script because undeclared keys were "
+        b"accessed during rehashing of the slot" % name,
+    }
+
+
+def script_error(refusal: bytes, command: str) -> bytes:
+    """What a script gets in place of a redirection. The result is never freed."""
+    errors = _script_errors_74(command) if REPORTED.has_74 else _SCRIPT_ERRORS
+    return errors.get(refusal, SCRIPT_NOT_LOCAL)
 
 
 class SlotState(IntEnum):
@@ -81,7 +96,10 @@ class Routes:
         return bytes(mask)
 
     def reassigned_since(self, before: ClusterView) -> bytes:
-        """A byte for each slot: 1 if the node that owned it before no longer does."""
+        """A byte for each slot: 1 if the node that owned it before no longer does.
+
+        Since Redis 7.4, a replica that changes its primary also loses the old one's slots.
+        """
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)
         codes = [NOBODY, *(owner_code(indexes.get(node.id, gone)) for node in before.nodes)]
@@ -92,6 +110,9 @@ class Routes:
             if old[block] != new[block]:
                 pairs = zip(old[block], new[block], strict=True)
                 mask[block] = [was not in (now, NOBODY) for was, now in pairs]
+        moved = before.primary >= 0 and self.view.primary >= 0 and REPORTED.has_74
+        if moved and before.nodes[before.primary].id != self.view.nodes[self.view.primary].id:
+            return bytes(map(max, mask, self.view.mask({self.view.primary: 0}, 1)))
         return bytes(mask)
 
     def refusal(

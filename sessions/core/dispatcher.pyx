@@ -185,14 +185,12 @@ cdef class Dispatcher(DispatcherBase):
             if session is None or session.id == 0 or session.state & STATE_CLOSED:
                 continue
             session.heed_user()
-            if session.permissions.gone:
-                if session.id == <uint64_t>message["caller"]:
+            left = lost.get(session.permissions.number)
+            if session.permissions.gone or not (
+                    left is None or self.accounts.may_listen(session, left)):
+                if session.id == message.get("caller"):
                     session.close_after_reply()
                 else:
-                    session.abort()
-            elif lost:
-                left = lost.get(session.permissions.number)
-                if left is not None and not self.accounts.may_listen(session, left):
                     session.abort()
 
     def set_pause(self, bint writes, bint everything, bint retries=True):

@@ -36,8 +36,7 @@ cdef int queue_command(Session session, const CommandSpec *spec, const char *raw
     if unlikely(spec.flags & FLAG_NO_MULTI):
         session._refuse(spec.id, NOT_INSIDE_MULTI)
     elif unlikely(session.dispatcher.memory_maximum) and session.dispatcher.memory_full() and (
-            spec.flags & FLAG_DENYOOM or not REPORTED.has_74     # before 7.4, any command
-            or session.waiting.raw.used + length > session.dispatcher.query_buffer_max):
+            spec.flags & FLAG_DENYOOM or not REPORTED.has_74):   # before 7.4, any command
         session._refuse(spec.id, OUT_OF_MEMORY)
     elif likely(session.dispatcher.queue(session, spec, raw, length) == TAKEN):
         session.reply_here(b"+QUEUED\r\n", 9)

@@ -4,6 +4,7 @@ import logging
 from collections import deque
 
 from protocol.errors import INTERNAL_ERROR, CommandError
+from protocol.version import REPORTED
 from sessions.stats.disconnections import DISCONNECTIONS
 
 cimport cython
@@ -122,11 +123,14 @@ cdef class Session(ClientPushes):
             elif unlikely(self.reader is not None):
                 self.reader.wake()
         self.active_ms = self.dispatcher.now_ms
+        cdef size_t queued = self.waiting.raw.used if self.attention & ATTENTION_MULTI else 0
         if (
-            # Only the incomplete argument counts. WAITING_INPUT_BYTES_MAX limits a waiting client.
-            unlikely(input_size(&self.input) > self.dispatcher.query_buffer_max)
+            # Only the incomplete argument counts, and since Redis 7.4 the queue of a MULTI.
+            # WAITING_INPUT_BYTES_MAX limits a waiting client.
+            unlikely(input_size(&self.input) + queued > self.dispatcher.query_buffer_max)
             and self.state == 0 and self.pinned < 0
             and (input_size(&self.input) - self.input.progress.taken
+                 + (queued if self.id and REPORTED.has_74 else 0)
                  > self.dispatcher.query_buffer_max)
         ):
             # As redis-server: no reply, the connection is closed.

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
+from protocol.version import REPORTED
 
 ARGUMENTS_MAX = 32
 ARGUMENT_BYTES_MAX = 128
@@ -70,8 +71,10 @@ def redacted(args: Sequence[bytes]) -> list[bytes]:
                 break
             end = index + (2 if argument.lower() == b"auth" else 3)
             result[index + 1 : end] = [REDACTED] * len(args[index + 1 : end])
-    elif name == b"acl" and len(args) > 2 and args[1].lower() == b"setuser":
-        result[2:] = [REDACTED] * (len(result) - 2)
+    elif name == b"acl" and len(args) > 2:
+        action = args[1].lower()
+        if action == b"setuser" or (REPORTED.has_74 and action in (b"getuser", b"deluser")):
+            result[2:] = [REDACTED] * (len(result) - 2)
     return result
 
 
@@ -165,6 +168,8 @@ class Monitor:
         if self.slower_than_us < 0 or microseconds < self.slower_than_us:
             return False
         if args and args[0].lower() == b"exec":
+            return False
+        if self.entries.maxlen == 0 and REPORTED.has_74:  # Redis 7.2 uses up an ID
             return False
         self.entries.append(
             [

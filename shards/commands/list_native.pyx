@@ -1,5 +1,7 @@
 """Native handlers of the commands that list.py declares."""
 
+from protocol.version import REPORTED
+
 from libc.stdint cimport INT64_MIN, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
@@ -37,6 +39,9 @@ from shards.types.listpack cimport (
     Element, Listpack, element_text, listpack_get, listpack_seek, listpack_skip,
 )
 from shards.views.list cimport list_keep, list_keep_rest, list_of
+
+cdef const char *NOT_NEGATABLE = (
+    b"ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807")
 
 
 cdef inline void reply_element(Buffer *out, const Element *element) noexcept nogil:
@@ -420,6 +425,8 @@ cdef int lrem(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef bint gone
     if not read_integer(&argv.args[2], &count, out):
         return NATIVE_DONE
+    if unlikely(count == INT64_MIN) and REPORTED.has_74:
+        return fail(out, NOT_NEGATABLE)
     cdef Entry *entry = store_write(shard.store, &argv.key)
     if entry == NULL:
         reply_integer(out, 0)
@@ -563,8 +570,7 @@ cdef bint read_search(const Argv *argv, Search *search, Buffer *out) noexcept no
         elif not read_integer(word + 1, &search.rank, out):
             return False
         elif search.rank == INT64_MIN:
-            fail(out, b"ERR value is out of range, value must between "
-                      b"-9223372036854775807 and 9223372036854775807")
+            fail(out, NOT_NEGATABLE)
             return False
         elif search.rank == 0:
             fail(out, b"ERR RANK can't be zero: use 1 to start from the first match, 2 from the "

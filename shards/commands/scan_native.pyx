@@ -3,6 +3,8 @@
 As in Redis, a small collection is returned whole, and a missing key hides mistakes in the options.
 """
 
+from protocol.version import REPORTED
+
 from libc.math cimport fabs
 from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
@@ -11,7 +13,7 @@ from posix.strings cimport strncasecmp
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.glob cimport glob_match
-from protocol.numbers cimport format_double, format_int64
+from protocol.numbers cimport format_double, format_int64, parse_int64
 from protocol.reply cimport reply_bulk, reply_header, reply_integer
 from protocol.slots cimport SLOTS, key_slot
 from shards.commands.arguments_native cimport fail, fail_syntax, read_integer
@@ -64,21 +66,36 @@ cdef struct Page:               # what a SCAN has found
 ctypedef uint64_t (*Step)(const void *collection, Scan *scan) noexcept nogil
 
 
+cdef bint has_74() noexcept with gil:
+    return REPORTED.has_74
+
+
 cdef bint parse_cursor(const Arg *arg, uint64_t *cursor) noexcept nogil:
-    """As strtoul reads it: an empty one is 0, a NUL ends it, and a minus wraps around."""
-    cdef size_t start = arg.length != 0 and arg.data[0] in b"+-"
-    cdef size_t i = start
+    """As strtoul reads it. Since Redis 7.4, it may follow spaces, but not be empty or negative."""
+    cdef size_t i = 0
     cdef uint64_t digit
+    cdef int64_t number
     cursor[0] = 0
+    if arg.length == 0 or arg.data[0] == 0:
+        return not has_74()
+    while i + 1 < arg.length and arg.data[i] in b" \t\n\v\f\r":
+        i += 1
+    if i and not has_74():
+        return False
+    cdef bint negative = arg.data[i] == c"-"
+    if negative and parse_int64(arg.data, arg.length, &number) and has_74():
+        return False
+    cdef size_t start = i + (negative or arg.data[i] == c"+")
+    i = start
     while i < arg.length and arg.data[i] != 0:
         digit = <uint64_t>(arg.data[i] - c"0")
         if digit > 9 or cursor[0] > (UINT64_MAX - digit) // 10:
             return False
         cursor[0] = cursor[0] * 10 + digit
         i += 1
-    if start and arg.data[0] == c"-":
+    if negative:
         cursor[0] = -cursor[0]
-    return start == 0 or i > start
+    return i > start
 
 
 cdef bint begin(const Arg *cursor, Scan *scan, Buffer *out) noexcept nogil:
@@ -100,6 +117,9 @@ cdef bint read_options(const Argv *argv, Scan *scan, bint has_key, bint is_hash)
         if is_hash and is_word(word, b"novalues", 8):
             scan.without_values = True
             continue
+        if is_word(word, b"novalues", 8) and has_74():
+            fail(scan.out, b"ERR NOVALUES option can only be used in HSCAN")
+            return False
         if at < argv.argc and is_word(word, b"match", 5):
             scan.pattern = word + 1
             if scan.pattern.length == 1 and scan.pattern.data[0] == c"*":

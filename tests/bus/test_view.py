@@ -14,7 +14,7 @@ from cluster.bus.core.packets import PRIMARY
 from cluster.bus.core.state import State
 from protocol.slots import SLOTS
 from sessions.cluster.routes import Routes
-from sessions.cluster.view import ClusterView
+from sessions.cluster.view import ClusterView, NodeView, owner_code
 
 
 def routes_of(state: State) -> Routes:
@@ -51,3 +51,11 @@ def test_the_ranges_of_a_set_are_its_longest_runs(density: float) -> None:
     slots = bitmap.of(members)
     assert list(bitmap.members(slots)) == members
     assert all(last + 1 < first for (_, last), (first, _) in pairwise(bitmap.ranges(slots)))
+
+
+def test_a_replica_that_changes_its_primary_loses_the_old_shard_channels() -> None:
+    nodes, half = [NodeView(id, "", "", 0, 0) for id in "abc"], SLOTS // 2
+    before = ClusterView(0, nodes, owner_code(1) * half + owner_code(2) * half, 1, [], [], True)
+    assert not any(Routes(before, {}).reassigned_since(before))
+    after = Routes(before._replace(primary=2), {})
+    assert after.reassigned_since(before) == b"\1" * half + bytes(half)

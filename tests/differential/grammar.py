@@ -314,13 +314,23 @@ def _without_invalid_range(args: Args) -> Args:
     return args if is_valid else args[:at]
 
 
+def _without_disputed_number(args: Args) -> Args:
+    """Redis 7.2 and 7.4 disagree on these cursors and counts; test_versions.py compares them."""
+    name = args[0].upper()
+    at = {b"SCAN": 1, b"HSCAN": 2, b"SSCAN": 2, b"ZSCAN": 2, b"LREM": 2}.get(name, len(args))
+    disputed = rb"-9223372036854775808" if name == b"LREM" else rb"$|[-\s\0]"
+    if at < len(args) and re.match(disputed, args[at]):
+        return [*args[:at], b"x", *args[at + 1 :]]
+    return args
+
+
 def finish(draw: Draw, args: Args, family: str = "") -> Command:
     """Turn generated arguments into a command: spelling, mistakes, inline form."""
     if draw.chance(MISTAKE_CHANCE) and not isinstance(args, Exact):
         spoilt = draw.spoil(args)
         if not is_unfit(tuple(spoilt)):
             args = spoilt
-    args = [draw.cased(args[0]), *_without_invalid_range(args)[1:]]
+    args = [draw.cased(args[0]), *_without_disputed_number(_without_invalid_range(args))[1:]]
     short = sum(map(len, args)) < 1000  # a long line is a protocol error, or not, by chance
     inline = short and draw.chance(0.03) and all(map(INLINE_SAFE.fullmatch, args))
     return Command(tuple(args), inline, family)

@@ -20,7 +20,7 @@ from tests.support.servers import ClusterOracle, Configuration, Oracle, Server, 
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 SHARDS = 3
-MODE = ("--cluster-enabled", "yes")
+MODE = ("--cluster-enabled", "yes", "--redis-version", "7.2.6")  # like the oracle
 RANGES = [(0, 5460), (5461, 10921), (10922, 16383)]
 CALLS = [
     ("CLUSTER", "SLOTS"),

@@ -6,6 +6,7 @@ from itertools import product
 
 import pytest
 
+from tests.support.resp_client import parse
 from tests.support.servers import Configuration
 
 
@@ -29,6 +30,42 @@ def test_bit_ranges(servers):
         for rest in product((-1, -2, "x", "BIT"), repeat=count):
             commands += ("BITCOUNT", key, *rest), ("BITPOS", key, 1, *rest)
     assert_same(servers, commands)
+
+
+def test_cursors_counts_and_messages(servers):
+    cursors = "", " ", " 0", "\t+0", "-1", "-0", " -1", "-01", "\0", "0 ", -(2**63), -(2**63) - 1
+    commands = [(name, "none", one) for name in ("HSCAN", "SSCAN", "ZSCAN") for one in cursors]
+    commands += [("SCAN", cursor) for cursor in cursors]
+    commands += ("SADD", "s", 1), ("SSCAN", "s", 0, "NOVALUES"), ("SCAN", 0, "NOVALUES")
+    commands += ("LREM", "l", -(2**63), "a"), ("LREM", "l", 1 - 2**63, "a")
+    assert_same(servers, [*commands, ("EVAL", "redis.log(9, 'x')", 0)])
+
+
+def test_command_metadata(servers):
+    commands = [("COMMAND", "INFO", name) for name in ("WAIT", "WAITAOF", "SINTERSTORE")]
+    commands += [("ACL", "SETUSER", "u", "+@blocking"), ("ACL", "DRYRUN", "u", "WAIT", 0, 0)]
+    assert_same(servers, [*commands, ("ACL", "DELUSER", "u")])
+
+
+def test_user_names_in_the_slow_log(servers):
+    logged = []
+    for server in servers:
+        with server.client() as client:
+            client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+            client.pipeline([("ACL", "GETUSER", "a"), ("ACL", "DELUSER", "a", "b")])
+            entries = parse(client.call("SLOWLOG", "GET", 2)).value
+            client.call("CONFIG", "SET", "slowlog-log-slower-than", 10000)
+            logged.append([[arg.value for arg in entry.value[3].value] for entry in entries])
+    assert logged[0] == logged[1]
+
+
+def test_a_subscriber_that_revokes_its_own_channel_gets_the_reply(shardis):
+    with shardis.client() as admin, shardis.client() as client:
+        admin.call("ACL", "SETUSER", "u", "on", "nopass", "&news", "+@all")
+        client.pipeline([("HELLO", 3, "AUTH", "u", "x"), ("SUBSCRIBE", "news")])
+        assert client.call("ACL", "SETUSER", "u", "resetchannels") == b"+OK\r\n"
+        assert client.read_to_end() == b""
+        admin.call("ACL", "DELUSER", "u")
 
 
 def test_transactions_when_memory_is_full(servers):

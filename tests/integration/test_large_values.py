@@ -204,8 +204,10 @@ def test_a_bulk_beyond_proto_max_bulk_len_is_refused(
 def test_only_an_argument_that_comes_in_counts_as_query_buffer(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """As in redis-server: not commands that are complete, nor the other arguments of one."""
-    server = own_server(shards=2, extra=("--client-query-buffer-limit", "1mb"))
+    """As in Redis 7.2: not commands that are complete, nor the other arguments of one."""
+    server = own_server(
+        shards=2, extra=("--client-query-buffer-limit", "1mb", "--redis-version", "7.2.6")
+    )
     calls = [encode("SET", f"k{number}", "x" * 1000) for number in range(3000)]
     with server.client(timeout=20.0 * server.slowness) as client:
         client.send(b"".join(calls))

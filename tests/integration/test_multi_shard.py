@@ -262,7 +262,7 @@ def test_a_cursor_that_was_never_handed_out_ends_the_scan(
             one.call("FLUSHALL")
             for number in range(200):
                 one.call("SET", f"key{number}", "v")
-        for cursor in ("-1", "18446744073709551615"):
+        for cursor in ("-01", "18446744073709551615"):
             # What of the last bucket redis-server shows depends on the size of its table.
             assert client.call("SCAN", cursor).startswith(b"*2\r\n$1\r\n0\r\n"), cursor
         for wrong in ("x", "1x", "99999999999999999999999"):

@@ -75,8 +75,8 @@ def clusters() -> Iterator[list[Side]]:
     with Nodes() as fleet:
         stays = "cluster-allow-replica-migration no"
         both = [
-            Side(fleet, fleet.node(kind), fleet.node("redis"), fleet.node(kind, stays))
-            for kind in ("shardis", "redis")
+            Side(fleet, fleet.node(kind, *like_redis), fleet.node("redis"), fleet.node(kind, stays))
+            for kind, *like_redis in (("shardis", "redis-version 7.2.6"), ("redis",))
         ]
         for side in both:
             fleet.join([side.node, side.peer, side.replica], HALVES)
@@ -301,3 +301,10 @@ def test_rebalance_moves_keys_to_another_node(ours: Side) -> None:
     ours.settle()
     assert len(ours.node.ask("CLUSTER SLOT-STATS SLOTSRANGE 0 16383")) == 8192
     assert sum(int(one.ask("DBSIZE")) for one in (ours.node, ours.peer)) == len(keys)
+
+
+def test_a_replica_that_reports_74_follows_its_rules(ours: Side) -> None:
+    assert ours.run("MULTI; SPUBLISH b x; EXEC", "replica")[-1][1] == b"*1\r\n:0\r\n"
+    for prefix in ("", HOSTED):
+        script = f"""READONLY; EVAL "{prefix}return redis.call('MGET', 'b', 'f')" 0"""
+        assert ours.run(script, "replica")[-1][1].startswith(b"-ERR Command 'mget' in script")

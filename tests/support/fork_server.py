@@ -20,6 +20,7 @@ from typing import Any
 from actors.system.process import die_with_parent
 from protocol.cluster_mode import is_cluster_node
 from protocol.datatypes import DATA_TYPES
+from protocol.version import REPORTED
 from router import main
 from router.acl import users
 from router.config import Config
@@ -71,7 +72,8 @@ def preload() -> Program:
 
 
 def load(config: Config) -> Program:
-    return main.load_program(config) if is_cluster_node(config.values) else standalone
+    has_own_table = is_cluster_node(config.values) or not REPORTED.has_74
+    return main.load_program(config) if has_own_table else standalone
 
 
 if __name__ == "__main__":

@@ -55,7 +55,7 @@ class LockedRoute:
         """The error reply for a command that the script may not call."""
         request = self._gate.request([(command.id, args)], self._client)
         if refusal := await self._refusal(request):
-            return b"-ERR %b\r\n" % script_error(refusal)
+            return b"-ERR %b\r\n" % script_error(refusal, command.name)
         if request.keys and not crosses_slots:
             slot = key_slot(request.keys[0])
             if self._script_slot not in (None, slot):

@@ -15,7 +15,7 @@ import logging
 from lua.flags import ScriptFlags
 from lua.session import ScriptSession
 from protocol.commands import F, Place
-from protocol.errors import INTERNAL_ERROR, CommandError
+from protocol.errors import CROSS_SLOT, INTERNAL_ERROR, CommandError
 from protocol.probes import UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
 from shards.execution.speculation.lock_queries import LockQueries
@@ -107,7 +107,7 @@ cdef bint leaves_node(ShardScripts scripts, const CommandSpec *spec) except -1:
             return False        # another shard has the keys, so the worker will run the script
         error = gate.refusal(spec.id, m.raw.data, client)
         if error is not None:
-            error = script_error(error)
+            error = script_error(error, runner.table.table.by_id[spec.id].name)
             m.refusal = error
             return True
     return changes_slot(scripts, slot)
@@ -397,7 +397,8 @@ cdef class ShardScripts(Caller):
         for i in range(1, self.runner.find_keys(call.id, &call.argv)):
             key = &call.argv.args[self.runner.key_indexes[i]]
             if key_slot(key.data, key.length) != call.argv.key.slot:
-                self.machine.refusal = NOT_LOCAL
+                error = script_error(CROSS_SLOT, self.runner.table.table.by_id[call.id].name)
+                self.machine.refusal = error
                 return True
         return self._is_down() or changes_slot(self, call.argv.key.slot)
 

@@ -139,6 +139,19 @@ def test_a_query_buffer_beyond_the_limit_closes_the_connection(rig: Rig) -> None
     assert rig.taken() == 0
 
 
+@pytest.mark.parametrize("has_74", [False, True])
+def test_a_multi_queue_counts_towards_the_limit_since_74(rig: Rig, monkeypatch, has_74) -> None:
+    monkeypatch.setattr("protocol.version.REPORTED.has_74", has_74)
+    rig.dispatcher.set_limits(512 << 20, 1000)
+    client = rig.client()
+    echo = ["ECHO", b"x" * 900]
+    for call in (["MULTI"], echo, ["DISCARD"], ["MULTI"], echo):
+        rig.send(client, call)
+    assert not client.closed
+    rig.send(client, echo)
+    assert client.closed == has_74
+
+
 def test_a_whole_command_beyond_the_limit_passes(rig: Rig) -> None:
     rig.dispatcher.set_limits(512 << 20, 1000)
     client = rig.client()

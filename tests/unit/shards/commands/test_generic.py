@@ -198,7 +198,7 @@ def test_scan(shard: Handlers) -> None:
     assert run("SCAN", 0, "COUNT", "x") == NOT_INTEGER
 
 
-@pytest.mark.parametrize("cursor", ["x", " 1", "1 ", "+", "-", "1x", str(1 << 64)])
+@pytest.mark.parametrize("cursor", ["x", "", "-1", " ", "1 ", "+", "-", "1x", str(1 << 64)])
 def test_a_cursor_that_is_no_number_is_refused(run: Run, cursor: str) -> None:
     assert run("SCAN", cursor) == b"-ERR invalid cursor\r\n"
 
