@@ -7,7 +7,7 @@ from shards.views.stream_search import idlest
 
 from libc.stdint cimport INT64_MAX, UINT64_MAX, int64_t, uint32_t, uint64_t
 
-from protocol.buffer cimport Buffer
+from protocol.buffer cimport Buffer, buffer_append
 from protocol.reply cimport (
     insert_header, reply_bulk, reply_bulk_integer, reply_header, reply_integer, reply_null,
     reply_null_array,
@@ -403,10 +403,12 @@ cdef int read_streams(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
     # Like Redis, validate every stream before serving any, and count both lookups.
     for i in range(reading.streams):
         open_source(shard, argv, &reading, i, &source)
-    if reading.streams == 1:        # saves moving the reply afterwards
-        reply_header(out, c"*", 1)
     for i in range(reading.streams):
-        open_source(shard, argv, &reading, i, &source)
+        if reading.streams > 1:
+            open_source(shard, argv, &reading, i, &source)
+        else:                       # it is still open, and the header is known in advance
+            open_stream(shard, &source.key, False)
+            buffer_append(out, b"*1\r\n", 4)
         if grouped:
             served += serve_group(ctx, shard, &reading, &source, out)
         else:
