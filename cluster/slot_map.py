@@ -35,12 +35,12 @@ def first_slots(directory: Path, shards: int) -> Slots:
 
 
 def write_anew(directory: Path, slots: Slots, shards: int, began: int) -> None:
-    """Have the map there of a server that goes on, if it can't be read. Raises OSError.
+    """After a failed upgrade, store the map unless a usable one exists. Raises OSError.
 
     began: the number of shards that the logs are named by.
     """
     with contextlib.suppress(layout.LayoutError):
-        if slot_files.read_slot_map(directory) is not None:
+        if len(slot_files.read_slot_map(directory) or ()) == shards:
             return
     text = slot_files.slot_map(layout.ranges_of(slots, shards), began if began != shards else 0)
     durable.replace_file(directory / slot_files.SLOT_MAP, text)
