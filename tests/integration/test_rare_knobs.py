@@ -23,6 +23,7 @@ SHRUNK = {
     "replica-round-bytes": 1024,
     "replica-round-waves": 2,
     "search-block-pairs": 8,
+    "speculation-pattern-keys": 1,
     "sync-write-bytes": 1024,
 }
 
@@ -46,7 +47,11 @@ def test_small_and_large_operands(server, size):
         assert client.call("SET", "text", text) == OK
         assert client.call("GET", "text") == bulk(text.encode())
         client.pipeline([("SADD", "{a}set", *range(size)), ("SADD", "{b}set", 0, -1)])
-        assert client.call("SINTER", "{a}set", "{b}set") == b"*1\r\n" + bulk(b"0")
+        unbatched = [("MULTI",), ("DBSIZE",), ("SINTER", "{a}set", "{b}set"), ("EXEC",)]
+        assert client.pipeline(unbatched)[-1].endswith(b"*1\r\n" + bulk(b"0"))
+        client.call("MSET", "weight:0", 1, "weight:-1", 2)
+        assert client.call("SORT", "{b}set", "BY", "weight:*", "STORE", "{a}sorted") == b":2\r\n"
+        assert client.call("LINDEX", "{a}sorted", 0) == bulk(b"0")
 
 
 def test_a_numeric_range_across_blocks(server):
