@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
@@ -25,6 +26,9 @@ MISSING = re.compile(
     re.IGNORECASE,
 )
 WAIT_MS = 200
+BACKOFF_FACTOR = 4
+"""A workload that backs off pauses for at least so many times its last latency."""
+BACKOFF_SECONDS_MAX = PROGRESS_SECONDS / 3
 
 
 class RefusedError(Exception):
@@ -103,6 +107,7 @@ class Workload:
     clients: int
     pause_seconds: float
     surges: bool
+    backs_off: bool = False  # outside surges, it must not saturate a slow machine
 
 
 class Load(contextlib.ExitStack):
@@ -176,7 +181,7 @@ class Load(contextlib.ExitStack):
 
     def _run(self, name: str, workload: Workload, client: Client) -> None:
         for _ in self._turns(name):
-            is_served = False
+            is_served, began = False, time.monotonic()
             try:
                 workload.request(client)
                 is_served = True
@@ -185,9 +190,11 @@ class Load(contextlib.ExitStack):
             except Exception as error:
                 self.failures.append(error)
                 client.close()
+            backoff = BACKOFF_FACTOR * (time.monotonic() - began) * workload.backs_off
+            pause = max(workload.pause_seconds, min(backoff, BACKOFF_SECONDS_MAX))
             with self._changed:
                 self._in_flight -= 1
                 self.served[name] += is_served
                 if not (is_served and workload.surges and self._is_surging):
-                    self._changed.wait(workload.pause_seconds * client.random.uniform(0.5, 1.5))
+                    self._changed.wait(pause * client.random.uniform(0.5, 1.5))
         client.close()

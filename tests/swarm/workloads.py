@@ -33,10 +33,10 @@ AFFECT_OTHER_CLIENTS = {b"FLUSHALL", b"FLUSHDB", b"SWAPDB", b"RANDOMKEY"}
 
 
 def workload(
-    clients: int = 1, pause_seconds: float = 0.05, *, surges: bool = True
+    clients: int = 1, pause_seconds: float = 0.05, *, surges: bool = True, backs_off: bool = False
 ) -> Callable[[Request], Request]:
     def register(request: Request) -> Request:
-        WORKLOADS[request.__name__] = Workload(request, clients, pause_seconds, surges)
+        WORKLOADS[request.__name__] = Workload(request, clients, pause_seconds, surges, backs_off)
         return request
 
     return register
@@ -249,7 +249,7 @@ def multi_key_writes(client: Client) -> None:
         assert len(set(found)) == 1, f"torn MSET: {keys} are {found}"
 
 
-@workload(clients=8, pause_seconds=2.0)
+@workload(clients=8, pause_seconds=2.0, backs_off=True)
 def slow_reads(client: Client) -> None:
     """One shard falls many messages behind. Without the padding, a worker would send only one."""
     padding = "LPOS", "{slow}padding", "x" * 9000
