@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from replication.status import LinkStatus
     from router.worker.host import Host
 
-SPOOL_WRITE_BYTES: Final = knob("sync-write-bytes", 1 << 20, lowest=1024)
+SPOOL_WRITE_BYTES: Final = knob("sync-write-bytes", 1 << 20, lowest=64 << 10)
 FILE_CHUNK_BYTES: Final = 1 << 20
 PREFIX: Final = "MASTER <-> REPLICA sync:"
 

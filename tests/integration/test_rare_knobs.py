@@ -24,7 +24,7 @@ SHRUNK = {
     "replica-round-waves": 2,
     "search-block-pairs": 8,
     "speculation-pattern-keys": 1,
-    "sync-write-bytes": 1024,
+    "sync-write-bytes": 64 << 10,
 }
 
 
@@ -88,7 +88,7 @@ def test_a_large_list_grows_while_its_slot_moves(server):
 
 
 def test_a_replica_with_other_shards_applies_dependent_writes(server):
-    call(server, "MSET", *range(1000))
+    call(server, "MSET", *range(30_000))
     with running(shards=3) as replica, server.client(60) as client:
         follow(replica, server)
         for size in (1, 2000, 50_000):
