@@ -173,7 +173,8 @@ def test_a_process_that_dies_between_two_changes_gets_both(pair: Pair, name: str
 @pytest.mark.parametrize("in_exec", [False, True])
 def test_a_running_script_keeps_its_view(pair: Pair, in_exec: bool) -> None:
     """In the new view, both reads of the missing key would be refused."""
-    script = f"""redis.log(redis.LOG_WARNING, 'waiting {in_exec}')
+    script = f"""redis.call('CLUSTER', 'NODES')  -- this may restart the script
+        redis.log(redis.LOG_WARNING, 'waiting {in_exec}')
         while not redis.call('CLUSTER', 'NODES'):find('->-', 1, true) do end
         return redis.call('EXISTS', KEYS[1])"""
     waits = ("EVAL", script, 1, "b")
