@@ -11,7 +11,7 @@ from tests.support import shardctl
 from tests.support.servers import ROOT
 from tests.swarm.nodes import Node
 
-PATIENCE_SECONDS = 600
+PATIENCE_SECONDS = 1800  # a resize also waits for the automatic saves in between
 
 
 class Production(Node):
