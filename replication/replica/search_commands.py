@@ -12,8 +12,8 @@ APPLIED: Final = (
     *(b"FT.DROPINDEX", b"FT._DROPINDEXIFX", b"FT.DROP", b"FT._DROPIFX"),
     *(b"FT.ALIASADD", b"FT._ALIASADDIFNX", b"FT.ALIASUPDATE", b"FT.ALIASDEL", b"FT._ALIASDELIFX"),
 )
-SKIPPED: Final = (b"FT.SYNUPDATE", b"FT.SYNADD", b"FT.DICTADD", b"FT.DICTDEL")
-"""Synonyms and spelling dictionaries. They are not keys."""
+SKIPPED: Final = (b"FT.SYNUPDATE", b"FT.SYNADD", b"FT.DICTADD", b"FT.DICTDEL", b"FT._RESTOREIFNX")
+"""Synonyms, spelling dictionaries and definitions in Redis's binary format. None is a key."""
 NAMES: Final = frozenset({*SKIPPED, *(b"_" + name for name in APPLIED + SKIPPED)})
 """A leading underscore marks the variant that runs on one node of a cluster."""
 

@@ -310,6 +310,8 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
                 "_FT._CREATEIFNX docs SCHEMA n NUMERIC",
                 "FT._CREATEIFNX docs SCHEMA n NUMERIC",
                 "FT.SYNUPDATE docs group a b",
+                "_FT._RESTOREIFNX SCHEMA 25 payload",
+                "FT._RESTOREIFNX SCHEMA 25 payload",
                 "FT._DROPINDEXIFX odd _FORCEKEEPDOCS",
                 "FT._ALIASADDIFNX current docs",
                 "HSET last n 1",
