@@ -152,7 +152,7 @@ def test_options_narrow_and_order_the_results(client):
         ("the hat", "NOSTOPWORDS", ""),
         ("running", "LANGUAGE german", "1"),
         ("red", "INFIELDS 1 about", "2"),
-        ("*", "INKEYS 3 p:4 p:2 p:9", "24"),
+        ("*", "INKEYS 3 p:4 p:2 p:9", "42"),
         ("*", "FILTER price (10 inf FILTER price 0 99", "2"),
         ("*", "GEOFILTER at 13 52 1 km", "3"),
         ("shoes rain", "SLOP 0", ""),
@@ -174,10 +174,11 @@ def test_replies_in_both_protocols(client):
         *(2, "p:1", "1", "#10", ["price", "10", "n", "Red shoes"]),
         *("p:4", "1", None, ["n", "Été hat"]),
     ]
-    assert search(client, "*", "RETURN 0 LIMIT 3 9 WITHPAYLOADS") == [4, "p:4", None]
+    assert search(client, "*", "RETURN 0 LIMIT 3 9 WITHPAYLOADS") == [4, "p:2", None]
     client.call("HDEL", "p:4", "v")
     assert search(client, "été") == [1, "p:4", ["name", "Été hat", "about", "A hat for rain"]]
     client.call("HELLO", 3)
+    options += " SCORER DOCSCORE"
     row = {"id": "p:3", "score": 1.0, "sortkey": "#-5.5", "values": []}
     assert search(client, "*", options, "LIMIT", 0, 1) == {
         "attributes": [],
@@ -252,7 +253,7 @@ def test_json_values_are_returned_by_path_and_dialect(client):
     assert run("@tag:{a\\,b} @n:[9 10] @ok:{true} two three") == [1, "j", ["$", text]]
     assert run('"two three"') == run("@n:[2 9]") == [0]
     assert run("*", "RETURN 8 tag $.tags[1] AS last $.o ok $.absent absent")[2] == [
-        *("tag", "a,b", "last", 'c"d', "$.o", '{"n":9.5}', "ok", "true")
+        *("tag", "a,b", "last", 'c"d', "$.o", '{"n":9.5}', "ok", "1")
     ]
     assert run("*", "RETURN 1 n DIALECT 3")[2] == ["n", "[1,9.5]"]
     assert run("*", "DIALECT 3")[2] == ["$", f"[{text}]"]

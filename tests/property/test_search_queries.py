@@ -8,7 +8,7 @@ import pytest
 
 from protocol.errors import CommandError
 from shards.modules.search.index.index import Index
-from shards.modules.search.query import positions, relevance
+from shards.modules.search.query import evaluate, positions, relevance
 from shards.modules.search.query.merge import merge
 from shards.modules.search.query.scoring import SCORERS
 from shards.modules.search.query.search import Search, survey
@@ -158,9 +158,10 @@ def test_damaged_queries_get_a_result_or_a_one_line_error(rng):
     assert all(map(str.isprintable, messages))
 
 
-def test_forbidden_documents_do_not_affect_scores(rng):
+@pytest.mark.parametrize("readable", [0, 75])
+def test_forbidden_documents_do_not_affect_scores(rng, readable):
     documents = corpus(rng)
-    permitted = dict(list(documents.items())[::2])
+    permitted = dict(list(documents.items())[:readable])
     alone, restricted = Shards(1, permitted), Shards(3, documents)
     for part in restricted.parts:
         part.visible = part.index.subset(permitted.__contains__)
@@ -168,3 +169,28 @@ def test_forbidden_documents_do_not_affect_scores(rng):
         args = (random_query(rng).text, "NOCONTENT", "WITHSCORES", "SCORER", scorer, "DIALECT", 2)
         assert restricted.search(*args) == alone.search(*args), args
         assert restricted.search(*args, surveyed=True) == alone.search(*args), args
+
+
+def test_exact_forms_and_boosted_tags_rank_first():
+    documents = {
+        b"a": {"body": "marketing lamp"},
+        b"b": {"body": "markets lamp red", "tags": "new"},
+        b"c": {"body": "old blue desk lamp", "tags": "sale"},
+    }
+    for count in 1, 3:
+        for query, first in [
+            ("markets", b"b"),
+            ("lamp", b"a"),
+            ("lamp ~@tags:{new} ~@tags:{sale}", b"b"),
+            ("lamp ~@tags:{new} ~(@tags:{sale})=>{$weight:10}", b"c"),
+        ]:
+            options = "NOCONTENT", "LIMIT", 0, 1, "DIALECT", 2
+            assert Shards(count, documents).search(query, *options)[1] == [first], query
+
+
+def test_filters_beyond_the_limit_match_without_a_score(monkeypatch):
+    monkeypatch.setattr(evaluate, "SCORED_FILTERS_MAX", 1)
+    shards = Shards(2, {b"a": {"tags": "x"}, b"b": {"tags": "y"}})
+    _, rows = shards.search("@tags:{y} | @tags:{x}", "NOCONTENT", "WITHSCORES")
+    assert rows[::2] == [b"b", b"a"]
+    assert float(rows[1]) > float(rows[3]) == 0

@@ -1,6 +1,7 @@
 """Random documents and queries, with a brute-force model of which match and how they score."""
 
 import fnmatch
+import functools
 import itertools
 import math
 from dataclasses import dataclass, field
@@ -32,23 +33,43 @@ def words_of(document, name):
 
 @dataclass
 class Clause:
-    """A query in dialect 2. `frequency` is set for a full-text term."""
+    """A query in dialect 2. `terms` gives what a leaf scores in a document."""
 
     text: str
     matches: object
     children: list = field(default_factory=list)
-    frequency: object = None
+    terms: object = None
     weight: float = 1
 
-    def terms(self):
-        return [self] if self.frequency else [t for child in self.children for t in child.terms()]
+
+@functools.cache
+def frequency_of(words, is_inflection=False):
+    """A term, as a function from a document to its frequency in all fields."""
+    return lambda document: sum(
+        (1 if is_inflection else weight) * sum(word in words for word in words_of(document, name))
+        for name, weight in WEIGHTS.items()
+    )
 
 
-def term(text, test, names):
-    def frequency(document):
-        return sum(WEIGHTS[name] * sum(map(test, words_of(document, name))) for name in names)
+@functools.cache
+def tag_frequency(tag):
+    return lambda document: tag in document.get("tags", "").split(",")
 
-    return Clause(text, lambda document: frequency(document) > 0, frequency=frequency)
+
+def term(text, test, names, stemmed=None):
+    """The first matching word is scored or, for the word `stemmed`, each of its forms."""
+
+    def terms(document, weight=1):
+        found = {word for name in names for word in words_of(document, name) if test(word)}
+        if stemmed is None:
+            return [(weight, frequency_of((word,))) for word in sorted(found)[:1]]
+        forms = {STEMS.get(stemmed, stemmed): 1, stemmed: weight}
+        scored = [(forms[word], frequency_of((word,))) for word in found & forms.keys()]
+        if found & STEMS.keys():
+            scored.append((1, frequency_of(tuple(filter(test, STEMS)), True)))
+        return scored
+
+    return Clause(text, lambda document: bool(terms(document)), terms=terms)
 
 
 def random_text(rng):
@@ -62,7 +83,7 @@ def random_text(rng):
         return term(prefix + glob, lambda found: fnmatch.fnmatch(found, bare), names)
     if kind > 2:
         root = STEMS.get(word, word)
-        return term(prefix + word, lambda found: STEMS.get(found, found) == root, names)
+        return term(prefix + word, lambda found: STEMS.get(found, found) == root, names, word)
     parts = [term(one, one.__eq__, names) for one in (word, other)]
     if kind == 1:
 
@@ -92,7 +113,11 @@ def random_filter(rng):
     if kind == 1:
         tags = rng.sample(TAGS, 2)
         text = "@tags:{{{} | {}}}".format(tags[0].upper().replace("-", "\\-"), f'"{tags[1]}"')
-        return Clause(text, lambda document: bool({*tags} & {*document.get("tags", "").split(",")}))
+
+        def terms(document, weight=1):
+            return [(weight, has) for has in map(tag_frequency, tags) if has(document)]
+
+        return Clause(text, lambda document: bool(terms(document)), terms=terms)
     low, high = sorted(rng.choices(range(10), k=2))
     if kind == 2:
         return Clause(f"@price>={low}", lambda document: int(document.get("price", -1)) >= low)
@@ -104,7 +129,7 @@ def random_query(rng, depth=2):
     kind = rng.randrange(8 if depth else 3)
     if kind < 3:
         clause = random_text(rng) if kind else random_filter(rng)
-        if clause.frequency and rng.random() < 0.2:
+        if clause.terms and rng.random() < 0.2:
             clause.weight = rng.choice((0.5, 3))
             clause.text += f"=>{{$weight: {clause.weight}}}"
         return clause
@@ -126,20 +151,21 @@ def bm25_scores(query, documents):
         return sum(weight * len(words_of(document, name)) for name, weight in WEIGHTS.items())
 
     average = sum(map(length, documents.values())) / max(len(documents), 1)
-    counts = {id(one): sum(map(one.matches, documents.values())) for one in query.terms()}
+
+    @functools.cache
+    def idf(frequency):
+        count = sum(frequency(document) > 0 for document in documents.values())
+        return math.log(1 + (len(documents) - count + 0.5) / (count + 0.5))
 
     def score(clause, document):
         if not clause.matches(document):
             return 0
-        if not clause.frequency:
+        if not clause.terms:
             return sum(score(child, document) for child in clause.children)
-        count, frequency = counts[id(clause)], clause.frequency(document)
-        idf = math.log(1 + (len(documents) - count + 0.5) / (count + 0.5))
         damping = 1.2 * (0.25 + 0.75 * length(document) / average)
-        return clause.weight * idf * frequency * 2.2 / (frequency + damping)
+        return sum(
+            weight * idf(frequency) * frequency(document) * 2.2 / (frequency(document) + damping)
+            for weight, frequency in clause.terms(document, clause.weight)
+        )
 
-    return {
-        key: score(query, document) if counts else 1.0
-        for key, document in documents.items()
-        if query.matches(document)
-    }
+    return {key: score(query, one) for key, one in documents.items() if query.matches(one)}

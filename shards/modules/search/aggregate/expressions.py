@@ -78,8 +78,9 @@ def _comparison(holds: Callable[[Any, Any], bool]) -> Operator:
 LEVELS: tuple[Mapping[bytes, Operator | None], ...] = (
     {b"||": None},
     {b"&&": None},
-    {b"==": _comparison(operator.eq), b"!=": _comparison(operator.ne)},
     {
+        b"==": _comparison(operator.eq),
+        b"!=": _comparison(operator.ne),
         b"<": _comparison(operator.lt),
         b"<=": _comparison(operator.le),
         b">": _comparison(operator.gt),
@@ -134,13 +135,15 @@ class Expression:
         return left
 
     def _unary(self) -> Evaluate:
-        if self._tokens[-1] in (b"!", b"-", b"+"):
+        if self._take(b"!"):
+            negated = self._binary(LEVEL_OF[b"=="])
+            return lambda row: float(not is_true(negated(row)))
+        if self._tokens[-1] in (b"-", b"+"):
             sign = self._tokens.pop()
-            inner = self._binary(len(LEVELS))
-            if sign == b"!":
-                return lambda row: float(not is_true(inner(row)))
-            factor = -1.0 if sign == b"-" else 1.0
-            return lambda row: factor * operand(inner(row))
+            if not self._tokens[-1].lstrip(b".")[:1].isdigit():
+                inner, factor = self._binary(len(LEVELS)), float(sign + b"1")
+                return lambda row: factor * operand(inner(row))
+            self._tokens[-1] = sign + self._tokens[-1]  # part of the literal, so -2^2 is 4
         base = self._primary()
         if not self._take(b"^"):
             return base
@@ -165,7 +168,7 @@ class Expression:
         elif first == b"$":
             if (constant := self._params.get(token[1:])) is None:
                 raise CommandError(b"ERR No such parameter `%b`" % shown(token[1:]))
-        elif first in b".0123456789" or token.lower() == b"inf":
+        elif first in b"+-.0123456789" or token.lower() == b"inf":
             constant = float(token)
         elif token.upper() == b"NULL":
             constant = None
@@ -186,7 +189,7 @@ class Expression:
         if name == b"exists":
             tested = self._name()
             self._expect(b")")
-            return lambda row: float(row.get(tested) is not None)
+            return lambda row: float(tested in row)
         if name != b"case" and name not in FUNCTIONS:
             raise CommandError(b"ERR the function '%b' is not supported" % shown(name))
         arguments = [self._binary(0)]

@@ -15,6 +15,8 @@ from shards.modules.search.aggregate.values import Value, number, operand, text
 from shards.modules.search.query import limits
 
 FORMATTED_BYTES_MAX = 1 << 20
+OVERLAPPING_BYTES_MAX = 1 << 20
+"""`contains` counts overlapping matches until their total length exceeds this."""
 SPLIT_PARTS_MAX = 1024
 TIME_TEXT_BYTES_MAX = 256
 ARGUMENTS_MAX = 64
@@ -69,6 +71,17 @@ def _substr(value: Value, offset: Value, count: Value) -> bytes:
     start, length = (int(max(-(2**40), min(2**40, operand(x)))) for x in (offset, count))
     start = max(0, start + len(whole)) if start < 0 else start
     return whole[start : start + length if length >= 0 else max(0, len(whole) + length + 1)]
+
+
+def _contains(value: Value, wanted: Value) -> float:
+    whole, part = _string(value), _string(wanted)
+    count = at = 0
+    if part[:1] in part[1:]:  # matches may overlap
+        while part and count * len(part) <= OVERLAPPING_BYTES_MAX:
+            if not (at := whole.find(part, at) + 1):
+                return float(count)
+            count += 1
+    return float(count + whole.count(part, at))
 
 
 def _format(template: Value, *values: Value) -> bytes:
@@ -160,12 +173,12 @@ FUNCTIONS: dict[bytes, Function] = {
     b"log": _mathematical(math.log, -math.inf),
     b"log2": _mathematical(math.log2, -math.inf),
     b"to_number": Function(operand),
-    b"to_str": Function(text),
+    b"to_str": Function(lambda value: b"" if value is None else text(value)),
     b"upper": _recased(str.upper),
     b"lower": _recased(str.lower),
     b"strlen": Function(lambda value: float(len(_string(value)))),
     b"startswith": Function(lambda a, b: float(_string(a).startswith(_string(b))), 2, 2),
-    b"contains": Function(lambda a, b: float(_string(a).count(_string(b))), 2, 2),
+    b"contains": Function(_contains, 2, 2),
     b"substr": Function(_substr, 3, 3),
     b"format": Function(_format, 1, ARGUMENTS_MAX),
     b"split": Function(_split, 1, 3),

@@ -113,7 +113,8 @@ class Plan:
         if self._expression_bytes > limits.QUERY_BYTES_MAX:
             raise limits.exceeded("bytes of expressions", limits.QUERY_BYTES_MAX)
         self._expressions.append((len(self.steps), source, name))
-        self.steps.append(Filter(Expression(b"1", {})))  # a placeholder
+        placeholder = Expression(b"1", {})
+        self.steps.append(Filter(placeholder) if name is None else Apply(placeholder, name))
 
     def _take_load(self, arguments: Arguments) -> None:
         if any(isinstance(step, Group) for step in self.steps):
@@ -159,27 +160,26 @@ class Plan:
             if len(keys) > PROPERTIES_MAX:
                 raise limits.exceeded("properties in SORTBY", PROPERTIES_MAX)
         # As in RediSearch, a LIMIT just before a SORTBY applies to the sorted rows.
-        step = self._arrange(lambda last: not last.keys)
+        step = self.steps[-1] if self.steps else None
+        if not isinstance(step, Arrange) or step.keys:
+            self.steps.append(step := Arrange())
         step.keys = keys
         if arguments.take(b"MAX") and (count := arguments.count()):
             self._cut(step, count)
 
     def _take_limit(self, arguments: Arguments) -> None:
-        step = self._arrange(lambda last: not last.has_limit)
-        step.start, step.has_limit = arguments.count(), True
-        self._cut(step, step.start + arguments.count())
-
-    def _arrange(self, can_share: Callable[[Arrange], bool]) -> Arrange:
-        last = self.steps[-1] if self.steps else None
-        if not (isinstance(last, Arrange) and can_share(last)):
-            self.steps.append(last := Arrange())
-        return last
+        # APPLY keeps every row, so LIMIT also replaces a MAX or a LIMIT that precedes one.
+        step = next((step for step in reversed(self.steps) if not isinstance(step, Apply)), None)
+        if not isinstance(step, Arrange):
+            self.steps.append(step := Arrange())
+        step.start = arguments.count()
+        self._cut(step, arguments.count())
 
     @staticmethod
-    def _cut(step: Arrange, end: int) -> None:
-        if end > limits.RESULTS_MAX:
+    def _cut(step: Arrange, count: int) -> None:
+        step.end = step.start + count
+        if step.end > limits.RESULTS_MAX:
             raise CommandError(b"ERR LIMIT exceeds maximum of %d" % limits.RESULTS_MAX)
-        step.end = end if step.end is None else min(step.end, end)
 
     def _take_cursor(self, arguments: Arguments) -> None:
         self.cursor = CursorOptions()

@@ -49,8 +49,8 @@ def parse_reducer(name: bytes, args: list[bytes]) -> Reducer:
         return () if value is None or math.isnan(value) else (value,)
 
     def elements(row: Row) -> Sequence[Value]:
-        value = row.get(source)
-        return value if isinstance(value, tuple) else () if value is None else (value,)
+        value = row.get(source, ())
+        return value if isinstance(value, tuple) else (value,)
 
     reducer = partial(Reducer, (source,))
     match name:

@@ -13,7 +13,6 @@ from shards.modules.search.aggregate.steps import Arrange, Group, collect
 from shards.modules.search.aggregate.values import FEATURES, RANK, TEXTS, Row, set_property
 from shards.modules.search.query import content, limits
 from shards.modules.search.query.run import Matches
-from shards.modules.search.query.scanner import to_number
 
 if TYPE_CHECKING:
     from shards.modules.search.index.access import View
@@ -77,6 +76,8 @@ def _load(view: View, found: Matches, plan: Plan, implied: list[bytes]) -> Itera
             value = sort_value(doc_id)
             if isinstance(value, float) or (value is not None and name not in row):
                 row[name] = value
+            elif value is None and index.definition.on_json:  # it may be null
+                _load_property(view, doc_id, row, name, name, dialect)
         for name, source in loads.items():
             found.deadline.check()
             if source == KEY:
@@ -94,18 +95,8 @@ def _load(view: View, found: Matches, plan: Plan, implied: list[bytes]) -> Itera
 def _load_property(
     view: View, doc_id: int, row: Row, name: bytes, source: bytes, dialect: int
 ) -> None:
-    """A NUMERIC attribute or a JSON number becomes a number, and anything else stays text."""
-    definition = view.index.definition
-    value = content.field_value(view, doc_id, source, min(dialect, content.ARRAY_DIALECT - 1))
-    if value is None:
-        return
-    field = definition.field(source)
-    number = None
-    if field.type == "NUMERIC" if field else definition.on_json:
-        number = to_number(value)
-        if number is not None and not field and isinstance(view.values(doc_id, source)[0], str):
-            number = None
-    set_property(row, name, value if number is None else number)
-    if definition.on_json and dialect >= content.ARRAY_DIALECT:
-        texts = row.setdefault(TEXTS, {})
-        set_property(texts, name, content.field_value(view, doc_id, source, dialect))
+    for value in content.field_value(view, doc_id, source):
+        set_property(row, name, value)
+    if view.index.definition.on_json and dialect >= content.ARRAY_DIALECT:
+        for text in content.field_text(view, doc_id, source, dialect):
+            set_property(row.setdefault(TEXTS, {}), name, text)

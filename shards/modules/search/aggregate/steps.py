@@ -78,7 +78,6 @@ class Arrange:
     """Each property, and whether it descends."""
     start: int = 0
     end: int | None = None
-    has_limit: bool = False
 
     def leading(self, rows: Iterable[Row], deadline: Deadline) -> tuple[int, list[Row]]:
         """The number of rows, and the first `end` of them in order. O(N log end)"""
@@ -94,13 +93,13 @@ class Arrange:
         return count, kept
 
     def _sort(self, rows: list[Row], deadline: Deadline) -> None:
-        """Rows that lack a property come last in either direction."""
+        """Rows that lack a property come last in either direction. Null is the least value."""
         rows.sort(key=lambda row: row[RANK])
         for name, descends in reversed(self.keys):
             deadline.check()
-            missing = [row for row in rows if row.get(name) is None]
-            rows[:] = [row for row in rows if row.get(name) is not None]
-            rows.sort(key=lambda row: order(row[name]), reverse=descends)
+            missing = [row for row in rows if name not in row]
+            rows[:] = [row for row in rows if name in row]
+            rows.sort(key=lambda row: () if row[name] is None else order(row[name]), reverse=descends)
             rows += missing
         if self.end is not None:
             del rows[self.end :]

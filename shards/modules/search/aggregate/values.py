@@ -27,9 +27,9 @@ NAN_ORDER, NULL_ORDER = (3,), (4,)
 
 
 def number(value: Value) -> float | None:
-    """The value as a number, if it is or spells one."""
+    """The value as a number, if it is or spells one. As in Redis, an empty string is 0."""
     if isinstance(value, bytes):
-        return to_number(value)
+        return to_number(value.lstrip()) if value else 0.0
     return value if isinstance(value, float) else None
 
 

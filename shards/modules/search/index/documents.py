@@ -54,4 +54,6 @@ def read_indexed(
     if document and definition.on_json:
         for identifier, values in document.items():
             document[identifier] = [value for value in values if value is not None]
+            if values and not document[identifier] and identifier in definition.nullable:
+                document[identifier] = [[]]  # like an empty array: present, with nothing to index
     return document

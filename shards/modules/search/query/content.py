@@ -5,28 +5,59 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+from shards.modules.search.query.scanner import to_number
+
 if TYPE_CHECKING:
     from shards.modules.search.index.access import View
 
 ARRAY_DIALECT = 3
 """From this dialect on, a JSON path yields an array of all its matches instead of the first."""
+KEY = b"__key"
+JSON_WORDS = {b"true": b"1", b"false": b"0", b"null": None}
+EXACT_INTEGER_MAX = 2**53
 
 
-def field_value(view: View, doc_id: int, name: bytes, dialect: int) -> bytes | None:
-    """An attribute, a hash field or a JSON path as text. None if it is missing or a JSON null."""
+def field_value(view: View, doc_id: int, name: bytes) -> list[bytes | float | None]:
+    """An attribute, a hash field or a JSON path's first match, in a list that is empty without it.
+
+    NUMERIC attributes, JSON numbers and JSON booleans are floats, and a JSON null is None.
+    """
+    loaded = _load(view, doc_id, name, as_array=False)
+    return [text if number is None else number for text, number in loaded]
+
+
+def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes | None]:
+    """Like `field_value`, but as FT.SEARCH shows it. Unlike in Redis, a number loses no digits."""
+    return [
+        text
+        if number is None or abs(number) >= EXACT_INTEGER_MAX
+        else repr(number).removesuffix(".0").encode()
+        for text, number in _load(view, doc_id, name, as_array=dialect >= ARRAY_DIALECT)
+    ]
+
+
+def _load(
+    view: View, doc_id: int, name: bytes, *, as_array: bool
+) -> list[tuple[bytes | None, float | None]]:
+    """The value's text and, if it is a number, that number."""
     definition = view.index.definition
     declared = definition.field(name)
+    if name == KEY and not declared:
+        return [(view.index.keys[doc_id], None)]
     identifier = declared.identifier if declared else name
     if not definition.on_json:
-        return next(iter(view.values(doc_id, identifier)), None)
+        is_numeric = declared and declared.type == "NUMERIC"
+        values = view.values(doc_id, identifier)
+        return [(value, to_number(value) if is_numeric else None) for value in values]
     if not (declared or name.startswith(b"$")) or not (texts := view.texts(doc_id, identifier)):
-        return None
-    if dialect >= ARRAY_DIALECT:
-        return b"[%b]" % b",".join(texts)
-    text = texts[0]
+        return []
+    if as_array:
+        return [(b"[%b]" % b",".join(texts), None)]
+    if (text := JSON_WORDS.get(texts[0], texts[0])) is None:
+        return [(None, None)]
     if text.startswith(b'"'):
-        return json.loads(text).encode(errors="replace") if b"\\" in text else text[1:-1]
-    return None if text == b"null" else text
+        return [(json.loads(text).encode(errors="replace") if b"\\" in text else text[1:-1], None)]
+    return [(text, to_number(text))]
 
 
 def all_fields(view: View, doc_id: int, dialect: int) -> dict[bytes, bytes]:

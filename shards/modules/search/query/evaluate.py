@@ -18,7 +18,7 @@ from protocol.errors import CommandError
 from shards.modules.search.fields.vocabulary import documents
 from shards.modules.search.fields.words import fold, stem
 from shards.modules.search.query import nodes
-from shards.modules.search.query.limits import EXPANSIONS_MAX, Deadline, exceeded
+from shards.modules.search.query.limits import EXPANSIONS_MAX, SCORED_FILTERS_MAX, Deadline, exceeded
 from shards.modules.search.query.positions import Words, close_together
 from shards.modules.search.query.scanner import shown
 
@@ -51,10 +51,6 @@ class Match:
             yield self
         for child in self.children:
             yield from child.terms()
-
-    def for_scoring(self) -> Match:
-        """Without its ids if it has no terms, so that a query's filters do not pile up bitmaps."""
-        return self if any(self.terms()) else Match(self.node, BitMap())
 
     def all_words(self) -> Words:
         """What any of the terms matches."""
@@ -94,6 +90,8 @@ class Evaluator:
         self.options = options
         self.deadline = deadline
         self.distances: dict[bytes, dict[int, float]] = {}
+        self.scored_filters: set[int] = set()
+        """The `id` of each clause that adds to the score, other than full-text terms."""
         self.text_fields: list[TextIndex] = [
             index.fields[declared.name]
             for declared in index.definition.fields
@@ -124,6 +122,23 @@ class Evaluator:
         if name in self.distances:
             raise CommandError(b"Property `%b` specified more than once" % shown(name))
         self.distances[name] = distances
+
+    def score_filters(self, root: nodes.Node) -> None:
+        """Choose the filters to score, before evaluating them. BM25STD ignores ranges."""
+        kinds: tuple[type[nodes.Node], ...] = (nodes.Tags, nodes.Everything)
+        if not self.options.scorer.startswith("BM25STD"):
+            kinds += (nodes.Range, nodes.Radius)
+        filters = (id(node) for node in nodes.leaves(root) if isinstance(node, kinds))
+        self.scored_filters = set(islice(filters, SCORED_FILTERS_MAX))
+
+    def _is_scored(self, match: Match) -> bool:
+        if isinstance(match.node, nodes.Term) or id(match.node) in self.scored_filters:
+            return True
+        return any(map(self._is_scored, match.children))
+
+    def _for_scoring(self, match: Match) -> Match:
+        """Drop the ids of an unscored clause, so that a query does not pile up bitmaps."""
+        return match if self._is_scored(match) else Match(match.node, BitMap())
 
     def evaluate(self, node: nodes.Node, among: BitMap) -> Match | None:
         """The documents of `among` that match; None for a clause that has only stop words."""
@@ -181,28 +196,33 @@ class Evaluator:
 
     def _tags(self, node: nodes.Tags, among: BitMap) -> BitMap:
         tags = self.field_index(node.field, "TAG")
-        found = documents(self._literal_tags(node), among)
+        found = documents(self.literal_tags(node), among)
         for tag in node.tags:
             if isinstance(tag, nodes.Pattern):
-                segments = tag.segments if tags.field.case_sensitive else folded(tag)
-                self.deadline.check()
-                terms = tags.vocabulary.matching(segments, self.deadline.check)
-                found |= documents(expansions(terms), among)
+                found |= documents(self.matching_tags(node.field, tag), among)
             elif not tag and not tags.field.index_empty:
                 raise CommandError(NEEDS_INDEX_EMPTY)
         return found
 
-    def _literal_tags(self, node: nodes.Tags) -> list[Any]:
+    def matching_tags(self, name: bytes, pattern: nodes.Pattern) -> list[Any]:
+        """The tags of a field that match a pattern, in order."""
+        self.deadline.check()
+        tags = self.field_index(name, "TAG")
+        segments = pattern.segments if tags.field.case_sensitive else folded(pattern)
+        return expansions(tags.vocabulary.matching(segments, self.deadline.check))
+
+    def literal_tags(self, node: nodes.Tags) -> list[Any]:
+        """The existing tags that a clause spells out, in order."""
         tags = self.field_index(node.field, "TAG")
         texts = {tags.normalize(tag) for tag in node.tags if isinstance(tag, bytes)}
-        return [term for text in texts for term in tags.vocabulary.exact(text)]
+        return [term for text in sorted(texts) for term in tags.vocabulary.exact(text)]
 
     def _estimate(self, node: nodes.Node) -> int:
         """Orders an intersection's children: by size if that is cheap to know, else by cost."""
         total = len(self.index.live)
         match node:
             case nodes.Tags():
-                return sum(term.count() for term in self._literal_tags(node))
+                return sum(term.count() for term in self.literal_tags(node))
             case nodes.Range():
                 pairs = self.field_index(node.field, "NUMERIC").pairs
                 return int(pairs.estimate(node.low, node.high))
@@ -221,14 +241,14 @@ class Evaluator:
         for child in node.children:
             if (found := self.evaluate(child, among)) is not None:
                 ids |= found.ids
-                children.append(found.for_scoring())
+                children.append(self._for_scoring(found))
         return Match(node, ids, children) if children else None
 
     def _intersection(self, node: nodes.Intersection, among: BitMap) -> Match | None:
         matches = {}
         for at in sorted(range(len(node.children)), key=lambda i: self._estimate(node.children[i])):
             if (found := self.evaluate(node.children[at], among)) is not None:
-                matches[at], among = found.for_scoring(), found.ids
+                matches[at], among = self._for_scoring(found), found.ids
         children = [matches[at] for at in sorted(matches)]
         slop = self.options.slop if node.slop is None else node.slop
         in_order = self.options.in_order if node.in_order is None else node.in_order
@@ -262,11 +282,12 @@ class Evaluator:
             word = fold(node.text).decode(errors="surrogateescape")
             if word in self.index.definition.stop_words and not self.options.no_stop_words:
                 return None
-        words = {one: self._words(node, one) for one in fields}
+        words = {one: self.words(node, one) for one in fields}
         ids = documents((word for group in words.values() for word in group), among)
         return Match(node, ids, words=words)
 
-    def _words(self, node: nodes.Term, text_field: TextIndex) -> list[Word]:
+    def words(self, node: nodes.Term, text_field: TextIndex) -> list[Word]:
+        """What a term matches in one field."""
         vocabulary, check = text_field.vocabulary, self.deadline.check
         if isinstance(node.text, nodes.Pattern):
             return expansions(vocabulary.matching(folded(node.text), check))

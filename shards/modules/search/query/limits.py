@@ -15,6 +15,8 @@ QUERY_TERMS_MAX = 32_768
 """Clauses, words and tags together."""
 TEXT_TERMS_MAX = 1024
 """Full-text terms cost more than the others, because each is scored."""
+SCORED_FILTERS_MAX = 1024
+"""Further filters add nothing to a score, because each scored one keeps a bitmap."""
 PATTERN_BYTES_MAX = 512
 EXPANSIONS_MAX = 100_000
 """Words or tags that one pattern matches in one field of one shard."""

@@ -40,6 +40,8 @@ class Page(NamedTuple):
     scorer: str
     tanh_factor: int
     neighbours: int | None
+    has_text: bool
+    """Without full-text terms, KNN results stay in order of distance."""
 
     def extras(self) -> int:
         """How many optional elements a row has."""
@@ -70,14 +72,19 @@ def merge(packed: list[Any]) -> bytes:
         rows.sort(key=attrgetter("key"))
         missing = [row for row in rows if row.sort_value is None]
         rows = [row for row in rows if row.sort_value is not None]
-        rows.sort(key=attrgetter("sort_value"), reverse=page.descending)
+        rows.sort(key=lambda row: sort_order(row.sort_value), reverse=page.descending)
         rows += missing
-    elif statistics[0] and (page.neighbours is None or scorer.weights):
+    elif statistics[0] and (page.neighbours is None or page.has_text):
         rows.sort(key=lambda row: -scorer.rank(row.features))
     reply = Reply(page.resp)
     write = write_resp3 if page.resp == 3 else write_resp2
     write(reply, page, total, rows[page.start : page.end], scorer)
     return reply.take()
+
+
+def sort_order(value: SortValue) -> tuple[bool, Any]:
+    """Numbers come before strings. A JSON tag can be either, because a boolean is a number."""
+    return isinstance(value, bytes), value
 
 
 def sort_key(value: SortValue) -> bytes | None:

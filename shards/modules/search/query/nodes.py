@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 
@@ -136,3 +137,14 @@ class Nearest(Similarity):
 
     count: int
     filter: Node
+
+
+def leaves(node: Node) -> Iterator[Node]:
+    """The innermost clauses in query order. A negation or a KNN query counts as one."""
+    if isinstance(node, Intersection | Union):
+        for child in node.children:
+            yield from leaves(child)
+    elif isinstance(node, Optional):
+        yield from leaves(node.child)
+    else:
+        yield node

@@ -104,10 +104,8 @@ class Parser(Scanner):
         """Apply `=>{...}` if it comes next."""
         if not self.match(ATTRIBUTES):
             return node
-        inner_weight, node.weight = node.weight, 1.0
         for name, value in predicates.attributes(self):
             predicates.set_attribute(node, name, value)
-        node.weight *= inner_weight
         return node
 
     def clause(self, fields: Fields) -> nodes.Node:
@@ -182,7 +180,7 @@ class Parser(Scanner):
         if found := self.match(QUOTED):
             return self.phrase(found[0][1:-1], fields)
         if found := self.match(FUZZY):
-            word = self.lookup(found[3]) if found[2] else unescape(found[3])
+            word = unescape(self.lookup(found[3]) if found[2] else found[3])
             if len(word) > limits.PATTERN_BYTES_MAX:
                 raise exceeded("bytes in a pattern", limits.PATTERN_BYTES_MAX)
             return self.term(nodes.Fuzzy(word, len(found[1])), fields)
@@ -207,7 +205,7 @@ class Parser(Scanner):
     def phrase(self, text: bytes, fields: Fields) -> nodes.Node:
         """The text between quotes."""
         if self.dialect > 1 and text.startswith(b"$") and text[1:] in self.params:
-            return self.term(self.lookup(text[1:]), fields, verbatim=True)
+            return self.term(unescape(self.lookup(text[1:])), fields, verbatim=True)
         if not text:
             self.needs_dialect_2("an empty value")
             return self.term(b"", fields, verbatim=True)

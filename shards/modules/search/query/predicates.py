@@ -7,7 +7,6 @@ import re
 from collections.abc import Iterator
 
 from protocol.errors import CommandError
-from shards.modules.search.fields.words import unescape
 from shards.modules.search.query import nodes
 from shards.modules.search.query.limits import RESULTS_MAX, exceeded
 from shards.modules.search.query.scanner import (
@@ -47,7 +46,7 @@ def tag(scanner: Scanner) -> bytes | nodes.Pattern:
         before, text, after = found[1], found[2][1:-1], found[3]
         if before == b"w":
             return wildcard(scanner, text + after)
-        return pattern(before + escaped(unescape(text)) + after, b"*")
+        return pattern(before + escaped(text) + after, b"*")
     if found := scanner.match(PARAMETER_TAG):
         return pattern(found[1] + escaped(scanner.lookup(found[2])) + found[3], b"*")
     words = []

@@ -43,7 +43,11 @@ class Matches:
         if options.filters:
             filters = evaluator.evaluate(nodes.Intersection(options.filters), among)
             among = filters.ids if filters else among
-        self.root = evaluator.evaluate(condition, among) or Match(condition, BitMap())
+        is_knn = isinstance(tree, nodes.Nearest)
+        if not (is_knn and isinstance(condition, nodes.Everything)):
+            evaluator.score_filters(condition)
+        only_stop_words = Match(nodes.Union([]), among if is_knn else BitMap())
+        self.root = evaluator.evaluate(condition, among) or only_stop_words
         self.ids = self.root.ids
         if isinstance(tree, nodes.Nearest):
             if options.scorer == "BM25STD.NORM":

@@ -56,8 +56,8 @@ def pattern(text: bytes, wildcards: bytes) -> bytes | Pattern:
 
 
 def escaped(literal: bytes) -> bytes:
-    """A parameter's value as text for `pattern`, in which nothing is a wildcard."""
-    return re.sub(rb"[\\*?]", rb"\\\g<0>", literal)
+    """A parameter's value or a quoted tag as text for `pattern`, in which nothing is a wildcard."""
+    return re.sub(rb"[\\*?]", rb"\\\g<0>", unescape(literal))
 
 
 class Scanner:

@@ -26,7 +26,7 @@ K1, B = 1.2, 0.75
 LEGACY_K1, LEGACY_B = 1.2000000476837158, 0.5  # RediSearch's BM25 has single-precision constants
 
 Features = Sequence[Any]
-"""Of one document: its boost, its norm, and a list of (term number, weighted frequency).
+"""Of one document: its boost, its norm, and a list of (term key, weighted frequency).
 
 Without terms to score, the list is None and the boost is the score.
 """
@@ -38,8 +38,8 @@ class Statistics(NamedTuple):
     documents: int
     lengths: Sequence[tuple[float, int]]
     """Each TEXT field's weight and number of words."""
-    terms: Sequence[tuple[float, int]]
-    """Each query term's weight and number of documents."""
+    terms: Sequence[tuple[bytes, float, int | None]]
+    """Each query term's key, weight and number of documents. None stands for an IDF of 1."""
     leaders: Sequence[Features]
     """For BM25STD.NORM: the matches that could have the highest score."""
 
@@ -55,11 +55,16 @@ class Scorer:
         length = sum(weight * words for weight, words in added([part.lengths for part in parts]))
         self.name = name
         self.tanh_factor = tanh_factor
-        self.average_length = length / total if length else 1.0
-        self.weights = [
-            weight * self._idf(total, documents)
-            for weight, documents in added([part.terms for part in parts])
-        ]
+        self.average_length = length / total if length else 0.0
+        counts: dict[bytes, int] = {}
+        self.weights: dict[bytes, float] = {}
+        for part in parts:
+            for key, weight, documents in part.terms:
+                self.weights[key] = weight
+                if documents is not None:
+                    counts[key] = counts.get(key, 0) + documents
+        for key, documents in counts.items():
+            self.weights[key] *= self._idf(total, documents)
         leaders = (features for part in parts for features in part.leaders)
         self.highest = max(map(self.rank, leaders), default=0.0)
 
@@ -69,22 +74,21 @@ class Scorer:
         return math.floor(math.log2(1 + (total + 1) / max(documents, 1)))
 
     def rank(self, features: Features) -> Any:
-        """The score before normalization, which orders results. It also works on NumPy arrays."""
+        """The score before normalization, which orders results."""
         boost, norm, frequencies = features
         if frequencies is None:
             return boost
-        weights = self.weights
+        return boost * self.total(norm, [(self.weights[key], count) for key, count in frequencies])
+
+    def total(self, norm: Any, terms: Iterable[tuple[Any, Any]]) -> Any:
+        """The summed scores of (weight, frequency) pairs. It also works on NumPy arrays."""
         if self.name.startswith("TFIDF"):
-            total = sum(weights[term] * count for term, count in frequencies) / (norm + (norm == 0))
-        elif self.name == "BM25":
+            return sum(weight * count for weight, count in terms) / (norm + (norm == 0))
+        if self.name == "BM25":
             damping = LEGACY_K1 * (1 - LEGACY_B + LEGACY_B * self.average_length)
-            total = sum(weights[term] * count / (count + damping) for term, count in frequencies)
-        else:
-            damping = K1 * (1 - B + B * norm / self.average_length)
-            total = sum(
-                weights[term] * count * (K1 + 1) / (count + damping) for term, count in frequencies
-            )
-        return boost * total
+            return sum(weight * count / (count + damping) for weight, count in terms)
+        damping = K1 * (1 - B + B * norm / self.average_length) if self.average_length else K1
+        return sum(weight * count * (K1 + 1) / (count + damping) for weight, count in terms)
 
     def __call__(self, features: Features) -> float:
         """The score that the client sees."""

@@ -14,10 +14,10 @@ from protocol.errors import CommandError
 from protocol.reply import Reply
 from shards.modules.search.fields.columns import to_array, to_bitmap
 from shards.modules.search.fields.numeric import NumericIndex
-from shards.modules.search.query.content import all_fields, distance_text, field_value
+from shards.modules.search.query.content import all_fields, distance_text, field_text, field_value
 from shards.modules.search.query.excerpts import Excerpts
 from shards.modules.search.query.limits import RESULT_BYTES_MAX, exceeded
-from shards.modules.search.query.merge import Page, Row, SortValue, pack
+from shards.modules.search.query.merge import Page, Row, SortValue, pack, sort_order
 from shards.modules.search.query.options import SearchOptions
 from shards.modules.search.query.run import Matches
 from shards.modules.search.query.scanner import shown
@@ -56,7 +56,7 @@ class Search:
         options, found, keys = self.options, self.found, self.view.index.keys
         end = options.offset + options.count if options.count else 0
         ids = self._candidates(end, known) if end else BitMap()
-        scored = options.with_scores or options.sort_by is None
+        scored = end > 0 and (options.with_scores or options.sort_by is None)
         features = found.features(ids) if scored else {}
         distances = found.distances[found.knn[1]] if found.knn else {}
         rows = [
@@ -82,6 +82,7 @@ class Search:
             scorer=options.scorer,
             tanh_factor=options.tanh_factor,
             neighbours=found.knn[0] if found.knn else None,
+            has_text=any(found.root.terms()),
         )
         statistics = found.statistics() if scored else None
         found.deadline.check()
@@ -104,12 +105,12 @@ class Search:
         if declared.type == "NUMERIC" or (declared.sortable and declared.type != "GEO"):
             stored: Callable[[int], SortValue] = self.view.index.fields[name].sort_value
             return stored
-        return lambda doc_id: field_value(self.view, doc_id, name, 2)
+        return lambda doc_id: next(iter(field_value(self.view, doc_id, name)), None)
 
     def _candidates(self, count: int, known: list[Any] | None) -> BitMap:
         options, found = self.options, self.found
         if found.knn:
-            by_distance = not found.relevance.needs_statistics
+            by_distance = not any(found.root.terms())
             if options.sort_by is not None:
                 by_distance = options.sort_by == found.knn[1] and not options.descending
             # Under any other order, the merge needs all k to know which are the nearest overall.
@@ -136,7 +137,7 @@ class Search:
         """The first by (value, key). Missing values come last in both directions. O(N log count)"""
         values = {doc_id: self.sort_value(doc_id) for doc_id in self._timed(ids)}
         select = heapq.nlargest if self.options.descending else heapq.nsmallest
-        best = select(count, (value for value in values.values() if value is not None))
+        best = select(count, (value for value in values.values() if value is not None), sort_order)
         last = best[-1] if len(best) == count else None
         better = set(best) - {last}
         chosen = BitMap(doc_id for doc_id, value in values.items() if value in better)
@@ -150,7 +151,9 @@ class Search:
         count = 0
         for name, source, value in self._fields(doc_id):
             self.content.bulk(name)
-            self.content.bulk(self.excerpts.rewrite(source, value) if self.excerpts else value)
+            self.content.bulk_or_null(
+                self.excerpts.rewrite(source, value) if self.excerpts and value else value
+            )
             count += 1
             if self.content.size > self.room:
                 raise exceeded("bytes in a result", RESULT_BYTES_MAX)
@@ -159,7 +162,7 @@ class Search:
         self.content.map(count)
         return self.content.take() + pairs
 
-    def _fields(self, doc_id: int) -> Iterator[tuple[bytes, bytes, bytes]]:
+    def _fields(self, doc_id: int) -> Iterator[tuple[bytes, bytes, bytes | None]]:
         """Each returned field's name, source and value."""
         options = self.options
         distances = {
@@ -168,10 +171,16 @@ class Search:
             if doc_id in by_id
         }
         if options.returned is None:
-            fields = distances | all_fields(self.view, doc_id, options.dialect) | distances
+            fields: dict[bytes, bytes | None] = dict(distances)
+            if options.sort_by is not None:
+                for value in field_text(self.view, doc_id, options.sort_by, options.dialect):
+                    fields[options.sort_by] = value
+            fields.update(all_fields(self.view, doc_id, options.dialect) | distances)
             yield from ((name, name, value) for name, value in fields.items())
             return
         for name, source in options.returned.items():
-            value = distances.get(source) or field_value(self.view, doc_id, source, options.dialect)
-            if value is not None:
+            if source in distances:
+                yield name, source, distances[source]
+                continue
+            for value in field_text(self.view, doc_id, source, options.dialect):
                 yield name, source, value

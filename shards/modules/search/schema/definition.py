@@ -88,6 +88,12 @@ class Definition:
         return frozenset((*score, *(field.identifier for field in self.fields)))
 
     @cached_property
+    def nullable(self) -> frozenset[bytes]:
+        """The JSON paths at which `ismissing` must distinguish null from no value."""
+        paths = frozenset(field.identifier for field in self.fields if field.index_missing)
+        return paths - {field.identifier for field in self.fields if field.vector}
+
+    @cached_property
     def score_identifier(self) -> bytes | None:
         """Where a document may hold its own score."""
         return self.score_field or (None if self.on_json else DEFAULT_SCORE_FIELD)

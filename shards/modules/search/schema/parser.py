@@ -206,6 +206,8 @@ def parse_field(words: Words, on_json: bool) -> Field:
         parse_field_option(words, options)
     if options.get("unf") and not options.get("sortable"):
         raise CommandError(b"UNF requires SORTABLE in field `%b`" % quoted(name))
+    if on_json and options.get("sortable"):
+        options["unf"] = True
     if options.get("no_index") and options.get("index_missing"):
         raise CommandError(b"Field `%b` cannot have both NOINDEX and INDEXMISSING" % quoted(name))
     return Field(identifier, name, cast("FieldType", kind.decode()), **options)

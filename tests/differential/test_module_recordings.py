@@ -1,0 +1,46 @@
+"""Search and JSON against the recorded replies of RediSearch 2.10.5 and RedisJSON 2.8.3.
+
+A line of the recording is [command, reply]. Most commands are random. Scores were recorded one
+document at a time with INKEYS, because that RediSearch can otherwise miss terms of a union.
+"""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from shards.modules.search.query import scoring
+from tests.support.resp_client import parse
+from tests.support.shard import Shard
+
+RECORDING = Path(__file__).parents[1] / "data" / "module-replies.txt"
+
+
+def plain(node):
+    if isinstance(node.value, list):
+        return [plain(child) for child in node.value]
+    if node.value is None:
+        return None
+    return int(node.value) if node.kind == ":" else node.value.decode()
+
+
+def pairs(flat):
+    return dict(zip(flat[::2], flat[1::2], strict=True))
+
+
+def scores(reply):
+    return {key: float(score) for key, score in pairs(reply[1:]).items()}
+
+
+def test_replies_match_the_recording(monkeypatch):
+    monkeypatch.setattr(scoring, "B", 0.5)  # Redis 8 changed it to 0.75
+    shard = Shard()
+    for line in RECORDING.read_text().splitlines():
+        command, theirs = json.loads(line)
+        ours = plain(parse(shard.call(*command)))
+        if "WITHSCORES" in command:
+            assert scores(ours) == pytest.approx(scores(theirs), rel=1e-5), command
+        elif command[0] == "FT.AGGREGATE":  # its total is not meaningful in Redis
+            assert list(map(pairs, ours[1:])) == list(map(pairs, theirs[1:])), command
+        else:
+            assert ours == theirs, command
