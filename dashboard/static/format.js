@@ -59,3 +59,5 @@ export function clock(seconds) {
   const time = moment.toLocaleTimeString([], { hour12: false });
   return moment.toDateString() === new Date().toDateString() ? time : `${moment.toLocaleDateString()} ${time}`;
 }
+
+export const typeName = (type) => ({ "ReJSON-RL": "JSON", "MBbloom--": "Bloom filter" })[type] ?? type ?? "–";

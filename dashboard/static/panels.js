@@ -2,7 +2,7 @@
 
 import { drawCrossShard } from "./cross-shard.js";
 import { element, explainEmpty, fill, find } from "./dom.js";
-import { bytes, clock, count, duration, known, microseconds, short } from "./format.js";
+import { bytes, clock, count, duration, known, microseconds, short, typeName } from "./format.js";
 import { drawIndexes } from "./indexes.js";
 import * as moves from "./moves.js";
 import { ask, confirm, field, session } from "./session.js";
@@ -17,7 +17,7 @@ const plural = (type) => ({ string: "bytes", hash: "fields", stream: "entries" }
 
 const LARGEST = [
   { title: "Largest keys", wide: true, node: (row) => keyButton(row) },
-  { title: "Type", left: true, text: (row) => row.type },
+  { title: "Type", left: true, text: (row) => typeName(row.type) },
   { title: "Memory", text: (row) => bytes(row.memory) },
   { title: "Length", text: (row) => `${short(row.length)} ${plural(row.type)}` },
   { title: "Shard", text: (row) => count(row.shard) },

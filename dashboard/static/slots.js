@@ -3,7 +3,7 @@
 import { swatch } from "./chart.js";
 import { owner, ownerChannels, ranking, scale, word } from "./colours.js";
 import { channels, colour, element, fill, find, hint, say } from "./dom.js";
-import { bytes, count, duration, known } from "./format.js";
+import { bytes, count, duration, known, typeName } from "./format.js";
 import * as hour from "./hour.js";
 import { MEASURES } from "./hour.js";
 import { ask } from "./session.js";
@@ -139,7 +139,7 @@ function choose(slot) {
 
 const KEYS = [
   { title: "Key", wide: true, code: true, text: (row) => row.key },
-  { title: "Type", left: true, text: (row) => row.type ?? "–" },
+  { title: "Type", left: true, text: (row) => typeName(row.type) },
   { title: "Memory", text: (row) => bytes(row.memory) },
   { title: "Expires in", text: (row) => (known(row.ttl) ? duration(row.ttl) : "never") },
   { title: "Database", text: (row) => count(row.database) },
