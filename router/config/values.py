@@ -30,6 +30,7 @@ from router.config.rewriter import rewrite_file
 from router.config.words import bytes_of, split_words, text_of
 
 WRONG_NUMBER = "wrong number of arguments"
+SKIPPED_MODULES = ("redistimeseries.so",)  # in Redis 8's stock config file, but not built in
 LINK_DIRECTIVES = frozenset({"replicaof", "masteruser", "masterauth", "tls-replication"})
 
 
@@ -154,6 +155,9 @@ class Config:
             if arguments[1:]:
                 raise ValueRefused("this module is built in, and takes no arguments")
             self.remarks.append(f"{arguments[0]} is not loaded; using the built-in module")
+            return
+        if name == "loadmodule" and os.path.basename(arguments[0]) in SKIPPED_MODULES:
+            self.remarks.append(f"{arguments[0]} is not loaded; its commands and data are refused")
             return
         if name in NOT_ACTED_ON:
             raise ValueRefused(NOT_ACTED_ON[name].reason)
