@@ -11,6 +11,7 @@ from pyroaring import BitMap
 
 from protocol.errors import CommandError
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
+from shards.modules.search.index.subsets import Subsets
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
 ABSENT: Final = 0  # the fingerprint of a field without values
 DOCUMENT_OVERHEAD_BYTES: Final = 72  # the headers of its key and id objects, and allocator rounding
 SCORE_BYTES: Final = 64
-SUBSETS_MAX: Final = 16
 
 
 def fingerprint(values: list[Any]) -> int:
@@ -51,7 +51,7 @@ class Index:
         """The count, last reason and last key, by attribute. None stands for the whole index."""
         self.cursors: Any = None
         """The unread rows of its aggregations: see aggregate/cursors."""
-        self._subsets: dict[Callable[[bytes], bool], BitMap] = {}
+        self._subsets = Subsets(self.live, self.keys)
         self._columns: list[tuple[bytes, FieldIndex, BitMap, array[int]]] = []
         self._free = BitMap()
         self.scores: dict[int, float] = {}
@@ -130,8 +130,6 @@ class Index:
         self._key_bytes -= len(key)
         self.keys[doc_id] = b""
         self.live.remove(doc_id)
-        for subset in self._subsets.values():
-            subset.discard(doc_id)
         self._free.add(doc_id)
         return doc_id
 
@@ -147,9 +145,7 @@ class Index:
                 column[3].append(ABSENT)
         self.ids[key] = doc_id
         self.live.add(doc_id)
-        for includes, subset in self._subsets.items():
-            if includes(key):
-                subset.add(doc_id)
+        self._subsets.added(doc_id)
         self._key_bytes += len(key)
         return doc_id
 
@@ -168,14 +164,8 @@ class Index:
         return self.scores.get(doc_id, self.definition.score)
 
     def subset(self, includes: Callable[[bytes], bool]) -> BitMap:
-        """The documents whose keys pass a test. O(1) for the latest tests, else O(documents)."""
-        found = self._subsets.pop(includes, None)
-        if found is None:
-            found = BitMap(doc_id for key, doc_id in self.ids.items() if includes(key))
-            if len(self._subsets) == SUBSETS_MAX:
-                del self._subsets[next(iter(self._subsets))]
-        self._subsets[includes] = found
-        return found
+        """The documents whose keys pass a test. The result must not be modified."""
+        return self._subsets.get(includes)
 
     def work(self) -> bool:
         """Do a short step of the fields' deferred work. Returns whether more remains."""
@@ -189,6 +179,7 @@ class Index:
             + len(self.ids) * DOCUMENT_OVERHEAD_BYTES
             + len(self.scores) * SCORE_BYTES
             + self._key_bytes
+            + self._subsets.memory()
         )
 
     def memory(self) -> int:
@@ -204,8 +195,7 @@ class Index:
         assert all(self.keys[doc_id] == key for key, doc_id in self.ids.items())
         assert self._key_bytes == sum(map(len, self.keys))
         assert BitMap(self.scores) <= self.live
-        for includes, subset in self._subsets.items():
-            assert subset == BitMap(doc_id for key, doc_id in self.ids.items() if includes(key))
+        self._subsets.check()
         for _, field, present, fingerprints in self._columns:
             assert present <= self.live
             assert len(fingerprints) == len(self.keys)

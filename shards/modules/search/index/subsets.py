@@ -1,0 +1,70 @@
+"""Caches which documents each ACL tenant may read.
+
+A write only logs its document's id, so its cost does not depend on the number of tenants.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable
+from typing import Final
+
+from pyroaring import BitMap
+
+SUBSETS_BYTES_MAX: Final = 16 << 20
+SUBSET_OVERHEAD_BYTES: Final = 1024
+LOG_IDS_MIN: Final = 1024
+"""The log keeps this many ids, or one per document. An older subset is cheaper to rebuild."""
+
+
+class Subsets:
+    """An LRU cache of bitmaps, by key predicate. `live` and `keys` are those of the index."""
+
+    def __init__(self, live: BitMap, keys: list[bytes]) -> None:
+        self._live = live
+        self._keys = keys
+        self._cached: dict[Callable[[bytes], bool], tuple[BitMap, int, int]] = {}
+        """Each bitmap, the value of `_logged` when it was last current, and its bytes."""
+        self._log = array("I")
+        self._logged = 0
+        self._bytes = 0
+
+    def added(self, doc_id: int) -> None:
+        """Record that an id has a new key. Amortized O(1)"""
+        if self._cached:
+            self._log.append(doc_id)
+            self._logged += 1
+            if len(self._log) > 2 * (kept := max(len(self._keys), LOG_IDS_MIN)):
+                del self._log[:-kept]
+
+    def get(self, includes: Callable[[bytes], bool]) -> BitMap:
+        """The documents whose keys pass a test. It tests only those added since the last call."""
+        found = self._current(includes)
+        if includes in self._cached:
+            self._bytes -= self._cached.pop(includes)[2]
+        size = SUBSET_OVERHEAD_BYTES + min(2 * len(found), len(self._keys) // 8)
+        while self._cached and self._bytes + size > SUBSETS_BYTES_MAX:
+            self._bytes -= self._cached.pop(next(iter(self._cached)))[2]
+        self._cached[includes] = found, self._logged, size
+        self._bytes += size
+        return found
+
+    def _current(self, includes: Callable[[bytes], bool]) -> BitMap:
+        found, untested = BitMap(), self._live
+        if includes in self._cached:
+            ids, logged, _ = self._cached[includes]
+            if (start := len(self._log) - (self._logged - logged)) >= 0:
+                untested = BitMap(self._log[start:].tolist()) & self._live
+                found = (ids & self._live) - untested
+        return found | BitMap(doc_id for doc_id in untested if includes(self._keys[doc_id]))
+
+    def memory(self) -> int:
+        """Estimated bytes. O(1)"""
+        return self._bytes + self._log.itemsize * len(self._log)
+
+    def check(self) -> None:
+        """Assert the invariants. O(subsets * documents)"""
+        assert self._bytes == sum(size for _, _, size in self._cached.values())
+        for includes in self._cached:
+            expected = BitMap(doc_id for doc_id in self._live if includes(self._keys[doc_id]))
+            assert self._current(includes) == expected
