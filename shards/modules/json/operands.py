@@ -45,6 +45,11 @@ def optional_path(args: list[bytes], at: int = 2, extra: int = 0) -> Path:
     return compile_path(args[at] if len(args) > at else b".")
 
 
+def without_surplus(ctx: Context, args: list[bytes], count: int) -> list[bytes]:
+    """Redis ignores surplus arguments and propagates them. Only a client's are an error here."""
+    return args[:count] if ctx.replaying else args
+
+
 def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
     """Stand-ins with which a command checks its limits before it parses these; none if small.
 

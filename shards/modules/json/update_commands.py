@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import command
 from protocol.errors import CommandError
+from protocol.numbers import parse_int64
 from protocol.reply import Reply
 from shards.arguments.options import INT64_MAX, INT64_MIN, int64
 from shards.modules.json import errors, replies
@@ -20,6 +21,7 @@ from shards.modules.json.operands import (
     optional_path,
     outlines_if_large,
     parse_scalar,
+    without_surplus,
 )
 from shards.modules.json.path import compile_path
 from shards.modules.json.text import format_numbers
@@ -115,6 +117,7 @@ def toggle(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("JSON.STRAPPEND", arity=-3, **GROWS)
 def strappend(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Append to the strings at a path. O(path + strings)"""
+    args = without_surplus(ctx, args, 4)
     update = Update(ctx, args[1], optional_path(args[:-1]), (b"string",), errors.NO_STRING)
     suffix = parse_scalar(ctx, args[-1]) if update.matches else ""
     if not isinstance(suffix, str):
@@ -163,9 +166,18 @@ def arrinsert(ctx: Context, args: list[bytes], reply: Reply) -> None:
     insert(ctx, args, reply, int64(args[3], errors.BAD_INTEGER), args[4:])
 
 
+def replicated_pop(args: list[bytes]) -> list[bytes]:
+    """Drop what does not affect Redis's write: the reply's FORMAT, and an invalid index."""
+    if len(args) > 3 and args[2].upper() == b"FORMAT" and parse_int64(args[3]) is None:
+        args = args[:2] + args[4:]
+    return args[: 4 if len(args) > 3 and parse_int64(args[3]) is not None else 3]
+
+
 @command("JSON.ARRPOP", arity=-2, **SHRINKS)
 def arrpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Remove an element from the arrays at a path. O(path + value + elements after it)"""
+    if ctx.replaying:
+        args = replicated_pop(args)
     path = optional_path(args, extra=1)
     index = int64(args[3], errors.BAD_INTEGER) if len(args) > 3 else -1
     update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)

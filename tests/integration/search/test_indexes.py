@@ -314,11 +314,16 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
                 "FT._RESTOREIFNX SCHEMA 25 payload",
                 "FT._DROPINDEXIFX odd _FORCEKEEPDOCS",
                 "FT._ALIASADDIFNX current docs",
+                'JSON.SET j $ {"a":[1,2,3,4],"s":"x"}',
+                "JSON.ARRPOP j FORMAT EXPAND $.a 0",
+                "JSON.ARRPOP j $.a last surplus",
+                'JSON.STRAPPEND j $.s "y" surplus',
                 "HSET last n 1",
             ]
             primary.link.sendall(b"".join(encode(*line.split()) for line in stream))
             until(lambda: call(replica, "EXISTS", "last") == b":1\r\n")
             assert search(replica, index="current") == {b"last"}
+            assert run(replica, "JSON.GET j") == b'{"a":[2,3],"s":"xy"}'
             assert "FILTER is not supported" in replica.log(200)
     redis = Oracle().start()
     try:
