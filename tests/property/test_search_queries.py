@@ -8,7 +8,7 @@ import pytest
 
 from protocol.errors import CommandError
 from shards.modules.search.index.index import Index
-from shards.modules.search.query import evaluate, positions, relevance
+from shards.modules.search.query import evaluate, excerpts, limits, positions, relevance
 from shards.modules.search.query.merge import merge
 from shards.modules.search.query.scoring import SCORERS
 from shards.modules.search.query.search import Search, survey
@@ -194,3 +194,13 @@ def test_filters_beyond_the_limit_match_without_a_score(monkeypatch):
     _, rows = shards.search("@tags:{y} | @tags:{x}", "NOCONTENT", "WITHSCORES")
     assert rows[::2] == [b"b", b"a"]
     assert float(rows[1]) > float(rows[3]) == 0
+
+
+@pytest.mark.parametrize("option", ["SUMMARIZE", "HIGHLIGHT"])
+def test_a_timeout_interrupts_a_long_field(option, monkeypatch):
+    shards, seen = Shards(1, {b"a": {"body": "red " * 5000}}), []
+    monkeypatch.setattr(excerpts, "fold", lambda word: seen.append(word) or word)
+    monkeypatch.setattr(limits, "monotonic", lambda: len(seen))
+    with pytest.raises(CommandError, match="Timeout"):
+        shards.search("red", option, "TIMEOUT", 100)
+    assert len(seen) == limits.ITEMS_PER_CHECK

@@ -99,7 +99,9 @@ class Arrange:
             deadline.check()
             missing = [row for row in rows if name not in row]
             rows[:] = [row for row in rows if name in row]
-            rows.sort(key=lambda row: () if row[name] is None else order(row[name]), reverse=descends)
+            rows.sort(
+                key=lambda row: () if row[name] is None else order(row[name]), reverse=descends
+            )
             rows += missing
         if self.end is not None:
             del rows[self.end :]

@@ -18,7 +18,12 @@ from protocol.errors import CommandError
 from shards.modules.search.fields.vocabulary import documents
 from shards.modules.search.fields.words import fold, stem
 from shards.modules.search.query import nodes
-from shards.modules.search.query.limits import EXPANSIONS_MAX, SCORED_FILTERS_MAX, Deadline, exceeded
+from shards.modules.search.query.limits import (
+    EXPANSIONS_MAX,
+    SCORED_FILTERS_MAX,
+    Deadline,
+    exceeded,
+)
 from shards.modules.search.query.positions import Words, close_together
 from shards.modules.search.query.scanner import shown
 

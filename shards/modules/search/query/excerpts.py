@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from protocol.errors import CommandError
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from shards.modules.search.query.options import SearchOptions, Summarize
     from shards.modules.search.query.run import Matches
 
-Tokens = list[re.Match[bytes]]
+Tokens = Iterable[re.Match[bytes]]
 
 
-def fragments(count: int, hits: list[int], settings: Summarize) -> list[range]:
+def fragments(count: int, hits: Iterable[int], settings: Summarize) -> list[range]:
     """Disjoint runs of the `count` words. Those with the most hits win, and keep their order."""
     length = max(settings.length, 1)
     groups: list[list[int]] = []
@@ -60,10 +60,10 @@ class Excerpts:
         """The value of an attribute, a hash field or a JSON path. O(length)"""
         if source not in self.fields:
             return text
-        self.deadline.check()
+        checked = self.deadline.checked
         name, words = self.fields[source]
-        tokens = list(WORD.finditer(text))
-        hits = [at for at, token in enumerate(tokens) if fold(unescape(token[0])) in words]
+        tokens = list(checked(WORD.finditer(text)))
+        hits = [at for at, token in enumerate(checked(tokens)) if fold(unescape(token[0])) in words]
         tags = (b"", b"")
         if self.highlight and name in (self.highlight.fields or [name]):
             tags = self.highlight.tags
@@ -72,15 +72,17 @@ class Excerpts:
         if added * len(hits) > RESULT_BYTES_MAX:
             raise exceeded("bytes in a result", RESULT_BYTES_MAX)
         if not (tokens and summarize and name in (summarize.fields or [name])):
-            return b"".join(marked(text, range(len(text)), [tokens[at] for at in hits], tags))
+            return b"".join(
+                marked(text, range(len(text)), checked(tokens[at] for at in hits), tags)
+            )
         if not hits:
             last = min(max(summarize.length * summarize.fragments, 1), len(tokens)) - 1
             return text[: tokens[last].end()]
         pieces: list[bytes] = []
         is_hit = set(hits)
-        for run in fragments(len(tokens), hits, summarize):
+        for run in fragments(len(tokens), checked(hits), summarize):
             span = range(tokens[run[0]].start(), tokens[run[-1]].end())
-            pieces += marked(text, span, [tokens[at] for at in run if at in is_hit], tags)
+            pieces += marked(text, span, (tokens[at] for at in checked(run) if at in is_hit), tags)
             pieces.append(summarize.separator)
         return b"".join(pieces)
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from time import monotonic
+from typing import TypeVar
 
 from protocol.errors import CommandError
 
@@ -26,6 +29,8 @@ RETURNED_FIELDS_MAX = 4096
 RESULT_BYTES_MAX = 256 << 20
 """Of the content that one shard returns for one query."""
 DEFAULT_TIMEOUT_MS = 5000
+ITEMS_PER_CHECK = 1024
+T = TypeVar("T")
 
 TIMED_OUT = b"ERR Timeout limit was reached"
 
@@ -45,3 +50,10 @@ class Deadline:
         """Raise CommandError if the time is up."""
         if monotonic() > self.at:
             raise CommandError(TIMED_OUT)
+
+    def checked(self, items: Iterable[T]) -> Iterator[T]:
+        """Iterate over cheap items, and check the time between chunks of them."""
+        remaining = iter(items)
+        while chunk := list(islice(remaining, ITEMS_PER_CHECK)):
+            self.check()
+            yield from chunk

@@ -49,7 +49,9 @@ class Measures(NamedTuple):
 
     def select(self, rows: Rows) -> Measures:
         """Those of some of the documents."""
-        return Measures(self.ids[rows], self.gains[:, rows], self.norms[rows], self.choices[:, rows])
+        return Measures(
+            self.ids[rows], self.gains[:, rows], self.norms[rows], self.choices[:, rows]
+        )
 
 
 def gather(column: Ids, ids: Ids) -> Floats:

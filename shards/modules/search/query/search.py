@@ -26,9 +26,6 @@ from shards.modules.search.query.scoring import Scorer, Statistics
 if TYPE_CHECKING:
     from shards.modules.search.index.access import View
 
-STEP = 1024
-"""Documents between two checks of the deadline."""
-
 
 def survey(view: View, args: list[bytes]) -> Statistics:
     """This shard's statistics for an FT.SEARCH, without finding its matches."""
@@ -67,7 +64,7 @@ class Search:
                 features.get(doc_id),
                 b"" if options.no_content else self._content(doc_id),
             )
-            for doc_id in self._timed(ids)
+            for doc_id in self.found.deadline.checked(ids)
         ]
         page = Page(
             resp=self.content.resp,
@@ -87,12 +84,6 @@ class Search:
         statistics = found.statistics() if scored else None
         found.deadline.check()
         return pack(page, len(found.ids), statistics, rows)
-
-    def _timed(self, ids: BitMap) -> Iterator[int]:
-        remaining = iter(ids)
-        while chunk := list(islice(remaining, STEP)):
-            self.found.deadline.check()
-            yield from chunk
 
     def _sorter(self, name: bytes | None) -> Callable[[int], SortValue]:
         if name is None:
@@ -135,7 +126,7 @@ class Search:
 
     def _first_by_value(self, ids: BitMap, count: int) -> BitMap:
         """The first by (value, key). Missing values come last in both directions. O(N log count)"""
-        values = {doc_id: self.sort_value(doc_id) for doc_id in self._timed(ids)}
+        values = {doc_id: self.sort_value(doc_id) for doc_id in self.found.deadline.checked(ids)}
         select = heapq.nlargest if self.options.descending else heapq.nsmallest
         best = select(count, (value for value in values.values() if value is not None), sort_order)
         last = best[-1] if len(best) == count else None
@@ -178,7 +169,9 @@ class Search:
             fields.update(all_fields(self.view, doc_id, options.dialect) | distances)
             yield from ((name, name, value) for name, value in fields.items())
             return
-        for name, source in options.returned.items():
+        # As in Redis, the sort field comes first.
+        for name in sorted(options.returned, key=lambda name: name != options.sort_by):
+            source = options.returned[name]
             if source in distances:
                 yield name, source, distances[source]
                 continue
