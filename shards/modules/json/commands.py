@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Keys, command
-from protocol.errors import SYNTAX, CommandError, wrong_count
+from protocol.errors import CommandError, wrong_count
 from protocol.reply import Reply
 from protocol.strategies import PerKey, Validated
 from shards.arguments.options import Option, Options, word
@@ -19,6 +19,7 @@ from shards.modules.json.operands import (
     Update,
     optional_path,
     outlines_if_large,
+    without_surplus,
 )
 from shards.modules.json.path import Path, compile_path
 from shards.modules.json.text import Layout
@@ -34,10 +35,19 @@ def float_type(argument: bytes) -> bytes:
     return argument.upper()
 
 
+def input_format(argument: bytes) -> bytes:
+    """Both formats mean JSON text."""
+    if argument not in (b"JSON", b"STRING"):
+        raise CommandError(b"ERR wrong format")
+    return argument
+
+
+MERGE_OPTIONS = Options(Option(b"FORMAT", input_format))
 SET_OPTIONS = Options(
     Option(b"NX", excludes=(b"NX", b"XX")),
     Option(b"XX", excludes=(b"NX", b"XX")),
     Option(b"FPHA", float_type),
+    Option(b"FORMAT", input_format),
 )
 
 
@@ -108,8 +118,7 @@ def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("JSON.MERGE", arity=-4, **GROWS)
 def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Apply a merge patch to the values at a path. O(path + patch)"""
-    if len(args) > 4:
-        raise CommandError(SYNTAX)
+    MERGE_OPTIONS.parse(args, 4)
     path = compile_path(args[2])
     for outline in outlines_if_large(ctx, args[3:]):
         if (document := open_document(ctx, args[1], write=True)) is not None:
@@ -181,7 +190,7 @@ def mget(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("JSON.FORGET", arity=-2, **SHRINKS)
 def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete the values at a path, and the key if that empties it. O(path + values)"""
-    path = optional_path(args)
+    path = optional_path(without_surplus(ctx, args, 3))
     document = open_document(ctx, args[1], write=True)
     count = 0
     if document is not None and not path.steps:
@@ -199,7 +208,7 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def clear(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Empty the arrays and objects at a path, and zero the numbers. O(path + values)"""
     blanks = {b"array": [], b"object": {}, b"integer": 0, b"number": 0}
-    update = Update(ctx, args[1], optional_path(args), blanks, b"")
+    update = Update(ctx, args[1], optional_path(without_surplus(ctx, args, 3)), blanks, b"")
     changes = {
         address: blanks[match.type]
         for address, match in update.matches.items()

@@ -157,6 +157,7 @@ cdef int json_set(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
     if argv.argc > 4:
         options = SET_OPTIONS.parse(arg_list(argv, 4), 0)
         narrow_type = options.pop(b"FPHA", None)
+        options.pop(b"FORMAT", None)
         condition = next(iter(options), b"")
     if condition or is_large or not parse_simple(&argv.args[2], &simple):
         path = compile_path(arg_bytes(&argv.args[2]))
