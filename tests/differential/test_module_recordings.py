@@ -42,5 +42,9 @@ def test_replies_match_the_recording(monkeypatch):
             assert scores(ours) == pytest.approx(scores(theirs), rel=1e-5), command
         elif command[0] == "FT.AGGREGATE":  # its total is not meaningful in Redis
             assert list(map(pairs, ours[1:])) == list(map(pairs, theirs[1:])), command
+        elif command[:2] == ["FT.SEARCH", "h"] and "RETURN" not in command:
+            # In Redis, the order of a hash's fields depends on the earlier results.
+            assert (ours[0], ours[1::2]) == (theirs[0], theirs[1::2]), command
+            assert list(map(pairs, ours[2::2])) == list(map(pairs, theirs[2::2])), command
         else:
             assert ours == theirs, command
