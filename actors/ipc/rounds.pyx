@@ -12,6 +12,7 @@ from actors.ipc.delegations cimport Delegations, delegations_in, reset_worker
 from actors.ipc.move_targets cimport MoveTargets
 from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add, atomic_store
 from actors.ipc.timeline cimport Timeline, TimeSpans, time_spans_in
+from protocol.counters cimport COUNTER_START
 
 cdef extern from * nogil:
     """
@@ -118,7 +119,11 @@ cdef class Rounds:
     cdef int64_t *announcements_for(self, int receiver) except NULL:
         if not 0 <= receiver < <int>RECEIVERS_MAX:
             raise ValueError(f"invalid receiver index {receiver}")
-        return self.announcements + <size_t>receiver * <size_t>SHARDS_MAX
+        cdef int64_t *row = self.announcements + <size_t>receiver * <size_t>SHARDS_MAX
+        cdef int shard
+        for shard in range(<int>SHARDS_MAX):    # on first use, so that unused rows take no memory
+            swap_if(&row[shard], 0, COUNTER_START)
+        return row
 
     # The worker's side
 

@@ -9,6 +9,7 @@ from libc.string cimport memcpy, memset
 
 from actors.ipc.page cimport SHARDS_MAX, atomic_load
 from actors.ipc.rounds cimport Rounds
+from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport FORWARD_KNOWN, ForwardEntry
 
 cdef enum:
@@ -35,6 +36,9 @@ cdef class MessageOrder:
 
     def join(self, Rounds rounds not None, int receiver):
         """Use the counters of this receiver (actors/ipc/rounds)."""
+        cdef int shard
+        for shard in range(<int>SHARDS_MAX):
+            self.received[shard] = COUNTER_START
         self.announced = rounds.announcements_for(receiver)
         self.rounds = rounds
 
