@@ -38,6 +38,19 @@ def test_error_codes_are_capped_as_in_redis(shardis, redis8, codes, keys):
     assert found[0] == found[1]
 
 
+@pytest.mark.parametrize("tag", ["{one}", ""], ids=["in one shard", "in total"])
+def test_reaching_the_cap_is_logged(shardis, connect, tag):
+    client, warning = connect(), "Errorstats stopped adding new errors"
+    before = shardis.log_path.read_text().count(warning)
+    client.call("CONFIG", "RESETSTAT")
+    for codes, lines in (range(128), 0), ([128], 1), ([129, 130], 1):
+        for n in codes:  # not pipelined, so that each is counted by the shard of its key
+            client.call("EVAL", FAIL, 1, f"{tag}k{n}")
+        client.call("INFO", "errorstats")
+        assert shardis.log_path.read_text().count(warning) - before == lines
+    client.call("CONFIG", "RESETSTAT")
+
+
 @pytest.mark.parametrize("wrap", [2**31, 2**32])
 def test_replication_offsets_pass_32_bits(wrap):
     with running("--appendonly", "yes") as primary, running(shards=3) as replica:

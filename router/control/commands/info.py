@@ -27,7 +27,7 @@ from actors.system.container import memory_bytes
 from actors.system.figures import process_figures, resident_bytes
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
-from protocol.error_stats import OVERFLOW
+from protocol.error_stats import OVERFLOW, log_overflow
 from protocol.modules import MODULES
 from protocol.slots import active_groups
 from protocol.transit import transit_budget
@@ -558,6 +558,10 @@ def errorstats(figures: Figures) -> Fields:
     counts = merged_errors(figures.processes)
     if OVERFLOW.decode() in counts:
         counts = {"ERRORSTATS_DISABLED": 1}
+        codes = {code for one in figures.processes for code in (one or {}).get("errors", ())}
+        if figures.node is None and OVERFLOW.decode() not in codes:  # no process has logged it
+            figures.admin.errors[OVERFLOW.decode()] = 0
+            log_overflow(codes)
     return [(f"errorstat_{safe(code)}", f"count={count}") for code, count in counts.items()]
 
 
