@@ -18,7 +18,7 @@ from protocol.knobs import knob
 from protocol.slots import SLOTS, key_slot
 from shards.modules.search.index.disposal import Disposal
 from shards.modules.search.index.documents import read_indexed
-from shards.modules.search.index.keys import ChangedKeys, next_expiry
+from shards.modules.search.index.keys import ChangedKeys, has_expired_data, next_expiry
 from shards.modules.search.index.scan import Scan, matching_keys
 
 if TYPE_CHECKING:
@@ -52,6 +52,8 @@ class Follower:
         self._scans: deque[Scan] = deque()
         self._expiry_of: dict[bytes, int] = {}
         self._expiries = SortedList()  # of (expiry, key)
+        self._hidden_at: dict[bytes, int] = {}  # when keys were indexed without their expired data
+        self._last_hidden_ms = 0
         self.touched: set[Index] = set()
         """Indexes that have changed since the owner last took them out."""
         self.disposal = Disposal()
@@ -115,7 +117,7 @@ class Follower:
         return self._expiries[0][0] if self._expiries else None
 
     def memory(self) -> int:
-        return len(self._expiry_of) * EXPIRY_BYTES
+        return (len(self._expiry_of) + len(self._hidden_at)) * EXPIRY_BYTES
 
     # Work
 
@@ -125,6 +127,8 @@ class Follower:
         Returns whether the index is current.
         """
         self._restart_if_replaced()
+        if self._keyspace.now_ms < self._last_hidden_ms:
+            self._rewind()
         until = monotonic() + seconds
         while self._refresh_next():
             if not self._changed.keys and self._is_expiry_due() and monotonic() >= until:
@@ -186,6 +190,13 @@ class Follower:
                 self._scans.remove(scan)
                 return
 
+    def _rewind(self) -> None:
+        """Restore what expired for a query with a later time: readers can overtake each other."""
+        self._last_hidden_ms = now_ms = self._keyspace.now_ms
+        for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
+            self._refresh(key)
+        self._on_work()
+
     def _is_expiry_due(self) -> bool:
         return bool(self._expiry_of) and self._expiries[0][0] < self._keyspace.now_ms
 
@@ -210,6 +221,11 @@ class Follower:
             for length in self._prefix_lengths
             for index in self._by_prefix.get(key[:length], ())
         }
+        if self._hidden_at and self._hidden_at.pop(key, None):
+            only = None
+        if is_ours and covering and has_expired_data(self._keyspace, key):
+            self._hidden_at[key] = now_ms = self._keyspace.now_ms
+            self._last_hidden_ms = max(self._last_hidden_ms, now_ms)
         # A key's expiry is shared by its indexes, so all must be current when it advances.
         if self._expiry_of.get(key, expiry) != expiry:
             only = None
@@ -246,5 +262,5 @@ class Follower:
                 self._expiry_of[key] = expiry
 
     def _forget_expiries(self) -> None:
-        self.disposal.add((self._expiry_of, self._expiries))
-        self._expiry_of, self._expiries = {}, SortedList()
+        self.disposal.add((self._expiry_of, self._expiries, self._hidden_at))
+        self._expiry_of, self._expiries, self._hidden_at = {}, SortedList(), {}

@@ -180,6 +180,20 @@ def hash_items(Keyspace keyspace not None, bytes name not None):
     return found
 
 
+def has_expired_data(Keyspace keyspace not None, bytes name not None):
+    """Whether the key or one of its fields has expired, but has not been removed yet. O(1)"""
+    cdef Key key = keyspace.key(name, 0)
+    cdef Entry *entry = keyspace.live_entry(&key)
+    cdef Hash hash
+    if entry == NULL:
+        entry = store_find(keyspace.store, &key)
+        return entry != NULL and may_be_document(entry)
+    if entry_type(entry) != TYPE_HASH:
+        return False
+    hash_load(keyspace.store, &key, entry, &hash)
+    return 0 < earliest_deadline(hash.encoding, hash.value) < hash.now_ms
+
+
 def next_expiry(Keyspace keyspace not None, bytes name not None):
     """The last millisecond before the key or another of its fields expires; 0 if none will.
 

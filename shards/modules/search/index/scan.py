@@ -25,7 +25,10 @@ def matching_keys(
     for first, last in ranges_in(slots):
         cursor = first
         while True:
+            # Include expired keys, which a query with an earlier time may still need.
+            now_ms, keyspace.now_ms = keyspace.now_ms, 0
             cursor, keys = keyspace.scan(0, cursor, PAGE_KEYS, first_slot=first, last_slot=last)
+            keyspace.now_ms = now_ms
             yield len(keys), [key for key in keys if key.startswith(prefixes)]
             if not cursor:
                 break
