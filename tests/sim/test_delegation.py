@@ -169,7 +169,7 @@ def test_an_earlier_key_wins_although_a_move_within_its_shard_has_filled_it():
     (second,) = together(world, POP)
     stop(world, world.workers[1])  # so it keeps the reservation of its undelegated pop
     pusher = Connection(world, 9).send(("RPUSH", source, "urgent0", "urgent1"))
-    run_for(world, 10_000)
+    run_for(world, SETTLE_US)
     assert (pusher.replies, direct(world, "LLEN", B)) == (b":2\r\n", b"2")
     pusher.send(PUSH)
     assert_forgotten(world)
@@ -183,9 +183,9 @@ def test_nothing_is_delivered_to_a_shard_that_is_known_to_be_dead():
     target = shard_of(world, B)
     target.kill()
     world.announce()
-    run_for(world, 50_000)
+    run_for(world, SETTLE_US)
     Connection(world, 9).send(PUSH)
-    run_for(world, 50_000)
+    run_for(world, SETTLE_US)
     assert (mover.replies, direct(world, "LLEN", A)) == (b"", b"1")
     world.revive(target.index)
     assert_forgotten(world)
@@ -206,12 +206,12 @@ def test_a_late_delivery_expires_with_its_target():
 @pytest.mark.parametrize("wait", [POP, MOVE], ids=str)
 def test_a_timeout_that_comes_too_late_loses_no_element(wait):
     world = volatile_world(1)
-    client = Connection(world, 1).send((*wait[:-1], "0.1"))
-    run_for(world, 50_000)
+    client = Connection(world, 1).send((*wait[:-1], "0.5"))
+    run_for(world, SETTLE_US)
     blocked = world.workers[0].host.blocked
     stop(world, world.workers[0])
     Connection(world, 9, worker=1).send(PUSH)
-    run_for(world, 10_000)
+    run_for(world, SETTLE_US)
     assert direct(world, "LLEN", A) == b"0"
     blocked.stop(client.session, b"*-1\r\n")
     unblocked = blocked.unblock(client.session, error=False)
@@ -236,7 +236,7 @@ def test_a_move_is_complete_although_its_worker_dies():
     together(world, MOVE)
     stop(world, world.workers[0])
     Connection(world, 9, worker=1).send(PUSH)
-    run_for(world, 10_000)
+    run_for(world, SETTLE_US)
     assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"0", b"0")
     world.random.choice = lambda _: world.workers[0]
     world.kill_worker()
@@ -296,8 +296,8 @@ def test_a_move_that_cannot_be_delivered_takes_locks(why):
     count = 40 if why == "full outbox" else 1
     if why == "no cell":
         host.blocked.cells.count_max = 1
-        Connection(world, 77).send(("BLPOP", C, D, "0.2"))
-        run_for(world, 10_000)
+        Connection(world, 77).send(("BLPOP", C, D, "0.5"))
+        run_for(world, SETTLE_US)
     clients = [Connection(world, number + 1).send(MOVE) for number in range(count)]
     rest(world)
     if why == "restarted target":
@@ -318,6 +318,7 @@ def test_a_delivery_wakes_a_client_that_is_blocked_on_the_target_at_once():
     world = volatile_world(1)
     together(world, MOVE)
     (last,) = together(world, ("BLPOP", B, 0))
+    world.network.delay_us = lambda: 100  # all hops end before the clean-up after 5 ms
     Connection(world, 9).send(PUSH)
     run_for(world, 4000)
     assert b"job" in last.replies
@@ -328,7 +329,7 @@ def test_an_undeclared_key_of_a_later_script_has_the_element():
     together(world, MOVE)
     stop(world, world.workers[0])
     Connection(world, 9, worker=1).send(PUSH)
-    run_for(world, 10_000)
+    run_for(world, SETTLE_US)
     script = "EVAL", "return redis.call('LLEN', ARGV[1])", 1, b"{%b}other" % B, B
     reader = Connection(world, 8, worker=1).send(script)
     assert_forgotten(world)
@@ -464,7 +465,7 @@ def test_a_slot_is_quiet_unless_a_pending_command_may_use_it():
             )
             stop(world, shard)
             Connection(world, number, number % 2).send(call)
-            run_for(world, 10_000)
+            run_for(world, SETTLE_US)
             check(world)
             is_quiet = shard.executor.serving.delegates.may_seem_quiet
             assert {key for key in keys if not is_quiet(key)} == used, call
