@@ -5,7 +5,7 @@ from libc.stdint cimport INT64_MAX, int64_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, strtoull
 
 from protocol.slots cimport key_slot
-from shards.keyspace.entry cimport FLAG_EXPIRES, entry_expire_ms
+from shards.keyspace.entry cimport FLAG_EXPIRES, TYPE_HASH, entry_expire_ms, entry_type
 from shards.keyspace.keyspace cimport (
     Entry, Keyspace, Store, store_find, store_hash, store_is_expired,
 )
@@ -14,9 +14,14 @@ from shards.execution.undo.undo cimport deferred_for, is_tentative
 from shards.keyspace.store cimport LISTEN_CHANGED, Key
 from shards.lane.effects cimport effects_attach, effects_detach, logical_database
 from shards.lane.events cimport EVENT_EXPIRED, Event, event_signals
+from shards.types.field_ttls cimport count_due, earliest_deadline
+from shards.types.hash cimport Hash
+from shards.views.hash_entry cimport hash_load
 
 cdef enum:
     COUNT_MAX = 0xFFFF          # of a place in the filter; from there on it is never counted down
+
+cdef int64_t AFTER_ALL_DEADLINES_MS = 1LL << 52
 
 
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
@@ -109,10 +114,46 @@ cdef int set_expired(Store *store, Watched watched, bint expired) except -1:
     return 0
 
 
+cdef int64_t field_deadline(Store *store, const Key *key, Entry *entry, int64_t since_ms) noexcept:
+    """The earliest deadline of a hash's fields that were alive at this time, or INT64_MAX."""
+    cdef Hash hash
+    if entry == NULL or entry_type(entry) != TYPE_HASH:
+        return INT64_MAX
+    hash_load(store, key, entry, &hash)
+    cdef int64_t low = earliest_deadline(hash.encoding, hash.value) or INT64_MAX
+    if low >= since_ms:
+        return low
+    cdef uint64_t expired = count_due(hash.encoding, hash.value, since_ms)
+    cdef int64_t middle, high = AFTER_ALL_DEADLINES_MS
+    while low < high:
+        middle = (low + high) // 2
+        if count_due(hash.encoding, hash.value, middle + 1) > expired:
+            high = middle
+        else:
+            low = middle + 1
+    return INT64_MAX if low == AFTER_ALL_DEADLINES_MS else low
+
+
+cdef Watched new_watched(Keyspace keyspace, int database, bytes name):
+    cdef Store *store = keyspace.store
+    cdef Key key = keyspace.key(name, database)
+    cdef Entry *entry = store_find(store, &key)
+    cdef Watched watched
+    if field_deadline(store, &key, entry, 0) < store.now_ms:
+        watched = PartlyExpired.__new__(PartlyExpired)
+        (<PartlyExpired>watched).since_ms = store.now_ms
+    else:
+        watched = Watched.__new__(Watched)
+    watched.database = database
+    watched.key = name
+    watched.expired = entry != NULL and store_is_expired(store, entry)
+    return watched
+
+
 cdef int64_t watches_hold_until(Watches watches, uint64_t client_id) except -1:
     cdef Watcher watcher = watches.watchers.get(client_id)
     cdef Store *store = watches.keyspace.store
-    cdef int64_t until_ms = INT64_MAX
+    cdef int64_t since_ms, until_ms = INT64_MAX
     cdef Watched watched
     cdef Entry *entry
     cdef Key key
@@ -121,17 +162,28 @@ cdef int64_t watches_hold_until(Watches watches, uint64_t client_id) except -1:
     for watched in watcher.keys.values():
         key = watches.keyspace.key(watched.key, watched.database)
         entry = store_find(store, &key)
-        if not watched.expired and entry != NULL and entry.key_flags & FLAG_EXPIRES:
+        if watched.expired or entry == NULL:
+            continue
+        if entry.key_flags & FLAG_EXPIRES:
             if store_is_expired(store, entry):
                 return 0
             until_ms = min(until_ms, entry_expire_ms(entry))
-    return until_ms
+        since_ms = (<PartlyExpired>watched).since_ms if type(watched) is PartlyExpired else 0
+        until_ms = min(until_ms, field_deadline(store, &key, entry, since_ms))
+    return until_ms if until_ms >= store.now_ms else 0
 
 
-@cython.final
 @cython.freelist(128)
 cdef class Watched:
     pass
+
+
+@cython.final
+@cython.internal
+cdef class PartlyExpired(Watched):
+    """A hash that already had expired fields when it was watched."""
+
+    cdef int64_t since_ms
 
 
 @cython.final
@@ -181,11 +233,8 @@ cdef class Watches:
         name = database, key
         if watcher.dirty or name in watcher.keys:
             return
-        watched = Watched.__new__(Watched)
+        watched = new_watched(self.keyspace, database, key)
         watched.watcher = watcher
-        watched.database = database
-        watched.key = key
-        watched.expired = self.state(database, key) == EXPIRED
         watcher.keys[name] = watched
         (<set>self.by_key.setdefault(name, set())).add(watched)
         count = watched.count = self.place(key)
