@@ -9,8 +9,10 @@ import pytest
 from tests.sim import clock
 from tests.sim.sharers import calm_world, live
 from tests.sim.test_batching import A, B, C, Connection, D, direct, rest, together
+from tests.sim.test_delegation import run_for
 from tests.sim.world import Options
 from tests.support.resp_client import parse
+from tests.support.slots import slot
 
 CALM = Options(clients=0, deaths=0, hang_ups=0, logged=False)
 BOTH = b"*2\r\n$1\r\n1\r\n$1\r\n1\r\n"
@@ -136,3 +138,55 @@ def test_a_deferred_pipeline_completes_although_its_client_disconnects(last):
     live(world, [])
     assert direct(world, "GET", A) == b"40"
     assert world.shards[0].executor.serving.blocking.waiters == 0
+
+
+SORT, LEFT = ("SORT", D), ("PTTL", A)
+PIPELINES = {
+    "short": [LEFT, SORT, SORT, LEFT],
+    "after another shard": [("GET", B), *[LEFT, ("LRANGE", D, 0, -1)] * 4, LEFT],
+    "before its own read": [LEFT, SORT, SORT, LEFT, ("MGET", A, B)],
+    "before an EXEC": [LEFT, SORT, SORT, LEFT, ("MULTI",), ("GET", A), ("GET", B), ("EXEC",)],
+    "before another shard": [*[LEFT, SORT] * 8, ("GET", B)],
+    "several runs": [LEFT, *[("GET", D)] * 20, LEFT, *[("GET", D)] * 1010],
+}
+
+
+@pytest.mark.parametrize("name", PIPELINES)
+def test_time_passes_in_a_slow_pipeline_with_a_cross_shard_read_behind_it(world, name):
+    together(world, ("PEXPIRE", A, 10**8))
+    world.shards[0].stop(world.clock.now_us + 200_000)
+    client = Connection(world, 7).send(*PIPELINES[name])
+    world.clock.after(50_000, lambda: Connection(world, 8, 1).send(("MGET", A, B)))
+    world.clock.after(150_000, lambda: setattr(world.clock, "drift", lambda: 3000))
+    live(world, [])
+    left = [int(line[1:]) for line in client.replies.split() if line.startswith(b":")]
+    assert left == sorted(left, reverse=True)
+    assert left[-1] < left[0]
+
+
+@pytest.mark.parametrize(("reads", "waits"), [(31, False), (32, True)])
+def test_only_a_long_series_of_slow_reads_delays_the_next_shard(world, reads, waits):
+    world.shards[0].stop(world.clock.now_us + 200_000)
+    Connection(world, 7).send(*[("LRANGE", D, 0, -1)] * reads, ("SET", C, 1), ("GET", C))
+    run_for(world, 100_000)
+    assert (direct(world, "GET", C) is None) == waits
+    live(world, [])
+    assert direct(world, "GET", C) == b"1"
+
+
+@pytest.mark.parametrize("other", [("INCR", D), ("INCR", C), ("RENAME", C, B)], ids=str)
+@pytest.mark.parametrize("has_expired_field", [False, True])
+@pytest.mark.parametrize("ttl_ms", [1000, 9000])
+def test_exec_aborts_if_a_field_expires_after_watch(world, other, has_expired_field, ttl_ms):
+    key = b"{%b}hash" % C
+    together(world, ("HSETEX", key, "PX", ttl_ms, "FIELDS", 1, "f", 5))
+    if has_expired_field:
+        together(world, ("HSETEX", key, "PX", 1, "FIELDS", 1, "old", 1))
+        wait(world, 10)
+    client = Connection(world, 7).send(("WATCH", key))
+    rest(world)
+    world.shards[world.owners[slot(other[-1])]].stop(world.clock.now_us + 2_000_000)
+    client.send(("MULTI",), ("HINCRBY", key, "f", 1), other, ("EXEC",))
+    live(world, [])
+    assert client.replies.endswith(b"*-1\r\n") == (ttl_ms == 1000)
+    assert direct(world, "HGET", key, "f") == (None if ttl_ms == 1000 else b"6")

@@ -40,7 +40,7 @@ from router.worker.dispatch.rerouting cimport (
 from router.worker.dispatch.routing cimport (
     KEYLESS, SEVERAL_SHARDS, must_wait, refuse_if_unavailable, route, route_keyless,
 )
-from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, duplicate
+from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, close_run, duplicate
 from router.worker.dispatch.topology cimport attach_shard, detach_shard, resize
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport ATTENTION_SCRIPT, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session
@@ -106,7 +106,7 @@ cdef class WorkerDispatcher(WorkerState):
             stops_pipeline(self, session, shard, spec, raw, length))
         if unlikely(stops or shard != self.run_shard or raw != self.run_end
                     or self.run_count == RUN_COMMANDS_MAX or exceeds(length, BULK_BYTES)):
-            self.finish(session)
+            close_run(self, session, shard >= 0)
             limit_round(self, session)
             if unlikely(stops) and spec.flags & FLAG_SCRIPT:
                 if runs_in_worker(self, session, shard):

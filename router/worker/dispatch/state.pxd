@@ -60,6 +60,9 @@ cdef class WorkerState(Batches):
     cdef void _couple(self, Session session, int32_t shard) noexcept
     cdef dict parts_of(self, bytes headers, bytes raw)
 
+# Copy the open run into its shard's batch. `is_inner`: another single-shard command follows.
+cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1
+
 cdef inline char *duplicate(const char *data, size_t n) noexcept:
     cdef char *copy = <char *>malloc(n or 1)
     if copy == NULL:

@@ -10,6 +10,7 @@ from libc.string cimport memcpy, memset
 from actors.ipc.mailbox cimport Link, release_memory
 from actors.ipc.page cimport SHARDS_MAX
 from protocol.buffer cimport Buffer
+from protocol.cross cimport CROSS_COMPUTE
 from protocol.envelope cimport (
     READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
     RUN_TRANSACTION, RUN_WAIT, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
@@ -17,7 +18,7 @@ from protocol.envelope cimport (
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.slots cimport SLOTS
-from protocol.table cimport NativeTable
+from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, ShardState, describe_client, mark_due
 from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.coordinator cimport Coordinator
@@ -29,16 +30,61 @@ cdef enum:
     BATCH_BYTES_KEPT_MAX = 8192  # a smaller batch waits while the shard has a message unanswered
 
 cdef uint32_t FLAG_WRITE = F.WRITE
+cdef uint32_t FLAG_READONLY = F.READONLY
+cdef uint32_t FLAG_FAST = F.FAST
 
 cdef enum:
     LONG_RUN_COMMANDS_MIN = 8
+    COMPUTE_COST = 4            # of SORT, LCS or SUNION; any other read that is not fast costs 1
+    SLOW_RUN_COST_MIN = 4
+    SLOW_INNER_RUN_COST_MIN = 32    # if the pipeline continues on another shard, which has to wait
 
 
-cdef inline bint is_whole_pipeline(WorkerState worker, Session session) noexcept:
-    """Whether the client has probably sent all its commands, and only to the open run's shard."""
-    return (not worker.single and session.pinned < 0 and session.unparsed == 0
-            and not session.attention & ATTENTION_SCRIPT
-            and (session.sent_bulk or ring_is_empty(&session.ring)))
+cdef uint32_t run_cost(WorkerState worker) noexcept:
+    cdef const CommandHeader *header
+    cdef const CommandSpec *spec
+    cdef uint32_t cost = 0
+    for header in worker.headers[:worker.run_count]:
+        spec = &worker.table.specs[header.id]
+        if spec.strategy == CROSS_COMPUTE:
+            cost += COMPUTE_COST
+        elif spec.flags & FLAG_READONLY and not spec.flags & FLAG_FAST:
+            cost += 1
+    return cost
+
+
+cdef inline bint is_deferrable(WorkerState worker, Session session, bint is_inner) noexcept:
+    """Whether the open run may be slow enough to need a later position, and so a later time.
+
+    Its client can then use no other shard until it is answered.
+    """
+    if likely(worker.run_count < (LONG_RUN_COMMANDS_MIN if is_inner else 2)
+              and not session.sent_bulk):
+        return False
+    if worker.single or session.pinned >= 0 or session.attention & ATTENTION_SCRIPT:
+        return False
+    if session.sent_bulk or worker.run_count == RUN_COMMANDS_MAX:
+        return True
+    if (worker.run_count >= LONG_RUN_COMMANDS_MIN and session.unparsed == 0
+            and ring_is_empty(&session.ring)):
+        return True     # probably the whole pipeline, so nothing has to wait
+    return run_cost(worker) >= (SLOW_INNER_RUN_COST_MIN if is_inner else SLOW_RUN_COST_MIN)
+
+
+cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1:
+    if worker.run_shard < 0:
+        return 0
+    cdef uint16_t flags = session.run_flags
+    if unlikely(is_deferrable(worker, session, is_inner)):
+        flags |= RUN_WAIT           # see envelope.may_defer
+        session.sent_bulk = True    # like a bulk run, it may execute after its position
+    worker._append_run(
+        session, worker.run_shard, worker.run_count, worker.headers, worker.run_start,
+        worker.run_end - worker.run_start, NULL, flags, worker.run_writes)
+    worker.run_shard = -1
+    worker.run_count = 0
+    worker.run_end = NULL
+    return 0
 
 
 cdef class WorkerState(Batches):
@@ -68,20 +114,7 @@ cdef class WorkerState(Batches):
         free(self.headers)
 
     cdef int finish(self, Session session) except -1:
-        """Close the open run: copy it into its shard's batch."""
-        if self.run_shard < 0:
-            return 0
-        cdef uint16_t flags = session.run_flags
-        if unlikely(self.run_count >= LONG_RUN_COMMANDS_MIN) and is_whole_pipeline(self, session):
-            flags |= RUN_WAIT           # see envelope.may_defer
-            session.sent_bulk = True    # like a bulk run, it may execute after its position
-        self._append_run(
-            session, self.run_shard, self.run_count, self.headers, self.run_start,
-            self.run_end - self.run_start, NULL, flags, self.run_writes)
-        self.run_shard = -1
-        self.run_count = 0
-        self.run_end = NULL
-        return 0
+        return close_run(self, session, False)
 
     cdef int _append_run(self, Session session, int32_t shard, uint32_t count,
                          const CommandHeader *headers, const char *raw, size_t size, char *memory,
