@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from time import time_ns
 from typing import Any
 
 from protocol.commands import CommandTable
+from protocol.instants import instant_us
 
 
 class ScriptSession:
@@ -36,7 +36,4 @@ class ScriptSession:
 
     def freeze(self, now_ms: int | None = None) -> None:
         """Set the time that TIME reports. As in Redis, it advances only for a busy script."""
-        now_us = time_ns() // 1000
-        if now_ms is not None and now_us // 1000 != now_ms:
-            now_us = now_ms * 1000 + 999
-        self.now_us = now_us
+        self.now_us = instant_us(now_ms)

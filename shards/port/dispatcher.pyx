@@ -7,6 +7,7 @@ their slot moves to (ASK), or some of them (TRYAGAIN), and a slot of another nod
 
 from protocol.commands import F, Place
 from protocol.errors import CLUSTER_DOWN, CLUSTER_DOWN_READS, CROSS_SLOT, SLOT_UNSERVED, TRY_AGAIN
+from protocol.instants import time_reply
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t, uintptr_t
@@ -622,6 +623,8 @@ cdef class LocalDispatcher(Dispatcher):
                 header = queue.header(i)
                 if self.table.specs[header.id].place == PLACE_SESSION:
                     data = session.run_inside(header.id, split_command(raw))
+                    if header.id == self.table.find(b"TIME", 4):
+                        data = time_reply(store.now_ms)
                     session.reply_here(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
                 else:
                     memset(&call, 0, sizeof(call))

@@ -21,6 +21,7 @@ from lua.flags import declares_writes, only_reads
 from persistence.files.layout import slots_mask
 from protocol.commands import Command, Place
 from protocol.errors import CommandError
+from protocol.instants import time_reply
 from protocol.requests import encode
 from protocol.slots import SLOTS
 from protocol.table import NativeTable
@@ -351,7 +352,9 @@ async def run_inside(
         if command.place is Place.HOST:  # SUBSCRIBE and its kin
             return await port.subscribe_inside(session, command, args)
         if command.place is Place.SESSION:
-            return session.run_inside(id, args)
+            reply = session.run_inside(id, args)
+            now_ms = port.dispatcher.executor.runner.keyspace.now_ms
+            return time_reply(now_ms) if command.name == "TIME" else reply
         if command.name == "DEBUG":
             return await debug(Node(port, session, record), args)
         if command.name == "MIGRATE":

@@ -11,11 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
+from tests.support.moving import move
 from tests.support.processes import stopped
 from tests.support.replicas import await_sync, call, follow, until
 from tests.support.resp_client import encode, parse
-from tests.support.servers import Oracle
+from tests.support.servers import Configuration, Oracle
 from tests.support.slots import SLOTS, slot
 from tests.support.soak import scaled
 
@@ -118,6 +121,70 @@ def test_keys_expire_while_the_only_worker_is_stopped(own_server):
         until(lambda: encode("DEL", A) in logs() and encode("DEL", B) in logs())
 
 
+def assert_one_instant(client, keys, between):
+    """TIME and the TTLs in an EXEC agree, before and after some slow commands."""
+    deadline = time.time_ns() // 1_000_000 + 10**6
+    client.pipeline([("SET", key, "ab" * 700, "PXAT", deadline) for key in keys])
+    readings = [("TIME",), *[("PTTL", key) for key in keys]]
+    slow = "LCS", keys[0], keys[0], "LEN"
+    block = ("MULTI",), *readings, slow, between, *readings, ("EXEC",)
+    replies = parse(client.pipeline(block)[-1]).value
+    instants = set()
+    for now, *ttls in replies[: len(readings)], replies[-len(readings) :]:
+        instants.add(int(now.value[0].value) * 1000 + int(now.value[1].value) // 1000)
+        instants.update(deadline - int(ttl.value) for ttl in ttls)
+    assert len(instants) == 1
+
+
+IN_EXEC = [("PING",), ("INCR", f"{{{A}}}n"), ("EVAL", SPIN, 1, A, 3), ("CONFIG", "GET", "port")]
+
+
+@pytest.mark.parametrize("keys", [[A], [A, B]], ids=["one shard", "two shards"])
+@pytest.mark.parametrize("between", [*IN_EXEC, ("SUNION", "x", "y", "z")], ids=lambda one: one[0])
+def test_an_exec_reports_the_time_that_its_keys_see(connect, keys, between):
+    assert_one_instant(connect(), keys, between)
+
+
+@pytest.mark.parametrize("between", IN_EXEC, ids=lambda one: one[0])
+def test_an_exec_at_a_shard_port_sees_one_instant(server_pool, between):
+    server = server_pool.get(Configuration(shards=3, extra=("--cluster-enabled", "yes")))
+    with server.node(slot(A.encode()) * 3 // SLOTS).client() as client:
+        assert_one_instant(client, [A], between)
+        client.call("PEXPIRE", A, 1)
+        until(lambda: client.call("GET", A) == NULL)
+
+
+def test_deadlines_survive_slot_moves_on_the_primary_its_replica_and_its_aof(own_server):
+    server, replica = own_server(extra=("--appendonly", "yes")), own_server(shards=1, workers=1)
+    follow(replica, server)
+    deadline, lasting = time.time_ns() // 1_000_000 + 10**6, f"{{{A}}}hash"
+    with server.client() as client:
+        client.call("HSETEX", lasting, "PXAT", deadline, "FIELDS", 1, "f", 1)
+        client.call("PEXPIREAT", lasting, deadline + 1)
+
+        def read_pair():
+            first, second = parse(client.call("MGET", A, B)).value
+            assert first == second
+            if first.value is None:
+                client.call("MSETEX", 2, A, 1, B, 1, "PX", 5)
+                client.call("HSETEX", lasting, "PX", 5, "FIELDS", 1, "brief", 1)
+
+        with repeating(read_pair):
+            for turn in range(1, scaled(6, 200)):
+                assert move(server, str(slot(A.encode())), turn % 2)["state"] == "done"
+        until(lambda: client.pipeline([("DBSIZE",), ("HLEN", lasting)]) == [b":1\r\n"] * 2)
+    await_sync(server, replica)
+    server.process.terminate()
+    server.process.wait(60)
+    for one in replica, server:
+        if one is server:
+            server.start()
+        assert call(one, "DBSIZE") == b":1\r\n"
+        assert call(one, "PEXPIRETIME", lasting) == b":%d\r\n" % (deadline + 1)
+        fields = call(one, "HPEXPIRETIME", lasting, "FIELDS", 2, "f", "brief")
+        assert fields == b"*2\r\n:%d\r\n:-2\r\n" % deadline
+
+
 class Application:
     """Locks, rate limits and queues with short TTLs, on four shards."""
 
@@ -185,7 +252,9 @@ def test_locks_and_rate_limits_hold_with_slow_scripts_and_a_redis_replica(own_se
     server, replica = own_server(workers=3, shards=4), Oracle().start()
     request.addfinalizer(replica.stop)
     follow(replica, server)
-    with redis.Redis(port=server.port) as client:
+    # The scripts spin for CPU time, which an overloaded machine can stretch beyond five seconds.
+    call(server, "CONFIG", "SET", "busy-reply-threshold", 60_000)
+    with redis.Redis(port=server.port, socket_timeout=60, retry=Retry(NoBackoff(), 0)) as client:
         app = Application(client)
         with repeating(*[app.lock, app.limit] * 3, app.move, app.read_pairs, app.run_slow_script):
             time.sleep(scaled(3, 600))

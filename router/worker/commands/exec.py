@@ -12,6 +12,7 @@ from itertools import groupby
 
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
+from protocol.instants import time_reply
 from router.worker.commands.multi_shard import home_of, run_nested
 from router.worker.commands.replicated import write_in_order
 from router.worker.dispatch.multi import ALSO
@@ -147,6 +148,8 @@ class Block:
             return await shards.host.subscribe_inside(session, command, args)
         if command.place is Place.SESSION:
             reply: bytes = session.run_inside(command.id, args)
+            if command.name == "TIME":
+                reply = time_reply(shards.transaction.time_ms)
             shards.database, shards.resp = session.database, session.resp
             shards.user = session.permissions.number
         else:

@@ -6,6 +6,7 @@ from persistence.commit.debts import release_command
 from protocol.commands import F, Response
 from protocol.strategies import PerKey
 from protocol.errors import LOADING
+from protocol.instants import time_reply
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -386,7 +387,7 @@ cdef class Transaction:
                 return WAIT
         if unlikely(observed(largest > coordinator.part_bytes_max, PART_BYTES_MAX)):
             return HOLD
-        cdef bint locks = watches or self.needs_locks()
+        cdef bint locks = watches or self.needs_locks() or (self.is_planned and self.has_time())
         if self.writes and not locks and self.count > 1:
             self.journaled = coordinator.is_volatile() and self.fits_journal(length) and not (
                 is_exec and sets_short_ttl(session.waiting, coordinator.ttl_syntaxes))
@@ -424,6 +425,27 @@ cdef class Transaction:
     cdef inline bint needs_locks(self) noexcept:
         """Contract 4. A single shard is atomic by itself."""
         return not self.coordinator.orders_all and self.count > 1
+
+    cdef bint has_time(self) except -1:
+        """Whether it contains TIME. Only grants tell the worker which time the shards use."""
+        cdef Item *item
+        for item in self.items[:self.item_count]:
+            if self.is_time(item):
+                return True
+        return False
+
+    cdef inline bint is_time(self, const Item *item) except -1:
+        return item.shard == LOCAL and item.header.id == self.batches.table.find(b"TIME", 4)
+
+    cdef int answer_time(self) except -1:
+        cdef Item *item
+        cdef bytes reply = None
+        for item in self.items[:self.item_count]:
+            if self.is_time(item):
+                reply = reply or time_reply(self.label.time_ms)
+                self.merged.append(reply)
+                item.reply = Slice(reply, len(reply))
+        return 0
 
     cdef int launch(self, bint locks) except -1:
         """Send the first phase to all participants."""
@@ -737,6 +759,7 @@ cdef class Transaction:
                 self.merged = self.coordinator.planner.complete_block(
                     &self.plan, session, self.request.data)
                 self.adopt_plan()
+                self.answer_time()
             self.batches.counts.microseconds[self.command] += elapsed // 1000   # already counted
             if self.batches.counts.latency_tracking:
                 histogram_record(self.batches.counts.histograms, self.command, elapsed)
