@@ -1,4 +1,4 @@
-"""A shard's half of WATCH: commands between our own processes.
+"""A shard's half of WATCH and of aborts: commands between our own processes.
 
 Which keys a client watches, and whether one has changed, is known where the keys are
 (shards/execution/state/watches). A client at a shard's own port comes to the same table without
@@ -47,4 +47,12 @@ def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def unwatch(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Forget what a client watches: CLIENT ID. O(keys)"""
     ctx.watches.unwatch(int(args[1]))
+    reply.ok()
+
+
+@command("SHARDIS.DISCARD", arity=-2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
+def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Reset the libraries of these functions, whose speculative runs will not be committed."""
+    for name in args[1:]:
+        ctx.scripts.functions.discard_run(name)
     reply.ok()

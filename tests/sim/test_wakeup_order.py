@@ -112,6 +112,22 @@ def test_moves_follow_the_order_of_the_pushes_in_a_transaction(sources):
     each_seed(scaled(32, 200), run)
 
 
+@pytest.mark.parametrize("sources", [(A, C), (C, A), (F, A, C, D)], ids=str)
+def test_moves_follow_the_order_of_the_pushes_in_a_cross_shard_script(sources):
+    script = "for _, key in ipairs(KEYS) do redis.call('RPUSH', key, key) end"
+
+    def run(seed):
+        world = new_world(seed)
+        for number, source in enumerate(sorted(sources), 1):
+            Connection(world, number, number % 2).send(("BLMOVE", source, B, "LEFT", "RIGHT", 0))
+            rest(world)
+        Connection(world, 9).send(("EVAL", script, len(sources), *sources))
+        assert_forgotten(world)
+        assert tuple(item.value for item in direct(world, "LRANGE", B, 0, -1)) == sources
+
+    each_seed(scaled(24, 200), run)
+
+
 def test_a_move_stops_waiting_for_an_earlier_one_that_needs_its_source():
     world = calm_world(1, CALM)
     for number, keys in enumerate([(A, C), (C, B), (D, B)], 1):

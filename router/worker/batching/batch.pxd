@@ -51,3 +51,6 @@ cdef class Batch(Transaction):
     cdef object error           # aborts it; or None
 
     cdef int expel(self, list members, bint backs_off) except -1
+
+# Unless it has committed, have home reset the library variables that its functions have changed.
+cdef int discard_speculation(Batch batch) except -1

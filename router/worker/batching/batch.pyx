@@ -14,6 +14,7 @@ from protocol.envelope cimport (
 )
 from router.worker.batching.members cimport Command, Member, command_count, joined, shard_of
 from router.worker.batching.observers cimport record_for_monitor, tracking_tags
+from router.worker.dispatch.move_guard cimport publish_write_order, some_move_is_blocked
 from router.worker.transactions.transaction cimport Transaction
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from sessions.core.session cimport STATE_CLOSED
@@ -196,6 +197,20 @@ cdef int speculate(Batch batch, list members, bint explores) except -1:
     return batch.send(batch.home, RUN_MULTI, add_command(None, batch.dispatcher.table, args, 0))
 
 
+cdef int discard_speculation(Batch batch) except -1:
+    cdef Command command
+    if batch.is_committed or batch.is_released or batch.home not in batch.participants:
+        return 0
+    by_id = batch.dispatcher.table.table.by_id
+    names = {command.script for member in batch.members for command in (<Member>member).commands
+             if command.script is not None
+             and by_id[command.header.id].name in ("FCALL", "FCALL_RO")}
+    if names:
+        batch.send(batch.home, RUN_REPLY_OFF, add_command(
+            None, batch.dispatcher.table, [b"SHARDIS.DISCARD", *sorted(names)], 0))
+    return 0
+
+
 def run_independent(Batch batch):
     cdef dict keys = by_shard(batch, [], batch.members)
     batch.begin()
@@ -271,6 +286,7 @@ def attempt(Batch batch, bint explores):
             raise CommandError(LOADING)
         if outcome[0] == DONE:
             if outcome[OUTCOME_TIME_AT] > watched_until_ms:
+                discard_speculation(batch)
                 return False        # the next attempt finds that a watched key has expired
             yield from commit(batch, members, outcome)
             return True
@@ -304,6 +320,7 @@ def commit(Batch batch, list members, list outcome):
     gone = [member for member in members
             if member.may_block and member.session.state & STATE_CLOSED]
     if gone:
+        discard_speculation(batch)
         batch.expel(gone, False)
         return
     batch.replies = replies(answers)        # a malformed reply must fail before the commit
@@ -317,6 +334,8 @@ def commit(Batch batch, list members, list outcome):
         owners = [member for member in members for _ in member.commands]
         batch.expel([owners[index] for index in blocked], True)
     if raw:
+        if some_move_is_blocked(batch.dispatcher):
+            publish_write_order(batch.dispatcher, headers, len(headers) // sizeof(CommandHeader))
         batch.set_writes(headers, raw)
         if not batch.can_commit():
             batch.prepare()

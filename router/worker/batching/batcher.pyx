@@ -24,7 +24,7 @@ from libc.stdint cimport uint32_t, uint64_t
 from protocol.cross cimport CROSS_PER_STREAM
 from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
-from router.worker.batching.batch cimport Batch
+from router.worker.batching.batch cimport Batch, discard_speculation
 from router.worker.batching.members cimport (
     BYTES_MAX, KEY_BYTES_MAX, Command, Member, command_count, independent_groups,
 )
@@ -460,6 +460,8 @@ cdef class Batcher:
         except Exception as error:
             failure = error
         batch.steps = None
+        if failure is not None:
+            discard_speculation(batch)
         batch.release()
         self.running.remove(batch)
         if self.unconfirmed.pop(batch, 0):

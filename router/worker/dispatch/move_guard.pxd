@@ -18,6 +18,8 @@ cdef bint guard_command(WorkerState worker, Session session, const CommandSpec *
 cdef bint guard_watch(WorkerState worker, Session session, const CommandSpec *spec,
                       const char *raw) except -1
 cdef bint guard_exec(WorkerState worker, Session session) except -1
+# Publish the order of a transaction's writes, for the moves that it wakes.
+cdef int publish_write_order(WorkerState worker, const char *headers, size_t count) except -1
 # The slots for which the scanned command needs a fence; None if there are none.
 cdef list targets_used(WorkerState worker, const CommandSpec *spec, const char *raw)
 # Publish the slots of the scanned command, which may block in one shard, until its reply.

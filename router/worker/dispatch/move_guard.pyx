@@ -119,15 +119,13 @@ cdef bint guard_watch(WorkerState worker, Session session, const CommandSpec *sp
     return guard_command(worker, session, spec, raw)
 
 
-cdef int publish_write_order(WorkerState worker, CommandQueue queue) except -1:
+cdef int publish_write_order(WorkerState worker, const char *headers, size_t count) except -1:
     """Redis serves keys in the order in which a transaction has filled them."""
     cdef MoveTargets *targets = move_targets(worker)
     cdef const CommandHeader *header
     cdef set seen = set()
     cdef int previous = -1
-    cdef uint32_t i
-    for i in range(queue.count):
-        header = queue.header(i)
+    for header in (<const CommandHeader *>headers)[:count]:
         if (header.key_offset and worker.table.specs[header.id].flags & FLAGS_ADD
                 and targets.roles[header.slot] and header.slot not in seen):
             seen.add(header.slot)
@@ -164,5 +162,5 @@ cdef bint guard_exec(WorkerState worker, Session session) except -1:
         return False
     if worker.host.blocked.fences.stops(session, slots):
         return True
-    publish_write_order(worker, queue)
+    publish_write_order(worker, queue.headers.data, queue.count)
     return False

@@ -97,17 +97,20 @@ class ScriptHost:
             scripts.refused_writes = self.refused_writes
             scripts.refused_data = self.refused_data
             scripts.is_full = shards.dispatcher.is_full
+
+            async def attempt() -> bytes:
+                if library:
+                    shards.on_abort.append(lambda: scripts.functions.discard_run(args[1]))
+                return await Attempt(shards, scripts).run(args, how)
+
             try:
                 if library:
                     scripts.require_library(library, args[1])
-                    shards.on_retry.append(lambda: scripts.functions.discard_run(args[1]))
                 if in_exec:
-                    return await Attempt(shards, scripts).run(args, how)
+                    return await attempt()
                 needs = Needs()
                 needs.add(command, [] if digest in self.needs else shards.keys(command, args))
-                reply = await shards.transact(
-                    needs, lambda: Attempt(shards, scripts).run(args, how)
-                )
+                reply = await shards.transact(needs, attempt)
                 if needs.keys and needs.mode == EXCLUSIVE:
                     self.needs[digest] = None
                     if len(self.needs) > NEEDS_MAX:

@@ -75,7 +75,7 @@ class Shards(Caller):
         self.needs = needs
         self.calls: list[Call] = []  # of an EXEC or a script, to be counted after the commit
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
-        self.on_retry: list[Callable[[], None]] = []  # undo what a rollback does not
+        self.on_abort: list[Callable[[], None]] = []  # undo what a rollback does not
         self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
         locks = needs.by_shard(self.shard_client)
         self.transaction = Transaction(self.context, locks, needs.mode, self)
@@ -87,15 +87,17 @@ class Shards(Caller):
             for retries_left in reversed(range(RETRIES_MAX + 1)):
                 try:
                     with self.begin(needs):
-                        return await body()
+                        reply = await body()
+                        self.on_abort.clear()
+                        return reply
                 except NeedsMore as more:
                     self.denied.clear()
-                    for undo in self.on_retry:
-                        undo()
                     needs.add_keys(more.keys or {})
                     if more.keys is None or retries_left == 1:
                         needs.add_server(exclusive=True)
                 finally:
+                    for undo in self.on_abort:
+                        undo()
                     for denial in self.denied:
                         self.session.accounts.denials.log(denial)
         raise AssertionError("a command needs more than the whole server")

@@ -108,6 +108,14 @@ cdef void skip_admitted(Executor executor) noexcept:
         executor.store.position = max(executor.store.position, admitted)
 
 
+cdef int discard_function_runs(functions) except -1:
+    """Reset all library variables: a dead worker cannot say which functions it has speculated."""
+    for library in functions.libraries.values():
+        for name in library.functions:
+            functions.discard_run(name)
+    return 0
+
+
 cdef inline bint has_unpolled(Answers answers) except -1:
     return len(answers.outgoing.unpolled) != 0 or len(answers.unpolled_bulk) != 0
 
@@ -256,6 +264,8 @@ cdef class Executor:
         """Let go of what these have locked; what is held of them is forgotten. O(locks)"""
         for id in ids:
             if id in self.transactions:
+                if not self.transactions[id].committed and self.runner.context.scripts is not None:
+                    discard_function_runs(self.runner.context.scripts.functions)
                 self.serving.end_transaction(self.transactions.pop(id))
         self.parked.run_granted()
         self.answers.send()
