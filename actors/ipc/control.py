@@ -28,6 +28,8 @@ from typing import Any, Final, cast
 
 import msgpack
 
+from actors.system.redaction import redacted
+
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 """The largest message: statistics of many commands fit a thousand times; more is a fault."""
 PART_BYTES: Final = 8 * 1024 * 1024
@@ -364,14 +366,16 @@ class ControlLink(asyncio.Protocol):
 
     def _fail(self, kind: int, number: int, body: Any, error: Exception) -> None:
         operation = body.get("op") if isinstance(body, dict) else None
+        text = str(error)
         if isinstance(error, ControlClosed):
             _log.debug("Control request %r aborted: %s", operation, error)
         elif isinstance(error, OSError) and error.errno in DISK_ERRORS:
             _log.warning("Control request %r failed: %s", operation, error)
         else:
             _log.error("Control request %r failed", operation, exc_info=error)
+            text = redacted(text)  # the requester may log it
         if kind == REQUEST:
-            self._write_failure(number, f"{type(error).__name__}: {error}")
+            self._write_failure(number, f"{type(error).__name__}: {text}")
 
     def _write_failure(self, number: int, text: str) -> None:
         self._write(Frames.encode(FAILURE, number, text))

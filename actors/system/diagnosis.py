@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from actors.system.process import announce_crashes
+from actors.system.redaction import Redaction
 
 VERBOSE: Final = 15
 LEVELS: Final = {
@@ -60,7 +61,8 @@ def keep_crash_reports(path: str) -> frozenset[int]:
 
 
 def apply_diagnosis(settings: Mapping[str, Any]) -> None:
-    """Act on `loglevel` and `crash-log-enabled`, as far as they are among the settings."""
+    """Apply the logging and crash report directives that are among the settings."""
+    Redaction.enabled = settings.get("hide-user-data-from-log", Redaction.enabled)
     if "loglevel" in settings:
         logging.getLogger("shardis").setLevel(LEVELS[settings["loglevel"]])
     if "crash-log-enabled" in settings:

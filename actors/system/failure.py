@@ -13,6 +13,8 @@ import os
 from collections.abc import Coroutine
 from typing import Any
 
+from actors.system.redaction import redacted
+
 EXIT_CODE = 70  # EX_SOFTWARE
 
 logger = logging.getLogger("shardis")
@@ -35,7 +37,7 @@ def run_process(loop: asyncio.AbstractEventLoop, start: Coroutine[Any, Any, None
 
 def _on_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     logger.critical(
-        "%s", context.get("message", "Uncaught error"), exc_info=context.get("exception")
+        "%s", redacted(context.get("message", "Uncaught error")), exc_info=context.get("exception")
     )
     if "handle" in context:
         for handler in logger.handlers:

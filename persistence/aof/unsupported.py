@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from actors.system.redaction import redacted
 from persistence.rdb.unsupported import payload_refusal, refusal
 from protocol.modules import module_of
 from protocol.unsupported import data_type
@@ -20,7 +21,7 @@ def command_refusal(args: Sequence[bytes], error: bytes = b"") -> str | None:
     command = args[0].upper().decode(errors="replace")
     if error and len(args) > 1 and module_of(command):
         shown = args[1][:KEY_SHOWN_BYTES_MAX].decode(errors="replace")
-        return f"{error.decode(errors='replace')} ({command} {shown!r})"
+        return f"{redacted(error.decode(errors='replace'))} ({command} {redacted(shown)!r})"
     match [args[0].upper(), *args[1:]]:
         case [b"RESTORE" | b"RESTORE-ASKING", key, _, payload, *_]:
             return payload_refusal(key, payload)

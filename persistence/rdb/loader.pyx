@@ -10,6 +10,7 @@ are no changes, and are neither logged nor announced.
 
 import logging
 
+from actors.system.redaction import redacted
 from persistence.files.rdb_header import REDIS, VALKEY
 from persistence.rdb.unsupported import refusal
 
@@ -297,7 +298,8 @@ cdef class RdbLoader:
         self.loaded += 1
         if store.databases[key.database].size == before and not self.replace:
             text = PyBytes_FromStringAndSize(key.data, key.length).decode(errors="replace")
-            raise RdbError(f"RDB has duplicated key '{text}'\nDuplicated key found in RDB file")
+            raise RdbError(
+                f"RDB has duplicated key '{redacted(text)}'\nDuplicated key found in RDB file")
         return 0
 
     cdef int refuse_key_metadata(self) except -1:

@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from actors.system.redaction import redacted
 from persistence.files.snapshot_set import Source
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
@@ -175,7 +176,7 @@ class Loading:
             logger.info("%s", remark)
         for key in loader.empty[:EMPTY_KEYS_LOGGED]:
             shown = key.decode("utf-8", "backslashreplace")
-            logger.info("rdbLoadObject skipping empty key: %s", shown)
+            logger.info("rdbLoadObject skipping empty key: %s", redacted(shown))
         skipped = f", empty keys skipped: {len(loader.empty)}" if loader.empty else ""
         logger.info(
             "Done loading RDB, keys loaded: %d, keys expired: %d%s.",

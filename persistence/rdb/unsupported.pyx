@@ -13,6 +13,7 @@ from protocol.native cimport load16
 from shards.types.kinds cimport EntryType
 from shards.types.registry cimport VERSION_BITS, find_module_type, module_name
 
+from actors.system.redaction import redacted
 from protocol.datatypes import BY_NAME
 
 cdef enum:
@@ -23,7 +24,7 @@ cdef enum:
 
 def refusal(bytes key not None, str what not None) -> str:
     """The message for a key that holds `what`, such as "an array"."""
-    shown = key[:KEY_SHOWN_BYTES_MAX].decode(errors="replace")
+    shown = redacted(key[:KEY_SHOWN_BYTES_MAX].decode(errors="replace"))
     return f"Key {shown!r} holds {what}, which shardis does not support"
 
 

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from functools import partial
 
+from actors.system.redaction import redacted
 from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES
 from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
@@ -289,7 +290,7 @@ cdef class Applier:
             self._failed(name, error)
 
     def _failed(self, name, error):
-        command, text = name.decode().lower(), printable(error)
+        command, text = name.decode().lower(), redacted(printable(error))
         self._status.error_replies += 1
         if name not in self._logged:
             self._logged.add(name)

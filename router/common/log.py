@@ -15,6 +15,7 @@ import time
 from typing import Final
 
 from actors.system.diagnosis import VERBOSE, pinned_path
+from actors.system.redaction import Redaction, redacted_traceback
 
 FACILITIES: Final = {
     "user": syslog.LOG_USER,
@@ -45,6 +46,8 @@ class LineFormatter(logging.Formatter):
 def message_of(record: logging.LogRecord) -> str:
     """The text of a record, with its traceback if it has one."""
     message = record.getMessage()
+    if Redaction.enabled and record.exc_info and (error := record.exc_info[1]) is not None:
+        return f"{message}\n{redacted_traceback(error)}"
     if record.exc_info:
         message = f"{message}\n{logging.Formatter().formatException(record.exc_info)}"
     return message

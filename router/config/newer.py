@@ -9,18 +9,27 @@ from __future__ import annotations
 
 from typing import Final
 
+from router.config.kinds import Integer
 from router.config.pending import NOT_NEEDED, Pending, harmless, refuses
 
-ALIASES: Final = {
+ALIASES_74: Final = {
     "aof-rewrite-cpulist": "aof_rewrite_cpulist",
     "bgsave-cpulist": "bgsave_cpulist",
     "bio-cpulist": "bio_cpulist",
+    "server-cpulist": "server_cpulist",
+}
+"""The aliases that CONFIG GET patterns match from Redis 7.4 on."""
+
+KINDS_74: Final = {"maxmemory-samples": Integer(1, 64)}
+"""Narrower ranges of Redis 7.4. Only CONFIG SET enforces them, so older files still load."""
+
+ALIASES: Final = {
+    **ALIASES_74,
     "commandlog-execution-slower-than": "slowlog-log-slower-than",
     "commandlog-slow-execution-max-len": "slowlog-max-len",
     "lua-enable-insecure-api": "lua-enable-deprecated-api",
     "primaryauth": "masterauth",
     "primaryuser": "masteruser",
-    "server-cpulist": "server_cpulist",
 }
 
 SUBSTITUTES: Final = {

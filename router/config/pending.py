@@ -45,7 +45,6 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "sentinel": refuses("only valid with shardis-sentinel or --sentinel"),
     "cluster-databases": refuses("cluster mode supports only one database"),
     # Without effect
-    "hide-user-data-from-log": harmless(SO_FAR),
     "max-new-connections-per-cycle": harmless(NOT_NEEDED),
     "max-new-tls-connections-per-cycle": harmless(NOT_NEEDED),
     "active-defrag-cycle-max": harmless(NOT_NEEDED),

@@ -11,6 +11,7 @@ from protocol.cluster_mode import is_cluster_node
 from protocol.errors import LOADING
 from protocol.modules import MODULES
 from protocol.patterns import glob_match
+from protocol.version import REPORTED
 from router.config.directives import (
     BY_NAME,
     DIRECTIVES,
@@ -23,7 +24,7 @@ from router.config.directives import (
 )
 from router.config.key_groups import IN_CLUSTER_MODE, configured_groups
 from router.config.kinds import Directory, Rewritten, ValueRefused
-from router.config.newer import SEARCH_SETTINGS, SUBSTITUTES, WITHOUT_EFFECT
+from router.config.newer import ALIASES_74, KINDS_74, SEARCH_SETTINGS, SUBSTITUTES, WITHOUT_EFFECT
 from router.config.pending import NOT_ACTED_ON
 from router.config.reader import read_lines
 from router.config.rewriter import rewrite_file
@@ -192,12 +193,14 @@ class Config:
         """
         found: dict[bytes, bytes] = {}
         known: set[bytes] = set()
+        aliases = ALIASES_74 if REPORTED.has_74 else {}
+        listed = BY_NAME | {alias: BY_NAME[name] for alias, name in aliases.items()}
         for pattern in patterns:
             pattern = pattern.partition(b"\0")[0] if b"\0" in pattern else pattern
             if any(sign in pattern for sign in (b"*", b"?", b"[")):
                 hits = [
-                    (name.encode(), name)
-                    for name, directive in BY_NAME.items()
+                    (name.encode(), directive.name)
+                    for name, directive in listed.items()
                     if Mark.HIDDEN not in directive.marks
                     and glob_match(pattern, name.encode(), nocase=True)
                 ]
@@ -211,12 +214,17 @@ class Config:
         return found
 
     def prepare(
-        self, pairs: Sequence[tuple[bytes, bytes]], local: bool = False, loading: bool = False
+        self,
+        pairs: Sequence[tuple[bytes, bytes]],
+        local: bool = False,
+        loading: bool = False,
+        *,
+        upgrading: bool = False,
     ) -> dict[str, Any]:
         """Check all pairs of a CONFIG SET; the new values by directive. Raises SetError.
 
         `local` says that the client is on this machine, for protected directives; `loading` that
-        the server does not have all its data yet.
+        the server does not have all its data yet; `upgrading` that an older server had the values.
         """
         allowed = self["enable-protected-configs"]
         protected = (
@@ -248,6 +256,8 @@ class Config:
         changes: dict[str, Any] = {}
         for name, (directive, text) in chosen.items():
             kind = directive.kind
+            if name in KINDS_74 and REPORTED.has_74 and not upgrading and text != self.show(name):
+                kind = KINDS_74[name]
             # Unlike a file's, these words are simply what is between spaces.
             arguments = (text.split(" ") if text else []) if kind.several else [text]
             present = changes.get(directive.name, self.values[directive.name])

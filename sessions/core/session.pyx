@@ -3,6 +3,7 @@
 import logging
 from collections import deque
 
+from actors.system.redaction import redacted
 from protocol.errors import INTERNAL_ERROR, CommandError
 from protocol.version import REPORTED
 from sessions.stats.disconnections import DISCONNECTIONS
@@ -140,7 +141,7 @@ cdef class Session(ClientPushes):
             )
             logger.warning(
                 "Closing client that reached max query buffer length: %s (qbuf initial bytes: %s)",
-                self.description(), ascii(begin)[1:],
+                self.description(), redacted(ascii(begin)[1:]),
             )
             DISCONNECTIONS["query_limit_disconnections"] += 1
             self.abort()

@@ -1,6 +1,7 @@
 """Native handlers of the commands that read and acknowledge stream entries."""
 
 from protocol.errors import SYNTAX, CommandError
+from protocol.version import REPORTED
 from shards.commands.stream import NEW_WITHOUT_GROUP, no_group
 from shards.commands.stream_claims import watch
 from shards.views.stream_search import idlest
@@ -291,7 +292,7 @@ cdef int64_t deliver_idle(Shard *shard, Source *source, list idle, Buffer *out) 
 
 
 cdef uint64_t deliver_new(Shard *shard, const Reading *reading, Source *source, uint64_t count,
-                          Buffer *out) noexcept nogil:
+                          Buffer *out) noexcept:
     cdef StreamCursor entry
     cdef uint64_t sent = 0
     cdef Id low = source.group.last_id
@@ -307,7 +308,7 @@ cdef uint64_t deliver_new(Shard *shard, const Reading *reading, Source *source, 
         if not reading.no_ack:
             claim(shard, source, entry.id, 1)
         sent += 1
-    if reading.no_ack and shard_logs(shard):
+    if shard_logs(shard) and (reading.no_ack or REPORTED.has_74):   # XCLAIM lacks entries-read
         shard_log(shard, 7, b"XGROUP", 6)
         log_argument(shard.store, b"SETID", 5)
         log_group(shard, source)

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+from actors.system.redaction import redacted
 from persistence.aof import manifest as manifests
 from persistence.aof.manifest import Manifest, ManifestError, Part
 from persistence.aof.scanned import BAD_FORMAT, NOT_LAST, UNEXPECTED_END
@@ -218,7 +219,7 @@ class LogLoading:
                 "%d commands in %s failed during replay. First error: %s",
                 replay.errors,
                 part.name,
-                (replay.first_error or b"").decode(errors="replace"),
+                redacted((replay.first_error or b"").decode(errors="replace")),
             )
 
     async def _pause(self, data: mmap.mmap, position: int) -> None:

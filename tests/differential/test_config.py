@@ -85,6 +85,11 @@ def all_acted_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("router.config.values.NOT_ACTED_ON", {})
 
 
+@pytest.fixture
+def like_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("protocol.version.REPORTED.has_74", False)
+
+
 def shown_by(client: RespClient, pattern: str) -> dict[bytes, bytes]:
     return dict(pairs_of(client.call("CONFIG", "GET", pattern)))
 
@@ -97,6 +102,7 @@ def pairs_of(reply: bytes) -> list[tuple[bytes, bytes]]:
     return sorted(zip(words[::2], words[1::2], strict=True))
 
 
+@pytest.mark.usefixtures("like_the_oracle")
 def test_config_get_lists_the_same_names_with_the_same_defaults() -> None:
     oracle = Oracle()  # of its own: other tests change settings
     oracle.start()
@@ -130,7 +136,7 @@ def test_hidden_directives_are_shown_by_their_name_only(oracle: Oracle) -> None:
         assert shown_by(client, "watchdog-period") == {b"watchdog-period": b"0"}
 
 
-@pytest.mark.usefixtures("all_acted_on")
+@pytest.mark.usefixtures("all_acted_on", "like_the_oracle")
 def test_config_set_answers_the_same_for_every_directive_and_value(alone: Oracle) -> None:
     differences = []
     config = as_the_oracle()

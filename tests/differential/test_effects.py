@@ -542,6 +542,11 @@ flushall
 """
 
 
+@pytest.fixture(autouse=True)
+def like_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("protocol.version.REPORTED.has_74", False)
+
+
 def test_the_effects_of_a_script_are_those_of_redis(
     witness: Witness, oracle_server: Oracle
 ) -> None:
@@ -580,9 +585,8 @@ def test_the_effects_of_commands_are_those_of_redis(
 
 @pytest.mark.parametrize("family", mutations.FAMILIES)
 def test_damaged_calls_have_the_replies_and_effects_of_redis(
-    witness: Witness, oracle_server: Oracle, family: str, monkeypatch: pytest.MonkeyPatch
+    witness: Witness, oracle_server: Oracle, family: str
 ) -> None:
-    monkeypatch.setattr("protocol.version.REPORTED.has_74", False)  # like the oracle
     seed = os.environ.get("SHARDIS_SEED", family)
     calls = filter(is_for_a_shard, mutations.mutated(mutations.FAMILIES[family], seed, 1500))
     found = compare(witness, oracle_server, [(b"SELECT", b"0"), (b"FLUSHALL",), *calls])

@@ -6,8 +6,9 @@ from itertools import product
 
 import pytest
 
+from tests.support.replicas import await_sync, call, follow
 from tests.support.resp_client import parse
-from tests.support.servers import Configuration
+from tests.support.servers import Configuration, Oracle
 
 
 @pytest.fixture(params=["7.2", "default"])
@@ -73,8 +74,8 @@ def test_transactions_when_memory_is_full(servers):
     for block in ("GET a", "GET a;GET b;PING", "MGET a b;DBSIZE", "DEL a;DEL b", "GET c;SET a 1"):
         lines += "MULTI", *block.split(";"), "EXEC"
     commands = [line.split() for line in lines]
-    for keys, call in product(("a", "ab"), ("'GET', 'c'", "'SET', 'a', 1")):
-        script = "EVAL", f"return redis.pcall({call})", len(keys), *keys
+    for keys, args in product(("a", "ab"), ("'GET', 'c'", "'SET', 'a', 1")):
+        script = "EVAL", f"return redis.pcall({args})", len(keys), *keys
         commands += ["MULTI"], script, ["EXEC"]
     assert_same(servers, [*commands, ["CONFIG", "SET", "maxmemory", 0]])
 
@@ -97,3 +98,25 @@ def test_acl_load_keeps_the_clients_of_remaining_users(tmp_path, own_server):
         assert same.pipeline([("ACL", "LOAD"), ("GET", "b")]) == [b"+OK\r\n", b"$-1\r\n"]
         assert changed.call("GET", "b").startswith(b"-NOPERM")
         assert removed.read_to_end() == subscriber.read_to_end() == b""
+
+
+def test_directives(servers):
+    commands = [("CONFIG", "SET", "maxmemory-samples", count) for count in (0, 64, 65, 5)]
+    for name in ("server", "bio", "bgsave", "aof?rewrite"):
+        commands += [("CONFIG", "GET", f"{name}{sign}cpu*") for sign in "-_"]
+    assert_same(servers, commands)
+
+
+def test_a_redis_replica_gets_entries_read(own_server):
+    primary, replica = own_server(extra=("--repl-diskless-sync-delay", "0")), Oracle()
+    replica.start()
+    try:
+        follow(replica, primary)
+        call(primary, "XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+        for number in (1, 2, 3):
+            call(primary, "XADD", "s", number, "f", "v")
+        call(primary, "XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "STREAMS", "s", ">")
+        await_sync(primary, replica)
+        assert b"entries-read\r\n:2\r\n" in call(replica, "XINFO", "GROUPS", "s")
+    finally:
+        replica.kill()

@@ -74,7 +74,7 @@ class RuntimeState:
                 kept.append((bytes_of(name), bytes_of(current)))
                 logger.info("Upgrade: keeping the runtime value of %s", name)
         try:
-            config.commit(config.prepare(kept))
+            config.commit(config.prepare(kept, upgrading=True))
         except SetError as error:
             raise UpgradeError(f"the new version rejects a runtime setting: {error}") from None
         resolve_sizing(config)

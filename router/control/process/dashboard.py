@@ -42,6 +42,7 @@ TOLD: Final = ANEW | {
     "syslog-ident",
     "syslog-facility",
     "loglevel",
+    "hide-user-data-from-log",
     "set-proc-title",
 }
 """The directives that it is told."""

@@ -138,10 +138,10 @@ def test_directives_without_effect_are_listed() -> None:
     assert config.accepted == ["activerehashing"]
 
 
-def test_hide_user_data_from_log_is_listed_as_without_effect() -> None:
+def test_hide_user_data_from_log_is_not_listed_as_without_effect() -> None:
     config = Config()
     config.load("hide-user-data-from-log yes")
-    assert config.accepted == ["hide-user-data-from-log"]
+    assert config.accepted == []
 
 
 def test_get_matches_several_patterns_and_keeps_the_clients_spelling() -> None:
@@ -155,7 +155,7 @@ def test_get_matches_several_patterns_and_keeps_the_clients_spelling() -> None:
         b"appendonly": b"no",
     }
     hidden = sum(Mark.HIDDEN in directive.marks for directive in BY_NAME.values())
-    assert len(config.matching([b"*"])) == len(BY_NAME) - hidden
+    assert len(config.matching([b"*"])) == len(BY_NAME) - hidden + 4  # the cpulist aliases
 
 
 @pytest.mark.parametrize(
@@ -611,3 +611,13 @@ def test_processes_that_share_processors_run_in_batches(
     config = read_command_line(["--shards", "2", "--io-workers", "1"])
     assert config["sched-batch"] == batch
     assert read_command_line(["--sched-batch", "no"])["sched-batch"] == "no"
+
+
+def test_files_and_upgrades_keep_more_than_64_samples() -> None:
+    config = Config()
+    config.load("maxmemory-samples 100")
+    assert config.prepare([(b"maxmemory-samples", b"100")]) == {"maxmemory-samples": 100}
+    pairs = [(b"maxmemory-samples", b"65")]
+    assert config.prepare(pairs, upgrading=True) == {"maxmemory-samples": 65}
+    with pytest.raises(SetError, match="between 1 and 64"):
+        config.prepare(pairs)

@@ -241,6 +241,7 @@ def test_deliveries_are_logged_as_claims() -> None:
     options = (b"TIME", now, b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"1-1")
     assert shard.told("XREADGROUP GROUP g c COUNT 1 STREAMS s >") == [
         (b"XCLAIM", b"s", b"g", b"c", b"0", b"1-1", *options),
+        (b"XGROUP", b"SETID", b"s", b"g", b"1-1", b"ENTRIESREAD", b"1"),
         (b"xgroup-createconsumer", 1),
         UNNAMED_CHANGE,
     ]
