@@ -11,11 +11,10 @@ from __future__ import annotations
 import argparse
 import statistics
 import sys
-import time
 from pathlib import Path
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
-from bench.macro import load, process
+from bench.macro import load, process, snapshots
 from bench.macro.cases import encode
 from bench.macro.persistence import ask
 from bench.macro.servers import ROOT, Server, ServerFailed, start_redis, start_shardis
@@ -24,7 +23,6 @@ OPTIONS: Final = ("--appendonly", "yes", "--auto-aof-rewrite-percentage", "0")
 PIPELINE: Final = 1000
 EXTRA_MB_MAX: Final = 64
 TIME_RATIO_MAX: Final = 1.5
-POLL_SECONDS: Final = 0.02
 
 
 class Restart(NamedTuple):
@@ -35,15 +33,7 @@ class Restart(NamedTuple):
 
 
 def restart(server: Server) -> Restart:
-    child = server.children.pop()
-    child.terminate()
-    child.wait()
-    began = time.monotonic()
-    server.launch(*cast("list[str]", child.args))
-    server.wait_ready(expected=b"")
-    while not ask(server, "DBSIZE").startswith(b":"):
-        time.sleep(POLL_SECONDS)
-    seconds = time.monotonic() - began
+    seconds = snapshots.restart(server)
     pids = sorted(process.tree(server.roots[0]))
     total = process.cpu_seconds(server.roots)
     children = [process.cpu_seconds([pid]) for pid in pids if pid != server.roots[0]]

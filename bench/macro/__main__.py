@@ -6,6 +6,7 @@ python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeli
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
 python -m bench.macro --scenario shapes      more workers and shards, in processor time
 python -m bench.macro --scenario scaling     throughput by CPU count, measured or projected
+python -m bench.macro --scenario snapshots   SAVE and restart with ten million keys
 python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
 python -m bench.macro --scenario types       hot commands of every data type, depth by depth
@@ -52,6 +53,7 @@ from bench.macro import (
     machine,
     overview,
     persistence,
+    precision,
     publish,
     pubsub,
     report,
@@ -59,6 +61,7 @@ from bench.macro import (
     scaling,
     scenarios,
     shapes,
+    snapshots,
     sweep,
     transactions,
     types,
@@ -69,6 +72,7 @@ from bench.macro.cases import Case
 from bench.macro.every_command import COMMANDS
 from bench.macro.servers import (
     DEFAULT,
+    NEWEST,
     OPT_IN,
     OVERVIEW,
     SHAPES,
@@ -99,6 +103,7 @@ SURVEYS = {
     "always": persistence.logged("always"),
 }
 RATES = {"transactions": transactions.RATES, "pubsub": pubsub.RATES}
+INTERLEAVED = {"shapes": shapes.shapes, "snapshots": snapshots.snapshots}
 PLAIN = {
     "memory": scenarios.memory,
     "startup": scenarios.startup,
@@ -114,7 +119,8 @@ PLAIN = {
 RESULTS = machine.ROOT / "build" / "bench"
 # Scenario -> rounds, seconds of a run, depths: what they are unless the command line says more.
 SCENARIOS: dict[str, tuple[int, float, str]] = {
-    "overview": (3, 0.6, ""),
+    "overview": (6, 0.5, ""),
+    "snapshots": (3, 0.0, ""),
     "scaling": (3, 1.0, ""),
     "throughput": (7, 1.5, "1,16,50"),
     "keys10m": (7, 1.5, "1,16,50"),
@@ -187,15 +193,18 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     trees = of_tree(chosen.tree.resolve()) if chosen.tree else ()
     known = {variant.name: variant for variant in (*STANDARD, *OPT_IN, *OVERVIEW, *trees)}
     names = [variant.name for variant in STANDARD]
-    baseline = sweep.REFERENCE if chosen.scenario == "commands" else BASELINE
-    if chosen.scenario == "commands":
+    baseline = NEWEST if chosen.scenario in ("overview", "commands", "snapshots") else BASELINE
+    if chosen.scenario in ("commands", "snapshots"):
         names = [baseline, DEFAULT]
     elif chosen.scenario == "overview":
-        names = [BASELINE, *(variant.name for variant in OVERVIEW)]
-        for release in ("redis8", "valkey9"):
+        names = [variant.name for variant in OVERVIEW]
+        for release in (NEWEST, "valkey9"):
             if oracles.find(release) is None:
-                names.remove(release)
+                names = [name for name in names if not name.startswith(release)]
                 scenarios.say(oracles.advice(release))
+        if NEWEST not in names:
+            baseline = BASELINE
+            names.insert(0, baseline)
     elif chosen.scenario in ("types-memory", *CASES):
         names = [BASELINE, TWO_SHARDS if chosen.scenario == "several" else ENDPOINT]
         if chosen.scenario == "scripts":
@@ -236,7 +245,7 @@ def select_cases(chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[
 
 def measure(chosen: argparse.Namespace) -> dict[str, Any]:
     variants = [] if chosen.scenario == "scaling" else select(chosen)  # it chooses by the machine
-    loaded = 10_000_000 if chosen.scenario == "keys10m" else 0
+    loaded = 10_000_000 if chosen.scenario in ("keys10m", "snapshots") else 0
     keys = chosen.keys or loaded or 100_000
     rounds, seconds, depths = SCENARIOS[chosen.scenario]
     if chosen.quick:
@@ -251,6 +260,7 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         memory_keys=chosen.memory_keys,
         starts=chosen.starts,
         idle_seconds=chosen.idle_seconds,
+        rounds_max=precision.ROUNDS_MAX if chosen.publish else 0,
     )
     facts = machine.describe()
     if chosen.publish and (facts["dirty"] or chosen.rows or chosen.cases):
@@ -281,9 +291,7 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
     if chosen.scenario in RATES:
         rates = select_cases(chosen, RATES[chosen.scenario])
         return {**result, **transactions.transactions(variants, options, rates)}
-    if chosen.scenario == "shapes":
-        return {**result, **shapes.shapes(variants, options)}
-    return {**result, **scenarios.throughput(variants, options)}
+    return {**result, **INTERLEAVED.get(chosen.scenario, scenarios.throughput)(variants, options)}
 
 
 def save(result: dict[str, Any]) -> Path:

@@ -14,10 +14,10 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-from bench.macro import load, process, scenarios
+from bench.macro import load, precision, process, scenarios
 from bench.macro.cases import encode
 from bench.macro.scenarios import Options, say
-from bench.macro.servers import AOF_SUFFIX, Server, ServerFailed, Variant, compiled
+from bench.macro.servers import AOF_SUFFIX, DEFAULT, NEWEST, Server, ServerFailed, Variant, compiled
 from bench.macro.workloads import VALUE, Workload
 from scripts import oracles
 
@@ -34,15 +34,19 @@ def overview(
 ) -> dict[str, Any]:
     """Run the workloads in interleaved rounds, then measure memory and startup."""
     order = random.Random(options.seed)
-    samples = []
+    samples: list[dict[str, Any]] = []
     with tempfile.TemporaryDirectory() as folder, scenarios.session() as session:
         generator = compiled("scripted_load.c", Path(folder))
         for variant in variants:
             session.start(variant)
-        labels = {name: _label(name, server) for name, server in session.servers.items()}
-        for number in range(options.rounds):
+        labels = {name: label(name, server) for name, server in session.servers.items()}
+        for number in range(max(options.rounds, options.rounds_max)):
             for workload in workloads:
-                say(f"round {number + 1} of {options.rounds}: {workload.name}")
+                if number >= options.rounds and (
+                    session.failed or margin(samples, workload.name) <= precision.MARGIN_MAX
+                ):
+                    continue
+                say(f"round {number + 1}: {workload.name}")
                 for name in order.sample(list(session.servers), len(session.servers)):
                     server = session.servers[name]
                     sample = session.attempt(name, measure, generator, server, workload, options)
@@ -59,6 +63,24 @@ def overview(
         "startup": startup["rows"],
         "failed": session.failed | memory["failed"] | startup["failed"],
     }
+
+
+def values(samples: Sequence[dict[str, Any]], row: str, workload: str, field: str) -> list[float]:
+    """One value per round, in order."""
+    return [
+        sample[field]
+        for sample in samples
+        if (sample["row"], sample["workload"]) == (row, workload) and field in sample
+    ]
+
+
+def margin(samples: Sequence[dict[str, Any]], workload: str) -> float:
+    """The larger margin of error of a workload's throughput ratios, with and without the AOF."""
+    rates = partial(values, samples, workload=workload, field="rate")
+    return max(
+        precision.margin(rates(DEFAULT + suffix), rates(NEWEST + suffix))
+        for suffix in ("", AOF_SUFFIX)
+    )
 
 
 def measure(
@@ -146,7 +168,7 @@ def _cpu_by_role(server: Server) -> dict[str, float]:
     return {f"{role}_us": used * 1e6 for role, used in seconds.items()}
 
 
-def _label(name: str, server: Server) -> str:
+def label(name: str, server: Server) -> str:
     """A column heading that says what actually ran: the version, or the process counts."""
     name = name.removesuffix(AOF_SUFFIX)
     counts = Counter(_roles(server).values())

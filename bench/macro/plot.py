@@ -11,6 +11,7 @@ COLOURS = ("#0072b2", "#d55e00", "#555555", "#009e73", "#cc79a7")
 WIDTH, HEIGHT = 320, 300  # of one panel
 LEFT, RIGHT, TOP, BOTTOM = 55, 295, 40, 220
 GRID_LINES_MAX = 5
+COLUMNS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,18 +29,20 @@ class Panel:
 
 
 def svg(panels: Sequence[Panel], x_label: str) -> str:
-    """Panels side by side, above the legend of the first."""
+    """Rows of panels, above the legend of the first."""
     legend = panels[0].lines
-    width = WIDTH * max(len(panels), len(legend))
+    width = WIDTH * max(min(len(panels), COLUMNS), len(legend))
+    height = HEIGHT * len(panels[::COLUMNS])
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}" '
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
         'font-family="sans-serif" font-size="12">',
         '<rect width="100%" height="100%" fill="white"/>',
     ]
     for index, panel in enumerate(panels):
-        parts += [f'<g transform="translate({index * WIDTH})">', *_panel(panel, x_label), "</g>"]
+        x, y = index % COLUMNS * WIDTH, index // COLUMNS * HEIGHT
+        parts += [f'<g transform="translate({x} {y})">', *_panel(panel, x_label), "</g>"]
     for index, line in enumerate(legend):
-        x, y = index * WIDTH + 20, HEIGHT - 16
+        x, y = index * WIDTH + 20, height - 16
         parts.append(_stroke([(x, y), (x + 24, y)], COLOURS[index], dashed=line.dashed))
         parts.append(_text(x + 30, y + 4, line.label, "start"))
     return "\n".join([*parts, "</svg>\n"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections import defaultdict
 from pathlib import Path
@@ -60,6 +61,12 @@ def own_cpu_seconds(pid: int) -> float:
 def cpu_seconds(roots: list[int]) -> float:
     """User and system time of the trees, every thread included."""
     return sum(own_cpu_seconds(pid) for root in roots for pid in tree(root))
+
+
+def reaped_cpu_seconds(roots: list[int]) -> float:
+    """User and system time of the children that have exited from the trees."""
+    stats = filter(None, (_stat(pid) for root in roots for pid in tree(root)))
+    return sum(int(fields[13]) + int(fields[14]) for fields in stats) / os.sysconf("SC_CLK_TCK")
 
 
 def _sum_kib(roots: list[int], file: str, field: str) -> int:

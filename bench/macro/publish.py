@@ -6,38 +6,55 @@ import json
 from pathlib import Path
 from typing import Any
 
-from bench.macro import report, report_scaling, sweep
+from bench.macro import overview, precision, report, report_scaling, snapshots, sweep
 from bench.macro.report_overview import Overview
 
 RESULT = Path("bench/results/overview.json")
 PLOT = Path("docs/scaling.svg")
-PARTS = {"scaling": "scaling", "commands": "sweep"}  # scenario -> its key in the result
+# Scenario -> its key in the result.
+PARTS = {"scaling": "scaling", "commands": "sweep", "snapshots": "snapshots"}
 BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
+HEADLINE = "<!-- headline:begin -->\n", "\n<!-- headline:end -->"
 
 
 def pages(root: Path) -> dict[Path, str]:
     """Return the text that each page must have to match the published result."""
-    summary = details = "No results are published for this version. Run `make bench`."
+    headline = summary = details = "No results are published for this version. Run `make bench`."
     texts = {}
     if (root / RESULT).exists():
         result = json.loads((root / RESULT).read_text())
         summary, details = Overview(result).summary(), report.render(result).strip()
+        headline = Overview(result).headline()
         if "scaling" in result:
             texts[root / PLOT] = report_scaling.Report(result["scaling"]).svg()
             details += f"\n\n![Throughput by CPU count]({PLOT.name})"
+        if "snapshots" in result:
+            details += f"\n\n### Saving and restarting\n\n{snapshots.markdown(result['snapshots'])}"
         if "sweep" in result:
             details += f"\n\n### Slowest commands\n\n{sweep.slowest(result['sweep'])}"
     for path, block in ((root / "README.md", summary), (root / "docs/benchmarks.md", details)):
-        text = path.read_text()
-        texts[path] = f"{text[: text.index(BEGIN)]}{BEGIN}\n{block}\n{text[text.index(END) :]}"
+        texts[path] = _replaced(path.read_text(), BEGIN, END, block)
+        if HEADLINE[0] in texts[path]:
+            texts[path] = _replaced(texts[path], *HEADLINE, headline)
     return texts
+
+
+def _replaced(text: str, begin: str, end: str, block: str) -> str:
+    return f"{text[: text.index(begin)]}{begin}\n{block}\n{text[text.index(end) :]}"
+
+
+def _imprecise(result: dict[str, Any]) -> list[str]:
+    if result["scenario"] == "snapshots":
+        return snapshots.imprecise(result["snapshots"])
+    names = result["workloads"] if result["scenario"] == "overview" else ()
+    return [one for one in names if overview.margin(result["samples"], one) > precision.MARGIN_MAX]
 
 
 def publish(result: dict[str, Any], root: Path) -> None:
     """Replace the published result and update the pages. Exits if the run is unsuitable.
 
-    A run of the scaling or commands scenario replaces only that part. The overview keeps the
-    command sweep, which names its own commit.
+    A run of a scenario in PARTS replaces only that part. The overview keeps the parts that it does
+    not measure, which name their own commits.
     """
     old = json.loads((root / RESULT).read_text()) if (root / RESULT).exists() else {}
     part = PARTS.get(result["scenario"]) if old else None
@@ -47,10 +64,15 @@ def publish(result: dict[str, Any], root: Path) -> None:
         raise SystemExit(f"Not published: {', '.join(result['failed'])} failed.")
     if result["machine"]["dirty"]:
         raise SystemExit("Not published: the tree had uncommitted changes.")
+    if noisy := _imprecise(result):
+        raise SystemExit(
+            f"Not published: the margin of error exceeds {precision.MARGIN_MAX:.0%} for "
+            f"{', '.join(noisy)}. Use a quieter machine, or more --seconds."
+        )
     if part is not None:
         result = old | {part: result[part]}
-    elif "sweep" in old:
-        result = result | {"sweep": old["sweep"]}
+    else:
+        result = result | {key: old[key] for key in PARTS.values() if key in old.keys() - result}
     (root / RESULT).parent.mkdir(parents=True, exist_ok=True)
     (root / RESULT).write_text(json.dumps(result, indent=1) + "\n")
     for path, text in pages(root).items():

@@ -11,6 +11,7 @@ from bench.macro import (
     report_scaling,
     report_types,
     shapes,
+    snapshots,
     sweep,
     transactions,
     under_move,
@@ -22,13 +23,15 @@ from bench.macro.throughput import TESTS, Throughput, table
 
 
 def _head(result: dict[str, Any]) -> str:
-    if result["scenario"] == "commands":
+    if result["scenario"] in ("commands", "snapshots"):
         return ""
     machine = result["machine"]
     options = result["options"]
     lines = [
         f"Machine: {machine['cpu']}, {machine['cores']} cores, {machine['memory_gib']} GiB, "
-        f"Linux {machine['kernel']}, Python {machine['python']}. {machine['redis']}.",
+        f"Linux {machine['kernel']}, Python {machine['python']}."
+        + f" {machine['redis']}."
+        * (BASELINE in result["rows"]),
         f"Commit {machine['commit']}{' with uncommitted changes' if machine['dirty'] else ''}, "
         f"{machine['time']}.",
     ]
@@ -106,6 +109,7 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "overview": lambda result: Overview(result).details(),
     "types": report_types.types,
     "commands": sweep.render,
+    "snapshots": lambda result: snapshots.markdown(result["snapshots"]),
     "bigzset": report_types.big_zset,
     "several": report_types.several_keys,
     "scripts": report_types.scripts,

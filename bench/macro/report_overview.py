@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from statistics import median
+from collections.abc import Callable, Sequence
+from statistics import geometric_mean, median
 from typing import Any, Final
 
-from bench.macro import report_scaling
+from bench.macro import overview, report_scaling, snapshots
 from bench.macro.load import CLIENTS
 from bench.macro.scenarios import MEMORY_VALUE_BYTES
-from bench.macro.servers import AOF_SUFFIX, DEFAULT
-from bench.macro.targets import BASELINE
+from bench.macro.servers import AOF_SUFFIX, DEFAULT, NEWEST
 from bench.macro.throughput import table
 
-HEADLINES: Final = ("cache", "cache-p16", "limiter-lua", "x-mget10", "x-rename", "x-lua-queue")
-"""Typical, best and worst cases. The "x-" ones use too many keys to be co-located."""
+HEADLINE: Final = "cache-p16"
+RATIOS: Final = {
+    "Throughput": ("rate", ""),
+    "CPU time": ("total_us", ""),
+    "Throughput with AOF": ("rate", AOF_SUFFIX),
+}
 
 
 class Overview:
@@ -32,9 +35,11 @@ class Overview:
         options = self.result["options"]
         operations = (f"| {name} | {about} |" for name, about in self.result["workloads"].items())
         parts = [
-            f"{CLIENTS} clients, {options['keys']:,} keys, medians of {options['rounds']} rounds "
-            f"of {options['seconds']} s (seed {options['seed']}).",
+            f"{CLIENTS} clients, {options['keys']:,} keys, geometric means of at least "
+            f"{options['rounds']} rounds of {options['seconds']} s (seed {options['seed']}).",
             "\n".join(["| Workload | One operation |", "| --- | --- |", *operations]),
+            "### Ratios to Redis 8",
+            self._all_ratios(),
             "### Throughput without persistence",
             self._by_workload(self.in_memory, self._throughput),
             "### Throughput with the AOF",
@@ -54,37 +59,69 @@ class Overview:
             ]
         return "\n\n".join(parts)
 
+    def headline(self) -> str:
+        """The README's first figures: what shardis does best, and the mean of all workloads."""
+        machine, names = self.result["machine"], list(self.result["workloads"])
+        pair, rows = (NEWEST, DEFAULT), []
+        if part := self.result.get("snapshots"):
+            titles = {"save": f"`SAVE` of {part['keys']:,} small keys", "restart": "Restart"}
+            for field, title in titles.items():
+                rows.append([title, *(f"{snapshots.mean(part, row, field):.1f} s" for row in pair)])
+        if HEADLINE in names:
+            rates = (geometric_mean(self._values(row, HEADLINE, "rate")) for row in pair)
+            title = "Pipelined pairs of `SET` and `GET` per second"
+            rows.append([title, *(f"{rate / 1000:.0f}k" for rate in rates)])
+        sizes = (self.result["memory"][row]["rss_per_key"] for row in pair)
+        rows.append(["Memory per small key", *(f"{size:.0f} bytes" for size in sizes)])
+        title = f"Relative throughput, mean of [all {len(names)} workloads](#performance)"
+        rows.append([title, "1.00", self._ratio_cells(names)[0]])
+        return table([f"On {machine['cores_allowed']} cores", self.labels[NEWEST], "shardis"], rows)
+
     def summary(self) -> str:
-        """The default configuration relative to Redis, for the headline workloads."""
-        machine = self.result["machine"]
+        """The best, the median and the worst workload relative to Redis, and the mean of all."""
+        machine, about = self.result["machine"], self.result["workloads"]
+        ratios = {name: self._ratio(name, "rate") for name in about}
+        ranked = sorted(about, key=ratios.__getitem__, reverse=True)
+        chosen = {"Best": ranked[0], "Median": ranked[len(ranked) // 2], "Worst": ranked[-1]}
         rows = [
             [
-                "Cross-shard " * name.startswith("x-") + about,
-                self._ratio(name, "rate"),
-                self._ratio(name, "total_us"),
-                self._ratio(name, "rate", AOF_SUFFIX),
+                f"{rank}: {about[name]}" + ", across shards" * name.startswith("x-"),
+                *self._ratio_cells([name]),
             ]
-            for name, about in self.result["workloads"].items()
-            if name in HEADLINES
+            for rank, name in chosen.items()
         ]
+        rows.append([f"**Geometric mean of all {len(about)}**", *self._ratio_cells(ranked)])
         return (
-            f"Ratios of {self.labels[DEFAULT]} to {self.labels[BASELINE]}; the numbers in "
-            f"parentheses are workers + shards.\nMeasured with {CLIENTS} clients on "
+            f"With default settings, shardis is faster than {self.labels[NEWEST]} in "
+            f"{sum(ratio > 1 for ratio in ratios.values())} of {len(about)} workloads. "
+            f"The table shows ratios to Redis,\nmeasured with {CLIENTS} clients on "
             f"{machine['cores_allowed']} cores ({machine['cpu']}), shared with the load generator."
             "\nHigher throughput and lower CPU time are better.\n\n"
-        ) + table(["Workload", "Throughput", "CPU time", "Throughput with AOF"], rows)
+        ) + table(["Workload", *RATIOS], rows)
+
+    def _all_ratios(self) -> str:
+        names, samples = list(self.result["workloads"]), self.result["samples"]
+        rows = []
+        for name in names:
+            margin = overview.margin(samples, name)
+            rows.append([name, *self._ratio_cells([name]), f"{margin:.0%}" if margin < 1 else "-"])
+        rows.append(["**Geometric mean**", *self._ratio_cells(names), ""])
+        return table(["Workload", *RATIOS, "Margin of error"], rows)
 
     def _values(self, row: str, workload: str, field: str) -> list[float]:
-        """One value per round, in order."""
-        return [
-            sample[field]
-            for sample in self.result["samples"]
-            if (sample["row"], sample["workload"]) == (row, workload) and field in sample
-        ]
+        return overview.values(self.result["samples"], row, workload, field)
 
-    def _ratio(self, workload: str, field: str, suffix: str = "") -> str:
-        ours, redis = (self._values(row + suffix, workload, field) for row in (DEFAULT, BASELINE))
-        return f"{median(ours) / median(redis):.2f}" if ours and redis else "-"
+    def _ratio(self, workload: str, field: str, suffix: str = "") -> float:
+        """Of the default configuration to Redis; 0 if either was not measured."""
+        ours, redis = (self._values(row + suffix, workload, field) for row in (DEFAULT, NEWEST))
+        return geometric_mean(ours) / geometric_mean(redis) if ours and redis else 0
+
+    def _ratio_cells(self, workloads: Sequence[str]) -> list[str]:
+        columns = (
+            [ratio for name in workloads if (ratio := self._ratio(name, *figure))]
+            for figure in RATIOS.values()
+        )
+        return [f"{geometric_mean(ratios):.2f}" if ratios else "-" for ratios in columns]
 
     def _by_workload(self, rows: list[str], cell: Callable[[str, str], str]) -> str:
         if not rows:
@@ -97,11 +134,11 @@ class Overview:
             self._values(row, workload, field)
             for field in ("rate", "total_us", "workers_us", "shards_us")
         )
-        text = f"**{median(rate) / 1000:.1f}k**"
+        text = f"**{geometric_mean(rate) / 1000:.1f}k**"
         if total:
-            text += f" {median(total):.1f} µs"
+            text += f" {geometric_mean(total):.1f} µs"
         if workers:
-            text += f" ({median(workers):.1f} + {median(shards):.1f})"
+            text += f" ({geometric_mean(workers):.1f} + {geometric_mean(shards):.1f})"
         return text
 
     def _latency(self, row: str, workload: str) -> str:

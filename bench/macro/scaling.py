@@ -27,10 +27,8 @@ from scripts import oracles
 from shardctl.common.client import Client, Target
 
 REPLICATED = replace(WORKLOADS[0], name="cache-replicated", about="cache, with one replica")
-DEFAULT_CASES = [
-    *(one for one in WORKLOADS if one.name in ("cache", "cache-p16", "x-mget10")),
-    REPLICATED,
-]
+SWEPT = ("cache", "cache-p16", "x-mget10", "x-rename", "x-lua-queue")
+DEFAULT_CASES = [*(one for one in WORKLOADS if one.name in SWEPT), REPLICATED]
 CASES = [*(one for one in WORKLOADS if not one.background), REPLICATED]
 CPU_COUNTS = (2, 4, 8, 16, 32, 64, 128)
 CPUS_ALWAYS_RUN = 32

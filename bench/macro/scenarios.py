@@ -37,6 +37,7 @@ class Options:
     memory_keys: int
     starts: int
     idle_seconds: float
+    rounds_max: int = 0  # imprecise comparisons get extra rounds, up to this total
 
 
 def say(text: str) -> None:

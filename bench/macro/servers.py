@@ -338,17 +338,16 @@ OPT_IN = (
     shardis(8, 8),
 )
 DEFAULT = "shardis-default"
+NEWEST = "redis8"  # what the published ratios refer to
 AOF_SUFFIX = "@aof"
 # A rewrite would outlast its run and compete with the next server for the CPUs.
 AOF = ("--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0")
 OVERVIEW = (
-    Variant("redis8", "Redis 8, no persistence", lambda: start_redis(release="redis8")),
+    Variant(NEWEST, "Redis 8, no persistence", lambda: start_redis(release=NEWEST)),
     Variant("valkey9", "Valkey 9, no persistence", lambda: start_redis(release="valkey9")),
     Variant(DEFAULT, "default process counts, no persistence", lambda: start_shardis(0, 0)),
-    shardis(2, 2),
-    Variant("redis-server@aof", "Redis with the AOF", lambda: start_redis(options=AOF)),
+    Variant(NEWEST + AOF_SUFFIX, "Redis 8 with the AOF", lambda: start_redis((), NEWEST, AOF)),
     Variant(DEFAULT + AOF_SUFFIX, "the default with the AOF", lambda: start_shardis(0, 0, *AOF)),
-    shardis(2, 2, "aof", *AOF),
 )
 SHAPES = ("shardis-1+1", "shardis-2+2", "shardis-4+4", "shardis-8+8")
 

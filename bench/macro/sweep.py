@@ -17,11 +17,11 @@ from typing import Any
 from bench.macro import load, machine, process
 from bench.macro.cases import PLACEHOLDER, Case, Fill, encode, wire
 from bench.macro.scenarios import Options, say, session
-from bench.macro.servers import Server, ServerFailed, Variant, exchange
+from bench.macro.servers import NEWEST, Server, ServerFailed, Variant, exchange
 from bench.macro.throughput import geometric_mean, table
 from protocol.replies import ReplyError, replies
 
-REFERENCE = "redis8"
+REFERENCE = NEWEST
 CONNECTIONS = 8
 PIPELINES_MAX = 200  # in one run
 RECEIVE_BYTES = 1 << 20

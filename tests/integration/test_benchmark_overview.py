@@ -10,10 +10,18 @@ from typing import Any
 
 import pytest
 
-from bench.macro import machine, overview, publish, scaling
+from bench.macro import machine, overview, publish, scaling, snapshots
 from bench.macro.scenarios import Options
-from bench.macro.servers import DEFAULT, Server, ServerFailed, compiled, start_shardis
-from bench.macro.targets import BASELINE
+from bench.macro.servers import (
+    AOF_SUFFIX,
+    DEFAULT,
+    NEWEST,
+    OVERVIEW,
+    Server,
+    ServerFailed,
+    compiled,
+    start_shardis,
+)
 from bench.macro.workloads import WORKLOADS, Workload
 from scripts import oracles
 from tests.unit.bench.test_scaling import SWEPT
@@ -45,7 +53,8 @@ def target() -> Iterator[Server]:
 
 @pytest.fixture
 def result() -> dict[str, Any]:
-    rates = {BASELINE: (4000, 1000, 8000), DEFAULT: (9000, 2000, 1000)}
+    rates = {NEWEST: (4000, 2000, 8000), DEFAULT: (2000, 1050, 3810)}
+    rates |= {NEWEST + AOF_SUFFIX: (4000,) * 3, DEFAULT + AOF_SUFFIX: (1000,) * 3}
     sample = {"workload": "x-mget10", "p50_ms": 1, "p99_ms": 2, "total_us": 5}
     return {
         "scenario": "overview",
@@ -87,7 +96,10 @@ def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_
     publish.publish(result | {"scaling": SWEPT}, tmp_path)
     assert "projected, not measured" in page.read_text()
     assert f"]({publish.PLOT.name})" in page.read_text()
-    assert "| Cross-shard `MGET` | 0.50 | 1.00 | - |" in readme.read_text()
+    assert "| Worst: `MGET`, across shards | 0.50 | 1.00 | 0.25 |" in readme.read_text()
+    assert "| **Geometric mean of all 1** | 0.50 | 1.00 | 0.25 |" in readme.read_text()
+    assert "in 0 of 1 workloads" in readme.read_text()
+    assert "| x-mget10 | 0.50 | 1.00 | 0.25 | 6% |" in page.read_text()
     assert "| x-mget10 | **4.0k** 5.0 µs | **2.0k** 5.0 µs |" in page.read_text()
     for path, text in publish.pages(tmp_path).items():
         assert path.read_text() == text
@@ -130,3 +142,21 @@ def test_an_unsuitable_run_is_not_published(
     with pytest.raises(SystemExit, match="Not published"):
         publish.publish(result | flaw, tmp_path)
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("row", [DEFAULT, DEFAULT + AOF_SUFFIX])
+def test_a_noisy_run_is_not_published(result, row, tmp_path):
+    next(sample for sample in result["samples"] if sample["row"] == row)["rate"] *= 1.2
+    with pytest.raises(SystemExit, match="margin of error exceeds 10% for x-mget10"):
+        publish.publish(result, tmp_path)
+
+
+@pytest.mark.skipif(oracles.find(NEWEST) is None, reason="needs Redis 8")
+def test_snapshots_are_timed_on_both_servers():
+    variants = [variant for variant in OVERVIEW if variant.name in (NEWEST, DEFAULT)]
+    measured = snapshots.snapshots(variants, replace(OPTIONS, rounds=1))
+    assert not measured["failed"]
+    for (sample,) in measured["snapshots"]["rows"].values():
+        assert min(sample[field] for field in snapshots.FIELDS) > 0
+    assert snapshots.imprecise(measured["snapshots"]) == ["save", "restart"]
+    assert "| Restart, s |" in snapshots.markdown(measured["snapshots"])

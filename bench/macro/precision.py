@@ -1,0 +1,20 @@
+"""Decides whether a comparison has run for enough rounds to be published."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from statistics import stdev
+from typing import Final
+
+MARGIN_MAX: Final = 0.1
+ROUNDS_MIN: Final = 3
+ROUNDS_MAX: Final = 40
+
+
+def margin(ours: Sequence[float], theirs: Sequence[float]) -> float:
+    """Two standard errors of the mean ratio of paired rounds, as a fraction of that ratio."""
+    logs = [math.log(one / other) for one, other in zip(ours, theirs, strict=False)]
+    if len(logs) < ROUNDS_MIN:
+        return math.inf
+    return math.expm1(2 * stdev(logs) / math.sqrt(len(logs)))
