@@ -119,7 +119,6 @@ cdef struct Store:
     double expired_stale_percent
     uint64_t changes            # "dirty"
     uint32_t listening          # Listening; 0: no hook of effects is called
-    uint64_t touches  # looks with a trace (LRU, statistics, changes); in debug builds only
     Hooks hooks
     bint no_touch               # this command leaves LRU/LFU alone (CLIENT NO-TOUCH)
     bint quiet                  # expired keys that it meets stay, unseen

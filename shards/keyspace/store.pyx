@@ -395,8 +395,6 @@ cdef void lfu_count(Store *store, Entry *entry) noexcept nogil:
 
 
 cdef void store_touch(Store *store, Entry *entry) noexcept nogil:
-    if DEBUG:
-        store.touches += 1
     if unlikely(store.no_touch):
         return
     if unlikely(store.lfu):
@@ -604,8 +602,6 @@ cdef inline void tell_before(Store *store, const Key *key, uint64_t *bucket) noe
 cdef inline uint64_t *changing_bucket(Store *store, const Key *key) noexcept:
     """live_bucket for whoever changes the key in its place."""
     cdef uint64_t *bucket = live_bucket(store, key)
-    if DEBUG:
-        store.touches += 1
     tell_before(store, key, bucket)
     return bucket
 
@@ -613,8 +609,6 @@ cdef inline uint64_t *changing_bucket(Store *store, const Key *key) noexcept:
 cdef inline uint64_t *replaced_bucket(Store *store, const Key *key) noexcept:
     """live_bucket for whoever gives the key another value."""
     cdef uint64_t *bucket = live_bucket(store, key)
-    if DEBUG:
-        store.touches += 1
     tell_before(store, key, bucket)
     if unlikely(store.listening & LISTEN_REMOVED) and bucket != NULL:
         store.hooks.removed(store.hooks.effects, store, key, bucket_entry(bucket[0]),
@@ -624,8 +618,6 @@ cdef inline uint64_t *replaced_bucket(Store *store, const Key *key) noexcept:
 
 cdef Entry *store_read(Store *store, const Key *key, bint touch) noexcept:
     cdef uint64_t *bucket = visible_bucket(store, key)
-    if DEBUG:
-        store.touches += 1
     if bucket == NULL:
         store.misses += 1
         if unlikely(store.listening & LISTEN_CHANGED):
@@ -639,8 +631,6 @@ cdef Entry *store_read(Store *store, const Key *key, bint touch) noexcept:
 
 cdef Entry *store_look(Store *store, const Key *key) noexcept:
     cdef uint64_t *bucket = visible_bucket(store, key)
-    if DEBUG:
-        store.touches += 1
     if bucket == NULL:
         store.misses += 1
         return NULL
@@ -714,8 +704,6 @@ cdef void remove_entry(Store *store, const Key *key, Entry *entry, RemoveReason 
     cdef int64_t begun = 0
     if unlikely(store.slow_ns) and reason == REMOVED_EXPIRED:
         begun = clock_ns(CLOCK_MONOTONIC)
-    if DEBUG:
-        store.touches += 1
     if unlikely(store.listening):
         tell_removed(store, key, entry, reason)
     if reason == REMOVED_EXPIRED:
@@ -732,8 +720,6 @@ cdef bint store_delete(Store *store, const Key *key) noexcept:
     cdef uint64_t *bucket = live_bucket(store, key)
     if bucket == NULL:
         return False
-    if DEBUG:
-        store.touches += 1
     if unlikely(store.listening):
         tell_removed(store, key, bucket_entry(bucket[0]), REMOVED_DELETED)
     discard(store, key, bucket_entry(bucket[0]), bucket)
@@ -744,8 +730,6 @@ cdef bint store_clear(Store *store, const Key *key) noexcept:
     cdef uint64_t *bucket = find_bucket(store, key)
     if bucket == NULL:
         return False
-    if DEBUG:
-        store.touches += 1
     if unlikely(store.listening):
         tell_removed(store, key, bucket_entry(bucket[0]), REMOVED_DELETED)
     discard(store, key, bucket_entry(bucket[0]), bucket)

@@ -5,7 +5,6 @@ from libc.stdint cimport int64_t
 from shards.keyspace.keyspace cimport Keyspace
 from shards.lane.channels cimport Channels
 from shards.lane.effects cimport Effects
-from shards.lane.handler cimport Block
 from shards.lane.keyspace_events cimport KeyspaceEvents
 
 cdef class Context:
@@ -28,9 +27,7 @@ cdef class Context:
     cdef public object on_flushall  # callable(): FLUSHALL has run; or None
     cdef public object feed         # sessions.feed.Feed: what MONITOR shows of scripts; or None
     cdef public object transaction  # execution.waiting.Transaction of the running command, or None
-    cdef bint may_block                 # there is somebody who can wait
-    cdef Block blocked                  # out: how the command blocks, and
-    cdef list waiting                   # its arguments while it waits, or None: as they came
+    cdef list waiting                   # out: a blocked command's arguments; None: unchanged
     cdef readonly Effects effects
     cdef readonly Channels channels
     cdef readonly KeyspaceEvents keyspace_events

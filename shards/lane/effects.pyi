@@ -43,9 +43,6 @@ class Effects:
     def set_lazy(self, *, expire: bool, eviction: bool, server_del: bool) -> None:
         """Choose which deletions are propagated as UNLINK."""
 
-    def published(self) -> None:
-        """Send the running PUBLISH or SPUBLISH to the replicas."""
-
     def log_expiry_for_excluded(self, database: int, key: bytes) -> None: ...
     def log_mark(self) -> tuple[int, int, int]: ...
     def rewind_log(self, mark: tuple[int, int, int]) -> None:

@@ -668,10 +668,6 @@ cdef class Effects:
             self.listeners.append(listener)
             effects_attach(self.keyspace.store, &listener.native)
 
-    def published(self):
-        """Send the running PUBLISH or SPUBLISH to the replicas."""
-        log_published(self.keyspace.store)
-
     def log_expiry_for_excluded(self, uint32_t database, bytes key not None):
         """Repeat a DEL that `rewind_log` has dropped, for those who get no later command."""
         cdef uint8_t excluded = self.state.excluded

@@ -1,8 +1,7 @@
-"""What a native handler is given and gives back; both lanes' shared native side.
+"""What a native handler is given and what it returns.
 
-A handler has the signature `native_handler` and returns a NativeStatus. One that returns DECLINED
-has touched nothing (neither data, nor LRU or LFU, nor `out`); the Python handler of the same
-command then runs. Handlers create no Python object and call nothing that can raise.
+A handler has the signature `native_handler` and returns a NativeStatus. It calls nothing that can
+raise; context_handler.pxd has the signature for handlers that do.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -28,7 +27,6 @@ cdef struct Argv:
 
 cdef enum NativeStatus:
     NATIVE_DONE = 0
-    NATIVE_DECLINED = 1
     NATIVE_BLOB = 2  # done; `shard.blob` (a reference of ours) follows as a bulk string's payload
     NATIVE_BLOCKS = 3       # nothing is there and nothing was replied: `shard.block` says what for
     NATIVE_ELSEWHERE = 4    # nothing has happened: its worker has to run it (scripts)

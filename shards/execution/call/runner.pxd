@@ -9,7 +9,7 @@ workers, the dispatcher of the shard's port, and commands that run others in tur
                  pause: refuses nothing either, but what reads must not remove what has expired
                  memory: no room for more, and it may need some (memory_limit.pxd)
                  survey: refuses nothing; a few commands after each cron, while somebody asks for them
-    handler      the native one; if it declines or there is none, the Python one
+    handler      the command's only one, native or Python
     figures      calls, time, errors, slow log; not for CALL_INTERNAL
 
 Contract
@@ -83,17 +83,15 @@ cdef class Runner:
     cdef Tracking tracking              # None: nobody can track
     cdef uint64_t tracker               # of the outermost command
     cdef readonly object gate           # sessions.cluster.gate.Gate, with GUARD_CLUSTER
-    cdef uint8_t cluster                # ClusterFlag of the last Python handler's call
     cdef LastUse last_use               # None until `last_used` is first asked
     cdef int64_t script_position        # of the running script, if it has waited for locks; else 0
     cdef Survey survey                  # None: nobody asks for one
     cdef list waiting                   # RAN_BLOCKED: its arguments while it waits; None: as they came
-    cdef native_handler *natives        # owned, by command id; NULL: Python only
+    cdef native_handler *natives        # owned; per command id, a native_handler and a context_handler
     cdef Buffer args                    # for `parse_command`
     cdef Buffer ticket_args             # the same for tickets, which scripts build while they run
     cdef Buffer key_scratch
     cdef uint32_t *key_indexes          # the result of `find_keys`, in `key_scratch`
-    cdef public bint native_lane
     cdef Reply reply                    # of the outermost Python handler
     cdef uint32_t depth                 # of commands that run others
     cdef readonly uint32_t user         # for whom the last Python handler was called
@@ -126,7 +124,6 @@ cdef class Runner:
 
     # Run a command; bits of Ran.
     cdef int run_one(self, Call *call, Buffer *out) except -1
-    cdef void check_declined(self, const Call *call, uint64_t touches, size_t replied) noexcept
     cdef bint refused(self, const Call *call, Buffer *out) except -1
     # Put the argument indexes of a command's keys into `key_indexes`, and return their number.
     cdef uint32_t find_keys(self, uint16_t id, const Argv *argv) noexcept
@@ -140,7 +137,7 @@ cdef class Runner:
     cdef int note_use(self, const Call *call) except -1
     cdef int track(self, const Call *call) except -1
     cdef int refuse_foreign(self, const Call *call, Buffer *out) except -1
-    cdef bint run_python(self, const Call *call, Buffer *out) except -1
+    cdef int run_python(self, const Call *call, Buffer *out) except -1
     cdef int count_error(self, uint16_t id, const char *message, size_t n) except -1
     cdef int note_rejected(self, uint16_t id, const Buffer *reply, size_t start) except -1
     cdef int _count_code(self, const char *message, size_t n) except -1

@@ -508,9 +508,6 @@ cdef class Runner:
             self.shard.blob = NULL
         return ran
 
-    cdef void check_declined(self, const Call *call, uint64_t touches, size_t replied) noexcept:
-        """Unused; it only fills its slot in the method table."""
-
     def run_arguments(self, list args not None, Reply reply not None):
         """Run a command for a Python handler that runs; where and how is that one's. O(the command)
 
@@ -551,7 +548,7 @@ cdef class Runner:
         reply_error(out, PyBytes_AS_STRING(<bytes>INTERNAL_ERROR), PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
         return 0
 
-    cdef bint run_python(self, const Call *call, Buffer *out) except -1:
+    cdef int run_python(self, const Call *call, Buffer *out) except -1:
         cdef Reply reply = self.reply if self.depth == 0 else Reply(2)
         reply.out = out
         reply.resp = call.resp
