@@ -39,9 +39,6 @@ cdef enum RdbType:
 cdef enum:
     RDB_VERSION = 11
     RDB_VERSION_70 = 10         # of Redis 7.0
-    LENGTH_14_BITS = 0x40
-    LENGTH_32_BITS = 0x80
-    LENGTH_64_BITS = 0x81
     STRING_INT8 = 0xC0
     STRING_INT16 = 0xC1
     STRING_INT32 = 0xC2

@@ -26,7 +26,6 @@ Contract
 5. No dict is made for more than 2^32 buckets.
 """
 
-cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from protocol.native cimport prefetch
@@ -164,11 +163,3 @@ cdef inline void dict_prefetch_block(const Dict *dict, uint64_t hash) noexcept n
     cdef const char *block = <const char *>dict_place(dict, dict_bucket(dict, hash))[0]
     prefetch(block)
     prefetch(block + 64)
-
-
-@cython.final
-cdef class NativeDict:
-    cdef Pool pool
-    cdef uint64_t total
-    cdef DictRules rules
-    cdef Dict *dict             # owned

@@ -5,7 +5,6 @@ member of those is told by n + 1 bits of its hash, any other by n bits. A split 
 bucket in turn, full or not; hashes are good, so that no bucket is long for long.
 """
 
-cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
 
@@ -795,8 +794,3 @@ cdef int dict_check(const Dict *dict) except -1:
     require(dict.buckets == 1 or count <= <uint64_t>dict.buckets * dict.rules.grow_at,
             "a dict has not grown")
     return 0
-
-
-@cython.final
-cdef class NativeDict:
-    pass

@@ -18,7 +18,6 @@ Contract
    idtree_footprint is exact and O(1); for freeing on another thread see dict.pxd.
 """
 
-cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from shards.memory.allocation cimport Pool
@@ -127,10 +126,3 @@ cdef inline uint64_t idtree_count(const IdTree *tree) noexcept nogil:
 cdef inline uint64_t idtree_footprint(const IdTree *tree) noexcept nogil:
     """Bytes of memory of its nodes. O(1)."""
     return tree.bytes
-
-
-@cython.final
-cdef class NativeIdTree:
-    cdef Pool pool
-    cdef uint64_t total
-    cdef IdTree tree

@@ -1,6 +1,5 @@
 """The B+-tree of stream ids; contract and layout are in idtree.pxd."""
 
-cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
@@ -390,8 +389,3 @@ cdef int idtree_check(const IdTree *tree) except -1:
     require(count == tree.count, "a tree's count is wrong")
     require(bytes == tree.bytes, "a tree's bytes are counted wrongly")
     return 0
-
-
-@cython.final
-cdef class NativeIdTree:
-    pass

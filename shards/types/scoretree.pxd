@@ -29,7 +29,6 @@ Contract
    half full is joined with a neighbour if both take at most 3/4 of one; an empty one goes.
 """
 
-cimport cython
 from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from protocol.native cimport load64, prefetch, unlikely
@@ -189,13 +188,3 @@ cdef inline bint zcursor_previous(ZsetCursor *cursor) noexcept nogil:
     if cursor.index >= NODES_AHEAD:
         prefetch(page_nodes(cursor.leaf)[cursor.index - NODES_AHEAD])
     return True
-
-
-@cython.final
-cdef class NativeZset:
-    cdef Pool pool
-    cdef uint64_t total
-    cdef DictRules rules
-    cdef Zset *zset             # owned
-
-    cdef Node *node(self, bytes member) noexcept

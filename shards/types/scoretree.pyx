@@ -4,7 +4,6 @@ A search for a place looks at scores alone, by halves and without branches. Memb
 only where scores repeat, and the node that is sought itself is known by its address.
 """
 
-cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
@@ -960,9 +959,3 @@ cdef int zset_check(const Zset *zset) except -1:
     require(checked.count == zset_count(zset), "there are more members than nodes")
     require(checked.bytes == zset.bytes, "the bytes are counted wrongly")
     return 0
-
-
-@cython.final
-cdef class NativeZset:
-    cdef Node *node(self, bytes member) noexcept:
-        return NULL

@@ -107,7 +107,7 @@ def test_extensions_define_nothing_that_only_tests_use() -> None:
         for match in definition.finditer(texts[path])
         if uses[match[1]] == re.findall(r"\w+", match[0]).count(match[1])
     }
-    assert unused <= {"NativeDict", "NativeIdTree", "NativeZset", "live_blocks", "reply_end"}
+    assert unused <= {"live_blocks", "reply_end"}
 
 
 def test_every_module_opens_with_what_it_is_for() -> None:
