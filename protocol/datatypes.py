@@ -25,12 +25,12 @@ class DataTypeInfo:
 
 
 DATA_TYPES: Final = (
-    DataTypeInfo(0, "string", "string", "shards.datatypes.string", length_command="STRLEN"),
-    DataTypeInfo(1, "list", "list", "shards.datatypes.list", length_command="LLEN"),
-    DataTypeInfo(2, "set", "set", "shards.datatypes.set", length_command="SCARD"),
-    DataTypeInfo(3, "zset", "sortedset", "shards.datatypes.zset", length_command="ZCARD"),
-    DataTypeInfo(4, "hash", "hash", "shards.datatypes.hash", length_command="HLEN"),
-    DataTypeInfo(6, "stream", "stream", "shards.datatypes.stream", length_command="XLEN"),
+    DataTypeInfo(0, "string", "string", "shards.type_hooks.string", length_command="STRLEN"),
+    DataTypeInfo(1, "list", "list", "shards.type_hooks.list", length_command="LLEN"),
+    DataTypeInfo(2, "set", "set", "shards.type_hooks.set", length_command="SCARD"),
+    DataTypeInfo(3, "zset", "sortedset", "shards.type_hooks.zset", length_command="ZCARD"),
+    DataTypeInfo(4, "hash", "hash", "shards.type_hooks.hash", length_command="HLEN"),
+    DataTypeInfo(6, "stream", "stream", "shards.type_hooks.stream", length_command="XLEN"),
     DataTypeInfo(8, "ReJSON-RL", "json", "shards.modules.json.datatype", versions=(3, 4)),
     DataTypeInfo(
         9,

@@ -1,7 +1,7 @@
 """The hooks that Redis's six core types have in addition to a DataType's.
 
 Unlike a module type, each has several RDB types of its own, a digest that matches Redis's, and
-commands that build a value piece by piece. They are implemented in shards/datatypes.
+commands that build a value piece by piece. They are implemented in shards/type_hooks.
 
 A string is stored inside its entry, so the keyspace itself frees, copies, encodes and decodes
 strings. The value that their hooks see is a Blob.

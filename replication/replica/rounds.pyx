@@ -10,7 +10,7 @@ from protocol.errors import CommandError
 from protocol.replies import replies
 from replication.replica.parts import APPLIED, APPLY, ORDERED, outcome_of
 from replication.replica.steps import run_step
-from router.worker.transactions import transactions
+from router.worker.transactions import async_transaction
 from router.worker.transactions.merge import integer
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardLost
@@ -26,7 +26,7 @@ from sessions.core.session cimport Session
 ADD_PIECE = b"SHARDIS.ADDPIECE"
 APPLY_PIECES = b"SHARDIS.APPLYPIECES"
 STATS = b"SHARDIS.STATS"
-LOCK = [b"SHARDIS.LOCK", b"wait", transactions.EXCLUSIVE]
+LOCK = [b"SHARDIS.LOCK", b"wait", async_transaction.EXCLUSIVE]
 
 
 class NotStarted(Exception):
@@ -150,7 +150,7 @@ cdef int send_to_all(RoundRunner runner, uint16_t flags, list command) except -1
 cdef dict take_replies(RoundRunner runner):
     """By shard; the first time without the grants. Raises ShardLost."""
     cdef dict found = {shard: replies(runner.replies_of(shard)) for shard in runner.participants}
-    transactions.checked(found)
+    async_transaction.checked(found)
     if not runner.is_granted:
         for some in found.values():
             clock = (<list>some).pop(0)
@@ -292,7 +292,7 @@ cdef object scope_of(RoundRunner runner):
     shards = Shards(runner.host.services, runner.session)
     shards.needs.add_server(exclusive=True)
     locks = {shard: {} for shard in runner.round.shards}
-    shards.transaction = transactions.Transaction(
-        shards.context, locks, transactions.EXCLUSIVE, shards, granted=runner)
+    shards.transaction = async_transaction.Transaction(
+        shards.context, locks, async_transaction.EXCLUSIVE, shards, granted=runner)
     shards.transaction.begin_undo()
     return shards

@@ -10,9 +10,9 @@ from actors.ipc.page import SharedPage
 from protocol.errors import CommandError
 from protocol.replies import elements
 from router.worker.host import Host
+from router.worker.transactions.async_transaction import EXCLUSIVE, Transaction
 from router.worker.transactions.merge import bulk
 from router.worker.transactions.shard_client import ShardLost
-from router.worker.transactions.transactions import EXCLUSIVE, Transaction
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.gate import Gate
 from sessions.cluster.messages import DeleteSlots, ViewChanged

@@ -35,7 +35,7 @@ ROOMS = (
     ("shards.modules",),
     ("lua",),
     ("shards.execution",),
-    ("shards.datatypes",),
+    ("shards.type_hooks",),
     ("shards.migration", "shards.durability", "shards.port", "shards.fanout", "replication.stream"),
     ("shards.replica",),
     ("shards.process",),

@@ -3,7 +3,7 @@
 Its participants (shards) are asked first, all of them: each closes the links to the dead process,
 so that nothing it has sent can be executed any more, and then reports the transactions that it
 holds locks for, and whether it has executed its part. A part executed anywhere means that all have
-to be; every participant holds its part by then (router/worker/transactions/transactions.py).
+to be; every participant holds its part by then (router/worker/transactions/async_transaction.py).
 Without one, nobody has seen anything, and all is dropped.
 
 Parts that were sent without PREPARE are in the worker's journal, and go to the participants with

@@ -23,9 +23,9 @@ from actors.ipc.control import Message
 from protocol.errors import CommandError
 from protocol.slots import key_slot
 from router.worker.blocking.waits import REROUTE, BlockedClients, Wait
+from router.worker.transactions.async_transaction import Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.shard_client import ShardLost
-from router.worker.transactions.transactions import Step, Transaction
 from router.worker.transactions.watches import follow_moved_keys, watch_in_target
 from sessions.host.clients import sessions_of
 

@@ -4,7 +4,7 @@ from protocol.errors import LOADING
 from protocol.replies import replies
 from router.worker.transactions.merge import bulk, items
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
-from router.worker.transactions.transactions import REFUSED, ClientGone
+from router.worker.transactions.async_transaction import REFUSED, ClientGone
 from shards.arguments.timeouts import duration_ms, timeout_index, timeout_ms
 
 from libc.stdint cimport int32_t, int64_t, uint16_t

@@ -22,7 +22,7 @@ from router.worker.blocking.fences import Fences
 from router.worker.blocking.timeouts import Timeouts
 from router.worker.transactions.merge import is_null, null
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
-from router.worker.transactions.transactions import ClientGone
+from router.worker.transactions.async_transaction import ClientGone
 from sessions.core.dispatcher import SHARD_AWAY
 from sessions.host.barriers import Rejected
 from shards.arguments.timeouts import timeout_index

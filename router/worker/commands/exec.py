@@ -16,12 +16,12 @@ from protocol.instants import time_reply
 from router.worker.commands.multi_shard import home_of, run_nested
 from router.worker.commands.replicated import write_in_order
 from router.worker.dispatch.multi import ALSO
+from router.worker.transactions.async_transaction import Step
 from router.worker.transactions.merge import array, integer, null
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
-from router.worker.transactions.transactions import Step
 from router.worker.transactions.watches import COPY
 from sessions.host.admin_blocks import ABORTED
 

@@ -19,10 +19,10 @@ from enum import Enum
 from typing import Any, Final
 
 from protocol.errors import CommandError
+from router.worker.transactions.async_transaction import ABSENT, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import bulk, integer, items
 from router.worker.transactions.shard_client import ShardLost
-from router.worker.transactions.transactions import ABSENT, Transaction
 from sessions.cluster.targets import BROKEN, NO_KEY, OK, REFUSED, Migration, Targets
 
 OPERATIONS: Final = frozenset({"move-keys", "gather-slot"})

@@ -14,9 +14,9 @@ from protocol.slots import SLOTS
 from protocol.strategies import FanOut, PerStream
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.plans import run_plan
+from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.transactions import EXCLUSIVE
 from sessions.host.barriers import Rejected
 from shards.fanout.debug import debug
 

@@ -18,10 +18,10 @@ from protocol.probes import LARGE
 from protocol.run_flags import QUIET
 from protocol.strategies import Compute, Selection
 from router.worker.commands.replicated import write_as
+from router.worker.transactions.async_transaction import ABSENT, Step
 from router.worker.transactions.merge import bulk, integer, is_error, is_null, items
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.transactions import ABSENT, Step
 from shards.commands.sorting import NOT_A_NUMBER, split_pattern
 
 LARGE_BYTES: Final = knob("large-operand-bytes", 64 << 10, lowest=32)

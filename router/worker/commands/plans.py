@@ -26,6 +26,7 @@ from protocol.strategies import (
 )
 from router.worker.commands.operands import run_with_copies
 from router.worker.commands.replicated import write_as, write_in_order
+from router.worker.transactions.async_transaction import ABSENT, Step
 from router.worker.transactions.merge import (
     array,
     bulk,
@@ -37,7 +38,6 @@ from router.worker.transactions.merge import (
     null,
 )
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.transactions import ABSENT, Step
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import NEW_WITHOUT_GROUP
 from shards.views.stream import BAD_ID, read_id

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from itertools import chain
 
 from protocol.requests import encode
+from router.worker.transactions.async_transaction import Step, by_shard
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.transactions import Step, by_shard
 
 
 async def write_as(

@@ -11,10 +11,10 @@ from actors.ipc.live_counts import ROOM_FOR_DATABASES, keyspace_lines
 from protocol.errors import CommandError
 from protocol.version import REPORTED
 from router.common.info import section_text
+from router.worker.transactions.async_transaction import SHARED, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import bulk, is_error
 from router.worker.transactions.shard_client import ShardLost
-from router.worker.transactions.transactions import SHARED, Transaction
 
 TITLE: Final = section_text("keyspace", "")
 WAIT_SECONDS_MAX: Final = 1.0

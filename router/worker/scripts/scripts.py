@@ -29,12 +29,12 @@ from protocol.errors import CommandError
 from protocol.knobs import knob
 from protocol.reply import Reply
 from router.worker.commands.multi_shard import run_nested
+from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, bulk, items
 from router.worker.transactions.needs import Needs, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardClient
-from router.worker.transactions.transactions import EXCLUSIVE
 
 NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 DIGEST: Final = 1

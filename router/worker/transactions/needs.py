@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from protocol.commands import Command, F, Place
+from router.worker.transactions.async_transaction import EXCLUSIVE, KEYS_ONLY, SHARED
 from router.worker.transactions.shard_client import ShardClient
-from router.worker.transactions.transactions import EXCLUSIVE, KEYS_ONLY, SHARED
 
 
 class NeedsMore(Exception):

@@ -13,12 +13,12 @@ from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS
 from protocol.table import NativeTable
+from router.worker.transactions.async_transaction import Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer
 from router.worker.transactions.needs import Needs, NeedsMore
 from router.worker.transactions.shard_client import Caller
 from router.worker.transactions.tracking import TrackingSync
-from router.worker.transactions.transactions import Step, Transaction
 from sessions.acl.denials import Denial
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers

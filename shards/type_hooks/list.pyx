@@ -16,7 +16,7 @@ from persistence.rdb.reader cimport (
 )
 from persistence.rdb.skip cimport skip_string
 from protocol.buffer cimport Buffer
-from shards.datatypes.common cimport is_compact, is_missing, is_whole
+from shards.type_hooks.common cimport is_compact, is_missing, is_whole
 from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport Records, UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport Entry
@@ -41,7 +41,7 @@ from shards.types.quicklist cimport (
 )
 from shards.views.list cimport list_of, list_rules
 
-from shards.datatypes.rewriting import in_order, with_items
+from shards.type_hooks.rewriting import in_order, with_items
 from shards.inspect.digest_parts import mix
 from shards.types.quicklist import check_quicklist
 from shards.views.list import ListView

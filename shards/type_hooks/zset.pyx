@@ -21,7 +21,7 @@ from persistence.rdb.skip cimport skip_string
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport compare_bytes, load64, prefetch
 from protocol.numbers cimport format_double
-from shards.datatypes.common cimport has_repeats, is_compact, is_missing, is_whole
+from shards.type_hooks.common cimport has_repeats, is_compact, is_missing, is_whole
 from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport Records, UndoRecord, add_record, record_name
 from shards.keyspace.entry cimport Entry, entry_pointer
@@ -48,7 +48,7 @@ from shards.types.zset cimport (
 from shards.views.zset cimport sorted_of
 
 from protocol.numbers import double_digits
-from shards.datatypes.rewriting import in_order, with_items
+from shards.type_hooks.rewriting import in_order, with_items
 from shards.inspect.digest_parts import EMPTY, add, mix
 from shards.views.zset import ZsetView
 

@@ -14,7 +14,7 @@ from persistence.rdb.reader cimport Reader, Text, read_claim, read_length, read_
 from persistence.rdb.skip cimport skip_strings
 from protocol.buffer cimport Buffer
 from protocol.numbers cimport format_int64
-from shards.datatypes.common cimport (
+from shards.type_hooks.common cimport (
     count_buckets, count_items, encode_bucket, encode_dict, has_repeats, is_compact, is_missing,
     is_whole, record_dict, revert_dict,
 )
@@ -32,7 +32,7 @@ from shards.types.listpack cimport (
 )
 from shards.types.set cimport Set, set_add, set_add_element, set_check, set_hooks, set_make_as
 
-from shards.datatypes.rewriting import scanned, with_items
+from shards.type_hooks.rewriting import scanned, with_items
 from shards.inspect.digest_parts import add
 from shards.views.set import SetView
 

@@ -38,7 +38,7 @@ from shards.types.stream cimport (
 )
 from shards.views.stream cimport format_id
 
-from shards.datatypes.stream_digest import stream_parts
+from shards.type_hooks.stream_digest import stream_parts
 from shards.inspect.digest_parts import mix
 
 cdef enum:

@@ -21,7 +21,7 @@ from persistence.rdb.reader cimport (
 )
 from persistence.rdb.skip cimport skip_string, skip_strings
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from shards.datatypes.common cimport (
+from shards.type_hooks.common cimport (
     count_buckets, count_items, encode_bucket, encode_dict, has_repeats, is_compact, is_missing,
     is_whole, record_dict, revert_dict,
 )
@@ -40,7 +40,7 @@ from shards.types.kinds cimport (
 )
 from shards.types.listpack cimport Listpack, listpack_free
 
-from shards.datatypes.rewriting import scanned, with_items
+from shards.type_hooks.rewriting import scanned, with_items
 from shards.inspect.digest_parts import EMPTY, add, mix
 from shards.views.hash import HashView
 
