@@ -34,7 +34,7 @@ class Where:
 
     def holds(self, child):
         if self.name is not None and not (isinstance(child, dict) and self.name in child):
-            return self.symbol == "!="
+            return False
         value = child if self.name is None else child[self.name]
         kinds = {type(value), type(self.literal)}
         is_comparable = len(kinds) == 1 or kinds == {int, float}

@@ -308,8 +308,6 @@ cdef list operands(Selector selector, Match current, operand):
 
 
 cdef bint compare_all(Selector selector, str symbol, list lefts, list rights) except -1:
-    if not lefts or not rights:  # a missing value is unequal to everything
-        return symbol == "!="
     if len(lefts) > 1 or len(rights) > 1:
         selector.spend(len(lefts) * len(rights))
     for left in lefts:

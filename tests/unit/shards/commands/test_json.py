@@ -164,7 +164,7 @@ def test_a_change_raises_one_event_and_is_logged_as_it_came(line: str, event: st
         ("(@.sale == true)", [0]),
         ("(@.id == true)", []),
         ("(@.name == null)", [2]),
-        ("(@.name != null)", [0, 1, 3]),
+        ("(@.name != null)", [0, 1]),
         ("(@.tags == $[0].tags)", [0, 2]),
         ("(@.tags[*] == 'b')", [0, 2]),
         ('(@.tags[?(@ == "a")])', [0, 2]),
