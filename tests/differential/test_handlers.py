@@ -490,6 +490,11 @@ def described(line: bytes) -> list[bytes] | None:
     return None if found is None else [found[1].replace(b"int", b"embstr"), found[2]]
 
 
+@pytest.fixture(autouse=True)
+def like_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("protocol.version.REPORTED.has_74", False)
+
+
 def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
     """Run random commands on both sides; they must answer alike."""
     words = Words(seed)

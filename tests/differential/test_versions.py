@@ -101,7 +101,7 @@ def test_acl_load_keeps_the_clients_of_remaining_users(tmp_path, own_server):
 
 
 def test_directives(servers):
-    commands = [("CONFIG", "SET", "maxmemory-samples", count) for count in (0, 64, 65, 5)]
+    commands = [("CONFIG", "SET", "maxmemory-samples", count) for count in (-1, 0, 64, 65, 5)]
     for name in ("server", "bio", "bgsave", "aof?rewrite"):
         commands += [("CONFIG", "GET", f"{name}{sign}cpu*") for sign in "-_"]
     assert_same(servers, commands)

@@ -12,7 +12,7 @@ SERVER = Family("server", weight=0.9)
 DIRECTIVES: dict[bytes, list[bytes]] = {
     b"slowlog-log-slower-than": [b"10000", b"0", b"-1", b"abc"],
     b"slowlog-max-len": [b"128", b"0", b"1", b"-1"],
-    b"maxmemory-samples": [b"5", b"10", b"0", b"-1"],
+    b"maxmemory-samples": [b"5", b"10", b"", b"1.5"],  # test_versions.py has its range
     b"latency-monitor-threshold": [b"0", b"100", b"-1"],
     b"lfu-log-factor": [b"10", b"1", b"-1", b"1x"],
     b"proto-max-bulk-len": [b"536870912", b"512mb", b"100mb", b"1", b"10kbx"],
