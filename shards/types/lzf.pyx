@@ -10,7 +10,6 @@ from libc.string cimport memcpy, memset
 from protocol.native cimport load32, load64
 
 
-
 cdef extern from * nogil:
     int count_trailing_zeros "__builtin_ctzll"(unsigned long long)
 

@@ -221,7 +221,8 @@ class Follower:
             for length in self._prefix_lengths
             for index in self._by_prefix.get(key[:length], ())
         }
-        if self._hidden_at and self._hidden_at.pop(key, None):
+        if key in self._hidden_at:
+            del self._hidden_at[key]
             only = None
         if is_ours and covering and has_expired_data(self._keyspace, key):
             self._hidden_at[key] = now_ms = self._keyspace.now_ms
