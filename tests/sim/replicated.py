@@ -127,6 +127,7 @@ class Server(World):
         self.has_aof = False
         self.snapshot_chunks = 0  # of padding
         self.supervisor: Any = SimSupervisor(self.sockets.name)
+        self.supervisor.plan.page = SimpleNamespace(shard=self.published)
         self.refusals = Refusals()
         self.refusals.supervisor = self.supervisor
         pause = self.pause = ClientPause(clock=self.loop.time)
@@ -158,6 +159,11 @@ class Server(World):
         for recording in self.recordings.values():
             recording.stop()
         self.sockets.cleanup()
+
+    def published(self, shard: int, name: str) -> int:
+        """As in the page that all processes share."""
+        assert name == "keys"
+        return self.shards[shard].keyspace.total_size
 
     def new_loop(self, wake: Any = None) -> Loop:
         self.loops.append(Loop(self, self.listeners, wake))
