@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import mmap
 import os
 import socket
 import time
+from collections.abc import Iterator
 from typing import Final
 
 from actors.system.memory_file import memory_file
@@ -36,7 +38,7 @@ class Recording:
         self._loop = loop
         self._keyspace = keyspace
         self._published = published
-        self._loaded = False
+        self._loaded = self._suspended = False
         self._producer: Producer | None = None
         self._ring_fd = -1
         self._connection: socket.socket | None = None
@@ -45,6 +47,19 @@ class Recording:
         """The shard has loaded its data, so changes from now on belong in the stream."""
         self._loaded = True
         self.follow()
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Keep a replay out of the stream: the replicas already have those writes."""
+        self._suspended = True
+        if self._producer is not None:
+            self._producer.detach()
+        try:
+            yield
+        finally:
+            self._suspended = False
+            if self._producer is not None:
+                self._producer.attach(self._keyspace, published=self._published)
 
     def follow(self) -> None:
         """Record if the stream is on. Raises OSError."""
@@ -88,7 +103,8 @@ class Recording:
         self._ring_fd = memory_file("shardis-stream")
         os.ftruncate(self._ring_fd, HEADER_BYTES + RING_BYTES)
         self._producer = Producer(Ring(mmap.mmap(self._ring_fd, 0)))
-        self._producer.attach(self._keyspace, published=self._published)
+        if not self._suspended:
+            self._producer.attach(self._keyspace, published=self._published)
         return self._producer
 
     def _on_readable(self) -> None:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from persistence.aof.annotations import Generation
 from persistence.files.renaming import Rename
 from persistence.files.save_stamp import stamp_fields
+from replication.stream.recording import Recording
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
 from shards.execution.state.memory_limit import MemoryLimit
@@ -33,7 +34,9 @@ OPERATIONS: Final = frozenset(
 )
 
 
-def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> Any:
+def answer(
+    appendonly: AppendOnly, saving: Saving, recording: Recording, message: dict[str, Any]
+) -> Any:
     """Handle a control message whose "op" is in OPERATIONS."""
     match message["op"]:
         case "flush-log":
@@ -53,7 +56,7 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
         case "log-pause":
             appendonly.log.pause_us = message["microseconds"]
         case "reload-log":
-            return _reload(appendonly, saving.executor.runner.memory_limit)
+            return _reload(appendonly, saving.executor.runner.memory_limit, recording)
         case "rewrite-prepare":
             return appendonly.prepare(message["log"], Path(message["directory"]))
         case "rewrite-cut":
@@ -72,9 +75,10 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
     return None
 
 
-async def _reload(appendonly: AppendOnly, limit: MemoryLimit) -> None:
+async def _reload(appendonly: AppendOnly, limit: MemoryLimit, recording: Recording) -> None:
     limit.begin_replay()
     try:
-        await appendonly.reload()
+        with recording.suspended():
+            await appendonly.reload()
     finally:
         limit.loaded()

@@ -352,7 +352,7 @@ class ShardProcess:
             case "heartbeat":
                 return None
             case operation if operation in aof_control.OPERATIONS:
-                return aof_control.answer(self.appendonly, self.saving, message)
+                return aof_control.answer(self.appendonly, self.saving, self.recording, message)
             case operation if operation in stats.OPERATIONS:
                 return self.stats.answer(message)
             case "survey":
