@@ -87,7 +87,8 @@ test: $(PROBES) .stamps/test oracles
 test-extended: $(PROBES) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) -m "$(MARKERS)" $(TESTS) $(ARGS)
 
-# These mostly wait for timeouts, so idle processes take over single tests.
+# These mostly wait for timeouts, so idle processes take over single tests. Each runs several servers.
+test-distributed: TESTERS = 3
 test-distributed: $(PROBES) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) --dist worksteal -m "$(MARKERS)" $(TESTS) $(ARGS)
 

@@ -6,7 +6,7 @@ import itertools
 from random import Random
 
 from tests.swarm.features import await_job, feature, restart_shard, save
-from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
+from tests.swarm.nodes import PROGRESS_SECONDS, Node
 from tests.swarm.topologies import Group
 from tests.swarm.values import read
 
@@ -67,7 +67,7 @@ def _move_slots(group: Group, node: Node, random: Random) -> None:
 def _resize(group: Group, node: Node, random: Random) -> None:
     """The server may give up for lack of memory."""
     node.configure("shards", node.settings["shards"] % 4 + 1)
-    until(f"{node.name} is resized", lambda: not node.report("SHARDS")["changing"])
+    node.await_resize()
     node.settings["shards"] = node.report("SHARDS")["shards"]
 
 

@@ -113,7 +113,7 @@ def resize(group: Group, node: Node, random: Random) -> None:
     group.await_replication()
     count = random.choice([count for count in range(1, 5) if count != node.settings["shards"]])
     node.configure("shards", count)
-    until(f"{node.name} is resized", lambda: not node.report("SHARDS")["changing"])
+    node.await_resize()
     assert node.report("SHARDS")["shards"] == count, node.report("SHARDS")
 
 
@@ -141,4 +141,4 @@ def await_job(node: Node, report: str, number: str) -> dict[str, object]:
         (job,) = (job for job in node.report(report) if job["id"] == int(number))
         return job if job["state"] in ("done", "failed", "cancelled") else None
 
-    return until(f"job {number} in {report} of {node.name} ends", ended)
+    return until(f"job {number} in {report} of {node.name} ends", ended, progress=node.slots_moved)

@@ -31,13 +31,23 @@ TITLES = {
 }
 
 
-def until(what: str, condition: Callable[[], Any], seconds: float = PROGRESS_SECONDS) -> Any:
-    """Poll, allowing for connections that a restarting process closes or refuses."""
-    began = time.monotonic()
+def until(
+    what: str,
+    condition: Callable[[], Any],
+    seconds: float = PROGRESS_SECONDS,
+    progress: Callable[[], int] = lambda: 0,
+) -> Any:
+    """Poll, allowing for connections that a restarting process closes or refuses.
+
+    The time limit starts again whenever `progress` grows.
+    """
+    began, furthest = time.monotonic(), 0
     while True:
         with contextlib.suppress(ConnectionError):
             if result := condition():
                 return result
+            if (reached := progress()) > furthest:
+                began, furthest = time.monotonic(), reached
         waited = time.monotonic() - began
         assert waited < seconds, f"no progress: waited {seconds:.0f} s until {what}"
         time.sleep(min(max(waited / 40, 0.05), 1))
@@ -131,6 +141,16 @@ class Node(Server):
             return history == replid and reached >= offset
 
         until(f"{self.name} reaches offset {offset} of {replid}", has_arrived, self.patience)
+
+    def slots_moved(self) -> int:
+        return sum(job["slots_moved"] for job in self.report("MOVES"))
+
+    def await_resize(self) -> None:
+        until(
+            f"{self.name} is resized",
+            lambda: not self.report("SHARDS")["changing"],
+            progress=self.slots_moved,
+        )
 
     def report(self, subcommand: str) -> Any:
         return json.loads(self.insist("SHARDIS", subcommand))
