@@ -138,9 +138,10 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
-@pytest.fixture(scope="session")
+# No server outlives a test file, because the files that share a process differ from run to run.
+@pytest.fixture(scope="module")
 def oracle_server() -> Iterator[Oracle]:
-    """The running redis-server, with whatever data earlier tests left in it."""
+    """The running redis-server, with whatever earlier tests of this file left in it."""
     server = Oracle()
     server.start()
     yield server
@@ -154,7 +155,7 @@ def oracle(oracle_server: Oracle) -> Oracle:
     return oracle_server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def newer_oracle() -> Iterator[Callable[[str], Oracle]]:
     """Return the shared "redis8" or "valkey9" server, empty. Each starts on first use."""
     running: dict[str, Oracle] = {}
@@ -183,23 +184,12 @@ def valkey9(newer_oracle: Callable[[str], Oracle]) -> Oracle:
     return newer_oracle("valkey9")
 
 
-@pytest.fixture(scope="session")
-def session_pool() -> Iterator[ServerPool]:
+@pytest.fixture(scope="module")
+def server_pool() -> Iterator[ServerPool]:
+    """Our servers by configuration, shared by the tests of one file that don't harm them."""
     pool = ServerPool()
     yield pool
     pool.close()
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _trim_pool(session_pool: ServerPool) -> None:
-    session_pool.stop_unused()
-
-
-@pytest.fixture(scope="module")
-def server_pool(session_pool: ServerPool) -> ServerPool:
-    """Servers of ours by configuration, shared by all tests that don't harm them."""
-    session_pool.reset()
-    return session_pool
 
 
 @pytest.fixture(scope="module", params=TRANSPORTS)

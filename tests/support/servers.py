@@ -51,16 +51,7 @@ USUAL_FORK_SECONDS = 0.06
 SLOWNESS_MAX = 8.0
 # Servers kept running by a pool at a time: more would only compete for the processors.
 POOL_SERVERS_MAX = 3
-# After about this long, an idle server has used as much CPU time as a new start would.
-POOL_IDLE_SECONDS = 30.0
 HELD_PORTS_MAX = 64
-RESETS = [
-    *((name, "FLUSH") for name in ("SCRIPT", "FUNCTION")),
-    *((name, "RESET") for name in ("SLOWLOG", "LATENCY")),
-    ("ACL", "LOG", "RESET"),
-    ("CONFIG", "RESETSTAT"),
-    ("QUIT",),
-]
 TRANSPORTS = ("tcp", "tls", "unix")
 ROLE = re.compile(r"shardis-([sw])(\d+)")
 _held: deque[socket.socket] = deque()
@@ -551,8 +542,6 @@ class ServerPool:
     def __init__(self) -> None:
         self._servers: OrderedDict[Configuration, Shardis] = OrderedDict()
         self._problems: list[str] = []
-        self._settings: dict[Configuration, bytes] = {}  # CONFIG GET * at the start
-        self._used_at: dict[Configuration, float] = {}
         self.transport = "tcp"  # of the servers that `get` hands out
 
     def get(self, configuration: Configuration | None = None) -> Shardis:
@@ -572,29 +561,8 @@ class ServerPool:
                 self._stop(self._servers.popitem(last=False)[1])
             server = Shardis(key)
             server.start()
-            with server.client() as client:
-                self._settings[key] = client.call("CONFIG", "GET", "*")
-                client.call("QUIT")
-                client.read_to_end()
         self._servers[key] = server
-        self._used_at[key] = time.monotonic()
         return server
-
-    def stop_unused(self) -> None:
-        """Call this between test files, when no fixture holds a server."""
-        for key in list(self._servers):
-            if time.monotonic() - self._used_at[key] > POOL_IDLE_SECONDS:
-                self._stop(self._servers.pop(key))
-
-    def reset(self) -> None:
-        """Clear what a test file has left behind, as files run in no fixed order."""
-        for key, server in list(self._servers.items()):
-            with contextlib.suppress(OSError), server.client(timeout=30.0) as client:
-                if client.call("CONFIG", "GET", "*") == self._settings[key]:
-                    client.pipeline(RESETS)
-                    client.read_to_end()
-                    continue
-            self._stop(self._servers.pop(key))
 
     def close(self) -> None:
         """Stop all. Raises ServerError naming every server that had to be replaced or killed."""

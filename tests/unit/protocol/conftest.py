@@ -5,6 +5,6 @@ import pytest
 from tests.support.servers import Oracle
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def redis_port(oracle_server: Oracle) -> int:
     return oracle_server.port
