@@ -311,9 +311,6 @@ def witness(oracle_server: Oracle) -> Iterator[Witness]:
     made = Witness(oracle_server)
     yield made
     made.close()
-    with oracle_server.client() as client:  # other tests compare what it is set to
-        for name, value in (("notify-keyspace-events", ""), ("repl-ping-replica-period", "10")):
-            assert client.call("CONFIG", "SET", name, value) == b"+OK\r\n"
 
 
 def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]]) -> list[str]:
@@ -412,7 +409,7 @@ getex k EX 200
 getex k PXAT 33177117420000
 getex k persist
 getex k exat 1
-set k v PX 100 NX GET
+set k v PX 100000 NX GET
 set k v PXAT 33177117420000 GET
 set k v PXAT 1
 get k

@@ -47,7 +47,8 @@ class Reader:
         self.socket.sendall(encode(*args))
 
     def line(self) -> bytes:
-        line = self.input.readline()
+        while (line := self.input.readline()) == b"\n":  # keepalives before a snapshot
+            pass
         assert line.endswith(b"\r\n"), "the server closed the connection"
         return line[:-2]
 
@@ -105,6 +106,7 @@ class Witness:
             ("CONFIG", "SET", "notify-keyspace-events", "KEAnm"),
             ("CONFIG", "SET", "repl-ping-replica-period", "3600"),
             ("CONFIG", "SET", "repl-timeout", "7200"),  # the replica below never acknowledges
+            ("DEBUG", "SET-ACTIVE-EXPIRE", "0"),  # the cron can run in the middle of a pipeline
         ):
             self.client.send(*args)
             assert self.client.raw() == b"+OK\r\n"
@@ -116,8 +118,8 @@ class Witness:
         self.replica = Reader(server.port)
         self.replica.send("PSYNC", "?", "-1")
         assert self.replica.line().startswith(b"+FULLRESYNC")
-        while not (line := self.replica.line()).startswith(b"$"):
-            assert line == b"", line
+        line = self.replica.line()
+        assert line.startswith(b"$"), line
         assert self.replica.input.read(int(line[1:]))
         self.stream = Stream()
 
