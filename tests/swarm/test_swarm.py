@@ -28,6 +28,7 @@ SEEDS = os.environ.get("SHARDIS_SWARM_SEEDS", "").replace(",", " ").split() or C
 pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
 
 
+@pytest.mark.timeout(900)  # each wait has its own, much shorter limit
 @pytest.mark.parametrize("seed", [int(seed) for seed in SEEDS])
 def test_a_seed(seed: int) -> None:
     run(Plan(seed))
