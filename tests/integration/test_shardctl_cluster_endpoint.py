@@ -39,6 +39,10 @@ def tls_settings(directory, name):
     return f"CONFIG SET tls-cert-file {crt} tls-key-file {key}"
 
 
+def link_states(node):
+    return [line.split()[7] for line in run(node, "CLUSTER NODES").splitlines()]
+
+
 @pytest.fixture(scope="module")
 def cluster():
     """The nodes by TLS port."""
@@ -56,6 +60,7 @@ def cluster():
             run(node, f"CLUSTER MEET 127.0.0.1 {other.port}")
         for node, key in zip(nodes.values(), SLOTS_BY_KEY, strict=True):
             until(lambda node=node: b"state:ok" in run(node, "CLUSTER INFO"))
+            until(lambda node=node: link_states(node) == [b"connected"] * len(nodes))
             run(node, f"SET {key} {key}")
         yield nodes
 
