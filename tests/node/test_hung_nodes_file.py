@@ -20,7 +20,7 @@ def test_queries_are_answered_and_changes_wait(fleet, tmp_path):  # noqa: F811
     with node.client(PATIENCE_SECONDS) as first, node.client(PATIENCE_SECONDS) as second:
         with disk.hung(".tmp-"):
             first.send(encode("CLUSTER", "SAVECONFIG") + encode("QUIT"))
-            fleet.until(disk.syncs_in_flight)
+            fleet.until(lambda: any(".tmp-" in sync.path for sync in disk.syncs_in_flight()))
             second.send(encode("CLUSTER", "BUMPEPOCH") + encode("QUIT"))
             fleet.until(lambda: "CLUSTERDOWN" in node.ask("SET a 2"))
             report = node.ask("CLUSTER INFO")

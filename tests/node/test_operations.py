@@ -54,8 +54,9 @@ def test_a_half_dead_primary_is_replaced(fleet: Nodes, process: str) -> None:
 
 def test_a_primary_with_a_hung_disk_is_replaced(fleet: Nodes, tmp_path: Path) -> None:
     disk = FaultyDisk(tmp_path)
+    disk.skip_real_syncs()
     disk.set_delay(0.005)
-    primary = fleet.node("shardis", "health-grace-period 1", "appendfsync always")
+    primary = fleet.node("shardis", "appendfsync always")
     primary.crash()
     disk.attach(primary).start()
     replica, *voters = (fleet.node("redis") for _ in range(3))
@@ -66,6 +67,7 @@ def test_a_primary_with_a_hung_disk_is_replaced(fleet: Nodes, tmp_path: Path) ->
         for _ in range(20):
             client.call("INCR", "a")
         assert client.call("WAIT", 1, 0) == b":1\r\n"
+        assert primary.ask("CONFIG SET health-grace-period 1") == "OK"
         with disk.hung(".aof"):
             client.send(encode("SET", "{a}hangs", 1))
             for node in (replica, *voters):

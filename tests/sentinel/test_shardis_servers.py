@@ -100,6 +100,7 @@ def test_a_half_dead_primary_is_replaced_and_demoted(kind: str, fault: signal.Si
 @pytest.mark.distributed
 def test_a_hung_disk_causes_a_failover_and_a_slow_one_does_not(tmp_path) -> None:
     disk = FaultyDisk(tmp_path)
+    disk.skip_real_syncs()
     with Fleet() as fleet:
         primary = fleet.add("shardis", "appendfsync always")
         primary.crash()
@@ -109,7 +110,7 @@ def test_a_hung_disk_causes_a_failover_and_a_slow_one_does_not(tmp_path) -> None
         sentinel = fleet.add(
             "theirs",
             f"sentinel monitor main 127.0.0.1 {primary.port} 1",
-            "sentinel down-after-milliseconds main 3000",
+            "sentinel down-after-milliseconds main 5000",  # its PING can queue behind one fsync
         )
         fleet.ready()
         fleet.until(lambda: sentinel.healthy("replicas"))

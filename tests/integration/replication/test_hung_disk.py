@@ -43,10 +43,13 @@ def primary(disk):
 
 def test_a_hung_fsync_is_a_fault_on_the_loop_and_on_the_thread(disk, primary):
     def considers_its_disk_fast():
+        """The last fsync ran on the loop, and was too quick to change that."""
+        call(primary, "LATENCY", "RESET")
         assert call(primary, "SET", "a", 0) == OK
         last = [sync for sync in disk.syncs() if "shard-1" in sync.path][-1]
-        return last.thread == last.pid
+        return last.thread == last.pid and b"fsync" not in call(primary, "LATENCY", "LATEST")
 
+    assert call(primary, "CONFIG", "SET", "latency-monitor-threshold", 1) == OK
     until(considers_its_disk_fast)
     for on_loop in (True, False):  # the first hang makes the shard consider its disk slow
         with disk.hung("shard-1"), primary.client(PATIENCE_SECONDS) as writer:
@@ -74,7 +77,8 @@ def test_listeners_leave_a_stuck_primary_but_sentinels_stay(disk, primary):
 
 def test_a_slow_disk_is_no_fault(disk, primary):
     """The save's commit alone takes longer than the grace period."""
-    with no_fault(primary), disk.slow(0.3):
+    assert call(primary, "CONFIG", "SET", "health-grace-period", 3) == OK
+    with no_fault(primary), disk.slow(0.9):
         assert call(primary, "MSET", "a", 1, "b", 2) == OK
         assert call(primary, "BGSAVE").startswith(b"+")
         assert call(primary, "MSET", "a", 2, "b", 3) == OK
