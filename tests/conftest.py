@@ -13,6 +13,7 @@ from typing import Any
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
 
 from scripts import oracles
 from shards.memory.allocation import live_blocks
@@ -44,6 +45,10 @@ hypothesis.settings.register_profile(
     "soak", hypothesis.settings.get_profile("same"), derandomize=False, max_examples=1000
 )
 hypothesis.settings.load_profile(os.environ.get("SHARDIS_EXAMPLES", "same"))
+if hypothesis.settings().derandomize:
+    # Hypothesis also draws literals from the source modules imported so far, so the examples would
+    # depend on what earlier tests have imported. It has no public switch for this.
+    providers.is_local_module_file = lambda path: False
 
 
 class NativeBlocks:
@@ -136,6 +141,13 @@ def pytest_collection_finish() -> None:
     """Keep modules and collected tests out of garbage collection, which NativeBlocks runs often."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
+    """Exclude what asyncio logs when it finalizes the tasks and futures of earlier tests."""
+    gc.collect()
+    return caplog
 
 
 # No server outlives a test file, because the files that share a process differ from run to run.
