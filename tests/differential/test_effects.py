@@ -315,11 +315,11 @@ def witness(oracle_server: Oracle) -> Iterator[Witness]:
 
 def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]]) -> list[str]:
     """What is different, command by command; the contract of effects must hold, too."""
-    shard = Shard()
+    shard, oracle_is_72 = Shard(), is_72(oracle)
     found = []
     for args, theirs in zip(commands, witness.run(commands), strict=True):
         ours = shard.run(args)
-        if text := differ(args, ours, theirs, is_72=is_72(oracle)):
+        if text := differ(args, ours, theirs, is_72=oracle_is_72):
             found.append(f"{[arg[:60] for arg in args]}{text}")
     assert shard.broken == []
     return found
