@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 from dataclasses import replace
 
 import pytest
@@ -186,9 +185,7 @@ def test_a_long_exec_of_dependent_commands_takes_a_few_messages(watch):
     assert world.network.messages < 40
 
 
-def test_a_script_with_thousands_of_undeclared_keys_takes_a_few_messages(request):
-    gc.disable()  # a full collection would count as the script's run time
-    request.addfinalizer(gc.enable)
+def test_a_script_with_thousands_of_undeclared_keys_takes_a_few_messages():
     world = MeteredWorld()
     script = "local n = 0 for i = 1, 4000 do n = n + redis.call('INCR', 'key:' .. i) end return n"
     for total in (4000, 8000):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import os
 import zlib
@@ -135,7 +136,12 @@ class SimShard:
             return
         self.due = False
         if self.alive:
-            self.executor.service()
+            # As in a real shard. A collection would count towards a batch's limit on CPU time.
+            gc.disable()
+            try:
+                self.executor.service()
+            finally:
+                gc.enable()
             if self.executor.has_more:
                 self.wake()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import select
 from pathlib import Path
 from threading import Event
 
@@ -12,6 +11,7 @@ from scripts.redis_suite import known
 from scripts.redis_suite.inventory import definitions, skip_patterns
 from scripts.redis_suite.results import parse
 from scripts.redis_suite.runner import execute, with_dead_primary
+from tests.support.polling import is_readable
 
 TESTS = definitions(
     "unit/sample",
@@ -76,7 +76,7 @@ def test_processes_left_by_a_unit_are_killed(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with open(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
         execute(["sh", "-c", "exec >pipe; sleep 600 &"], tmp_path, tmp_path / "log", 60, Event())
-        assert select.select([pipe], [], [], 60)[0], "the background process still holds the pipe"
+        assert is_readable(pipe, 60), "the background process still holds the pipe"
 
 
 def test_only_literal_addresses_of_primaries_are_replaced() -> None:

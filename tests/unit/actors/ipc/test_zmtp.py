@@ -6,7 +6,6 @@ That it keeps the contract of links, also with libzmq at the other end, is in te
 from __future__ import annotations
 
 import itertools
-import select
 import socket
 import tempfile
 import time
@@ -19,6 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from actors.ipc.zmtp import GREETING, HELLO, READY, ProtocolError, ZmtpLink, trim_links
+from tests.support.polling import is_readable
 
 PATIENCE_SECONDS = 5.0
 MORE = 0x01
@@ -35,7 +35,7 @@ def frame(body: bytes, flags: int = 0) -> bytes:
 
 def is_due(link: ZmtpLink, seconds: float = 0.0) -> bool:
     """Whether the link's descriptor is readable, or becomes so in that time."""
-    return bool(select.select([link.fileno()], [], [], seconds)[0])
+    return is_readable(link.fileno(), seconds)
 
 
 def fetch(link: ZmtpLink) -> bytes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from persistence.files.disk import (
     replace_file,
     truncate_to,
 )
+from tests.support.polling import is_readable
 
 SECONDS_MAX = 30.0
 
@@ -43,7 +43,7 @@ def trace(tmp_path: Path) -> Iterator[Path]:
 def outcomes(disk: Disk, results: list[int], count: int) -> list[int]:
     """The outcomes once there are so many."""
     while len(results) < count:
-        readable, _, _ = select.select([disk], [], [], SECONDS_MAX)
+        readable = is_readable(disk, SECONDS_MAX)
         assert readable, "the disk does not answer"
         disk.collect()
     return results

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -68,8 +69,11 @@ class PlayedHost(Host):
 
 
 @pytest.fixture
-def host() -> PlayedHost:
-    return PlayedHost()
+def host() -> Iterator[PlayedHost]:
+    host = PlayedHost()
+    yield host
+    for task in tuple(host.tasks):  # or the collector would unwind it during another test
+        task.get_coro().close()
 
 
 def client_of(host: PlayedHost, *commands: list[bytes | str | int]) -> Client:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import re
-import select
 import socket
 from collections.abc import Iterator
 from functools import partial
@@ -20,6 +19,7 @@ from sessions.host.clients import kill_clients
 from shards.lane.channels import Channels
 from tests.probes import methods
 from tests.support.envelopes import FORWARD_HEADER, MESSAGE_FORWARD
+from tests.support.polling import is_readable
 from tests.support.resp_client import encode
 from tests.support.rig import Client, Rig, reply_to
 
@@ -114,7 +114,7 @@ def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
     rig.shards[0].answer(reply_to(run, b"", bulk=1))
     rig.tick()
     assert received(connection) is None
-    assert not select.select([rig.reactor.fileno()], [], [], 0)[0]
+    assert not is_readable(rig.reactor.fileno())
     rig.shards[0].bulk.post(b"$70000\r\n" + b"x" * 70_000 + b"\r\n")
     rig.tick()
     reply = received(connection)
@@ -466,10 +466,10 @@ def test_lingering_replies_do_not_wake_the_reactor(rig: Rig, connection: socket.
     rig.reactor.on_linger = lambda: None
     connection.sendall(encode("PING") + encode("BLPOP", rig.key(0), 0))
     rig.tick()
-    assert not select.select([rig.reactor.fileno()], [], [], 0)[0]
+    assert not is_readable(rig.reactor.fileno())
     connection.sendall(encode("PING"))
     rig.tick()
-    assert not select.select([rig.reactor.fileno()], [], [], 0)[0]
+    assert not is_readable(rig.reactor.fileno())
     assert received(connection) is None
     rig.shards[0].answer(reply_to(rig.shards[0].runs()[0], b"*-1\r\n"))
     rig.tick()

@@ -6,7 +6,6 @@ import asyncio
 import errno
 import gc
 import os
-import select
 from collections.abc import Coroutine, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,6 +19,7 @@ from persistence.rdb.loader import RdbError
 from persistence.snapshot.snapshot import Snapshot
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.replay import run_part
+from tests.support.polling import is_readable
 from tests.support.power import SETTINGS, Disk
 from tests.support.resp_client import encode
 from tests.support.shard import Shard, Word, run
@@ -68,8 +68,8 @@ class Logged:
     def end_syncs(self) -> None:
         """Let the disk end what it was asked for."""
         disk = self.log.disk
-        while disk.waiting or select.select([disk], [], [], 0)[0]:
-            if select.select([disk], [], [], 0.01)[0]:
+        while disk.waiting or is_readable(disk):
+            if is_readable(disk, 0.01):
                 disk.collect()
 
     def do(self, work: Coroutine[Any, Any, None]) -> None:
