@@ -35,6 +35,12 @@ NEWER = (
 )
 
 
+@pytest.fixture(autouse=True)
+def keep_diagnostics(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log level and the fault handler belong to the whole test process."""
+    monkeypatch.setattr("shards.process.live_config.apply_diagnosis", lambda changes: None)
+
+
 class Sent:
     """The shard's end of the control link."""
 
