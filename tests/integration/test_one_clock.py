@@ -62,17 +62,20 @@ def repeating(*steps):
 
 def test_a_watched_key_that_expires_before_the_commit_does_not_lose_its_ttl(shardis, connect):
     client = connect()
-    client.pipeline([("SET", B, 5, "PX", 300), ("WATCH", B)])
+    client.pipeline([("SET", B, 5, "PX", 2000), ("WATCH", B)])  # WATCH must find it alive
     block = ("MULTI",), ("INCR", B), ("INCR", A), ("EXEC",)
+    time.sleep(1.7)  # a shard stopped for this long would count as stuck
     while_a_is_held_up(shardis, client, 0.4, *block)
     assert client.call("GET", B) == NULL
 
 
 def test_a_lock_from_a_delayed_exec_is_not_granted_again(shardis, connect):
-    lock = "SET", A, 1, "NX", "PX", 600
+    lock = "SET", A, 1, "NX", "PX", 20_000
     commands = ("MULTI",), lock, ("INCR", B), ("EXEC",), lock
-    replies = while_a_is_held_up(shardis, connect(), 0.7, *commands)
+    earliest_commit = time.time_ns() // 1_000_000 + 300
+    replies = while_a_is_held_up(shardis, connect(), 0.3, *commands)
     assert replies[-2:] == [b"*2\r\n+OK\r\n:1\r\n", NULL]
+    assert int(call(shardis, "PEXPIRETIME", A)[1:]) >= earliest_commit + 20_000
 
 
 def test_a_delayed_read_finds_both_keys_or_neither(shardis, connect):
@@ -258,6 +261,7 @@ def test_locks_and_rate_limits_hold_with_slow_scripts_and_a_redis_replica(own_se
         app = Application(client)
         with repeating(*[app.lock, app.limit] * 3, app.move, app.read_pairs, app.run_slow_script):
             time.sleep(scaled(3, 600))
+            until(lambda: app.admitted and all(app.grants.values()))
         assert int(client.get("requests")) == app.admitted > 0
         until(lambda: client.info("keyspace")["db0"]["expires"] == 0)
         assert set(client.keys()) <= {b"attempts", b"requests", b"done"}

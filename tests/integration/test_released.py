@@ -19,7 +19,7 @@ import pytest
 
 from shardctl.main import main
 from tests.support.durable import digest, ours, started
-from tests.support.replicas import info, until
+from tests.support.replicas import call, info, until
 from tests.support.resp_client import bulk, parse, simple
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import shardctl
@@ -80,7 +80,7 @@ def test_released_data_loads(archive: str, kind: str, name: str, tmp_path: Path)
                 if kind == "nodes":
                     until(lambda: b"cluster_state:ok" in client.call("CLUSTER", "INFO"))
                 elif total := INDEXES[archive].get("search"):
-                    found = parse(client.call("FT.SEARCH", "kept", "shoe"))
+                    found = parse(call(server, "FT.SEARCH", "kept", "shoe", "TIMEOUT", 0))
                     assert int(found.value[0].value) == total
                 assert client.call("FCALL", "greet", 0) == bulk(greeting.encode())
             server.stop()
