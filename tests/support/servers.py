@@ -480,7 +480,7 @@ class Shardis(Server):
     def worker_of(self, client: RespClient) -> int:
         """The index of the worker that serves a connection over IPv4."""
         client.call("PING")  # it has been accepted
-        ends = self.port, client.socket.getsockname()[1]
+        ends = client.socket.getpeername()[1], client.socket.getsockname()[1]
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
         inodes = {row[9] for row in rows if (int(row[1][-4:], 16), int(row[2][-4:], 16)) == ends}
         return next(index for index, pid in self.worker_pids().items() if inodes & _sockets(pid))
@@ -542,10 +542,12 @@ class ServerPool:
     def __init__(self) -> None:
         self._servers: OrderedDict[Configuration, Shardis] = OrderedDict()
         self._problems: list[str] = []
-        self.transport = "tcp"  # of the servers that `get` hands out
+        self.transport = "tcp"  # for configurations that do not ask for another
 
     def get(self, configuration: Configuration | None = None) -> Shardis:
-        key = replace(configuration or Configuration(), transport=self.transport)
+        key = configuration or Configuration()
+        if key.transport == "tcp":
+            key = replace(key, transport=self.transport)
         if uses_stand_in():
             key = Configuration(extra=key.extra)  # the rest makes no difference to it
         server = self._servers.pop(key, None)
