@@ -116,9 +116,16 @@ class Host(Barriers):
             run_script=self.scripts.run,
         )
 
-    def _copy_bytes_max(self) -> int:
-        """This worker's share of transit-memory-budget, rounded up."""
-        return -(-transit_budget(self.settings) // int(self.settings.get("io-workers") or 1))
+    def _copy_bytes_max(self, grows: bool) -> int:
+        """This worker's share, rounded up, of transit-memory-budget or of the room for growth."""
+        budget = transit_budget(self.settings)
+        if grows and (room := self.bytes_until_oom()) is not None:
+            budget = min(budget, max(room, 1))
+        return -(-budget // int(self.settings.get("io-workers") or 1))
+
+    def bytes_until_oom(self) -> int | None:
+        """How much the dataset can grow under noeviction; None means that no such limit applies."""
+        return None
 
     def new_interpreter(self) -> HostedScripts:
         """One more for scripts that no shard can run alone."""

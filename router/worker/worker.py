@@ -223,6 +223,12 @@ class Worker(Host):
         if self.control is not None:
             self.control.notify({"op": "broken", "shard": shard})
 
+    def bytes_until_oom(self) -> int | None:
+        maximum = enforced_maxmemory(self.settings)
+        if not maximum or self.settings["maxmemory-policy"] != "noeviction":
+            return None
+        return maximum - self.boot.page.total("limited_memory")
+
     def report_sample(self, keys: list[bytes]) -> None:
         if len(self.slot_samples) * self.worker_count < SLOT_SAMPLES_MAX:
             self.slot_samples.append(list(map(key_slot, keys[:KEYS_MAX])))

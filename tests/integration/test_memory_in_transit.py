@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.integration.test_departures import stopped
 from tests.integration.test_growing import resized, state
 from tests.integration.test_memory_limit import MIB, OOM, VALUE, counted, info, limit
 from tests.support.fake_server import eventually
@@ -120,6 +121,52 @@ def test_committed_growth_counts(server, policy, command):
             assert client.call("SET", "c", 1) == OOM
         else:
             eventually(lambda: info(client, "evicted_keys") and counted(client) <= maximum)
+
+
+COPY = "return redis.call('copy', KEYS[1], KEYS[2])"
+COPIES = {
+    "command": lambda *keys: [("COPY", *keys)],
+    "exec": lambda *keys: [("MULTI",), ("INCR", f"{keys[0]}:n"), ("COPY", *keys), ("EXEC",)],
+    "script": lambda *keys: [("EVAL", COPY, 2, *keys)],
+}
+
+
+@pytest.mark.parametrize("size", [60_000, 250_000], ids=["batched", "stepwise"])
+@pytest.mark.parametrize("sources", [1, 60])
+@pytest.mark.parametrize("form", COPIES)
+def test_concurrent_copies_stop_at_the_limit(server_pool, form, sources, size):
+    server = server_pool.get(Configuration(shards=3, workers=1))
+    requests = [COPIES[form](f"{{a}}{number % sources}", f"{{b}}{number}") for number in range(60)]
+    with contextlib.ExitStack() as stack:
+        client, *others = (stack.enter_context(server.client(PATIENCE_SECONDS)) for _ in range(61))
+        client.pipeline([("SET", f"{{a}}{number}", b"x" * size) for number in range(sources)])
+        stack.callback(client.call, "CONFIG", "SET", "maxmemory", 0)
+        limit(client, "noeviction", 4 * size)
+        for other, request in zip(others, requests, strict=True):
+            other.pipeline([("PING",), *request[:-1]])
+        with stopped(server.worker_pids()[0]):  # all requests arrive below the limit
+            for other, request in zip(others, requests, strict=True):
+                other.send(encode(*request[-1]))
+        copied = [OOM[1:-2] not in other.read_reply() for other in others]
+        assert 3 <= sum(copied) <= 16  # four fit, and batches in flight still commit
+        found = client.pipeline([("STRLEN", f"{{b}}{number}") for number in range(60)])
+        assert found == [b":%d\r\n" % (size * one) for one in copied]
+        if form == "exec":  # a refused transaction leaves nothing behind
+            counts = client.pipeline([("GET", f"{{a}}{number}:n") for number in range(sources)])
+            assert sum(int(one.split()[1]) for one in counts if one != b"$-1\r\n") == sum(copied)
+
+
+def test_concurrent_copies_that_replace_values_get_no_oom(server):
+    with contextlib.ExitStack() as stack:
+        client, *others = (stack.enter_context(server.client(PATIENCE_SECONDS)) for _ in range(9))
+        for number in range(len(others)):
+            client.call("SETRANGE", f"{{a}}{number}", MIB, "x")
+            client.call("COPY", f"{{a}}{number}", f"{{b}}{number}")
+        limit(client, "noeviction", ROOM)
+        with nothing_lost(server):
+            for number, other in enumerate(others):
+                other.send(encode("COPY", f"{{a}}{number}", f"{{b}}{number}", "REPLACE"))
+            assert [other.read_reply() for other in others] == [b":1\r\n"] * len(others)
 
 
 def test_copies_beyond_the_budget_take_turns(server):

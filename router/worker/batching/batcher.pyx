@@ -37,6 +37,7 @@ from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 COMMANDS_MAX = 512
 PIPELINED_MAX = 64              # consecutive commands of a client that join one batch
 OVERLAP_COMMANDS_MIN = 64       # on other keys, that are worth a batch beside the one in flight
+MEMBER_GROWTH_BYTES = 64 << 10  # an estimate: the largest value that a batch copies
 STALL_SECONDS = 0.05
 LINGER_CLIENTS_MIN = 8
 LINGER_SHARE = 0.85             # of the clients seen during the last batch, that end the wait
@@ -56,6 +57,7 @@ cdef enum Handling:             # of a command that needs more than one shard
 
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_WRITE = F.WRITE
 
@@ -368,6 +370,20 @@ cdef class Batcher:
         else:
             self.host.run_alone(session, self.host.table.by_id[member.id], member.args)
 
+    cdef list _unbatch_flagged(self, list members, uint32_t flags):
+        """Unbatch the members that have a command with one of these flags; return the rest."""
+        cdef list rest = []
+        cdef Member member
+        cdef Command command
+        for member in members:
+            for command in member.commands:
+                if self.dispatcher.table.specs[command.header.id].flags & flags:
+                    self._unbatch(member)
+                    break
+            else:
+                rest.append(member)
+        return rest
+
     cdef int _launch_from(self, Queue queue) except -1:
         cdef size_t count, size, key_bytes, count_max = COMMANDS_MAX
         cdef size_t overlap_min = OVERLAP_COMMANDS_MIN
@@ -378,6 +394,8 @@ cdef class Batcher:
                 return 0
             queue.linger.cancel()
             queue.linger = None
+        if self.dispatcher.memory_full():       # on their own, they get the OOM error
+            queue.members = self._unbatch_flagged(queue.members, FLAG_DENYOOM)
         while queue.members and queue.in_flight < IN_FLIGHT_MAX:
             taken = count = size = key_bytes = 0
             for member in compatible(queue):
@@ -418,6 +436,16 @@ cdef class Batcher:
         if not self.has_timer:
             self.has_timer = True
             self.host.loop.call_later(STALL_SECONDS / 2, self._tick)
+        return 0
+
+    cdef int _split(self, list members) except -1:
+        """Start a batch for each independent group, unless together they could exceed maxmemory."""
+        room = self.host.bytes_until_oom()
+        if self.dispatcher.memory_full() or (
+                room is not None and room < len(members) * MEMBER_GROWTH_BYTES):
+            members = self._unbatch_flagged(members, FLAG_DENYOOM | FLAG_SCRIPT)
+        for group in independent_groups(members):
+            self._launch(group, None)
         return 0
 
     cdef int _linger(self, Queue queue, list members) except -1:
@@ -482,8 +510,7 @@ cdef class Batcher:
             return True
         if batch.is_split:
             batch.expel(batch.members, False)       # each gets its own error
-        for group in independent_groups(batch.members):
-            self._launch(group, None)
+        self._split(batch.members)
         return True
 
     cdef bint _finish(self, Batch batch) except -1:
@@ -496,8 +523,7 @@ cdef class Batcher:
             self._report_unconfirmed()
         self._answer(batch, clock_ns(CLOCK_MONOTONIC) - batch.started_ns)
         if queue is None:
-            for group in independent_groups(batch.members):
-                self._launch(group, None)
+            self._split(batch.members)
         elif batch.members:
             queue.members[:0] = batch.members
         elif members and not batch.is_full:

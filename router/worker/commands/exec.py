@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from itertools import groupby
 
 from protocol.commands import Command, F, Place
-from protocol.errors import CommandError
+from protocol.errors import OUT_OF_MEMORY, CommandError
 from protocol.instants import time_reply
 from router.worker.commands.multi_shard import home_of, run_nested
 from router.worker.commands.replicated import write_in_order
@@ -24,6 +24,7 @@ from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
 from router.worker.transactions.watches import COPY
 from sessions.host.admin_blocks import ABORTED
+from sessions.host.barriers import Rejected
 
 Placed = tuple[int | None, Command, list[bytes]]
 """A queued command, with its shard if it has a single one."""
@@ -85,6 +86,7 @@ class Block:
         unchanged = await transaction.look([(shard, check) for shard in self._watching])
         if (gate := shards.dispatcher.gate) is not None:
             await LockedRoute(gate, shards).admit_exec(self._queued, self.needs.keys)
+        self._check_memory()
         if not all(map(integer, unchanged)):
             return null(session.resp)
         self._shown = []
@@ -99,6 +101,17 @@ class Block:
         for shown in self._shown:
             shards.host.monitors.note(session, *shown)
         return array(replies)
+
+    def _check_memory(self) -> None:
+        """Check maxmemory again: other writes may have committed while it waited for its locks."""
+        commands = [command for _, command, _ in self._placed]
+        if self._shards.dispatcher.is_full:
+            if any(F.DENYOOM in command.flags for command in commands):
+                raise Rejected(ABORTED + OUT_OF_MEMORY)
+        elif any(F.DENYOOM in one.flags or is_script(one) for one in commands) and all(
+            one.place is Place.SHARD and not is_message(one) for one in commands
+        ):  # other commands could not be rolled back
+            self._shards.retry_on_oom()
 
     def _rows(self) -> Iterator[list[Placed]]:
         """Split the block into stretches in which each shard runs its commands in one request."""

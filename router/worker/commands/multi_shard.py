@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from protocol.commands import Command, F, Place
@@ -29,7 +30,7 @@ TAKE_OWN_LOCKS: Final[dict[str, Callable[[Shards, list[bytes]], Awaitable[bytes]
 async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """Run a command in a transaction of its own. Raises CommandError, ShardLost."""
     shards.act_for(command)
-    if command.place is Place.FANOUT and F.DENYOOM in command.flags and shards.dispatcher.is_full:
+    if F.DENYOOM in command.flags and shards.dispatcher.is_full:
         raise Rejected(OUT_OF_MEMORY)
     if command.name in TAKE_OWN_LOCKS or is_script(command):
         return await run_command(shards, command, args)
@@ -38,6 +39,8 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
     needs.add(command, keys)
 
     async def attempt() -> bytes:
+        if F.DENYOOM in command.flags:
+            shards.transaction.oom_error = partial(Rejected, OUT_OF_MEMORY)
         if keys and needs.mode == EXCLUSIVE:  # a SORT whose keys keep changing
             shards.transaction.begin_undo()
         reply = await run_command(shards, command, args)

@@ -96,7 +96,6 @@ class ScriptHost:
             scripts.calls_all = bool(settings.get("disable-deny-scripts", False))
             scripts.refused_writes = self.refused_writes
             scripts.refused_data = self.refused_data
-            scripts.is_full = shards.dispatcher.is_full
 
             async def attempt() -> bytes:
                 if library:
@@ -181,8 +180,11 @@ class Attempt:
             self.route = LockedRoute(gate, shards)
             id = shards.services.native_table.lookup(args)
             await self.route.admit_script(id, args, in_exec=self.in_exec)
+        self.scripts.is_full = shards.dispatcher.is_full
         if not self.in_exec:
             transaction.begin_undo()
+            if not self.scripts.is_full:
+                shards.retry_on_oom()
         database, resp = shards.database, shards.resp
         shards.in_script = True
         try:

@@ -80,6 +80,9 @@ class Transaction:
         self.caller = caller
         self.flags = caller.flags
         self.is_granted, self._is_block = granted is not None, False
+        # For a request that needs memory: creates what `borrow` raises above maxmemory.
+        self.oom_error: Callable[[], Exception] | None = None
+        self._has_large_copy = False
         self._borrowers: set[int] = set()
         self._granted_ms: dict[int, int] = {}  # by shard
         self._answered: asyncio.Future[None] | None = None
@@ -150,10 +153,18 @@ class Transaction:
         A large value goes piece by piece, so that other clients are served in between.
         """
         self._borrowers.add(to)
-        if not lent.startswith(b":"):
+        budget, grows = self.context.copy_budget, self.oom_error is not None
+        is_large = lent.startswith(b":")
+        if is_large and not self._has_large_copy:
+            self._has_large_copy = True
+            budget.release(self)  # a reservation for small copies must not exempt it from waiting
+        if is_large or (grows and budget.is_near_oom):
+            await budget.reserve(self, integer(lent) if is_large else len(lent), grows=grows)
+        if self.oom_error is not None and self.context.dispatcher.is_full:
+            raise self.oom_error()  # other writes have committed since it was admitted
+        if not is_large:
             self._give(to, key, bulk(lent))
             return
-        await self.context.copy_budget.reserve(self, integer(lent))
         while piece := bulk(*await self.look([(source, [b"SHARDIS.PIECE", name])])):
             self._give(to, key, piece)  # a failure shows in the next request
 

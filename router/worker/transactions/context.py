@@ -32,7 +32,7 @@ class TransactionContext:
         host: Barriers,
         shard_client: ShardClient,
         table: NativeTable,
-        copy_bytes_max: Callable[[], int],
+        copy_bytes_max: Callable[[bool], int],
     ) -> None:
         self.host = host
         self.table = table

@@ -9,20 +9,29 @@ from collections.abc import Callable, Hashable
 class CopyBudget:
     """A FIFO semaphore of bytes. `limit` returns the budget, or 0 if there is none.
 
-    A transaction waits only before its first copy, and only for transactions that already hold
+    Its argument says whether the copy may be stored, and so grow the dataset.
+
+    A transaction waits only while it has no reservation, and only for those that already hold
     all their locks, so this cannot deadlock. A value that exceeds the budget is copied alone.
     """
 
-    def __init__(self, limit: Callable[[], int]) -> None:
+    def __init__(self, limit: Callable[[bool], int]) -> None:
         self._limit = limit
         self._reserved: dict[Hashable, int] = {}
         self._queue = asyncio.Lock()
         self._released = asyncio.Event()
 
-    async def reserve(self, owner: Hashable, size: int) -> None:
+    @property
+    def is_near_oom(self) -> bool:
+        """Whether less memory is left than the budget would allow."""
+        return self._limit(True) < self._limit(False)
+
+    async def reserve(self, owner: Hashable, size: int, *, grows: bool) -> None:
         if owner not in self._reserved:
             async with self._queue:
-                while self._reserved and 0 < self._limit() < sum(self._reserved.values()) + size:
+                while self._reserved and (
+                    0 < self._limit(grows) < sum(self._reserved.values()) + size
+                ):
                     self._released.clear()
                     await self._released.wait()
         self._reserved[owner] = self._reserved.get(owner, 0) + size

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final
 
 from protocol.commands import Command, F, Response
@@ -13,7 +13,7 @@ from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS
 from protocol.table import NativeTable
-from router.worker.transactions.async_transaction import Step, Transaction
+from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer
 from router.worker.transactions.needs import Needs, NeedsMore
@@ -101,6 +101,14 @@ class Shards(Caller):
                     for denial in self.denied:
                         self.session.accounts.denials.log(denial)
         raise AssertionError("a command needs more than the whole server")
+
+    def retry_on_oom(self) -> None:
+        """Roll back and retry this EXEC or script if a copy finds the server above maxmemory.
+
+        As in Redis, only the memory usage at its start may fail it.
+        """
+        if self.needs.mode != EXCLUSIVE:  # otherwise nobody else can write
+            self.transaction.oom_error = partial(NeedsMore, {})
 
     def is_abandoned(self) -> bool:
         return self.retry_args is not None and self.session.closed
