@@ -5,8 +5,10 @@ import signal
 
 import pytest
 
+from persistence.files.layout import MANIFEST
 from tests.integration.test_merged_copy import begin_large_save
 from tests.support.durable import LOGGED, digest, ours, started
+from tests.support.faulty_disk import HUNG_SECONDS, FaultyDisk
 from tests.support.replicas import OK, PROMPT, await_info, call, follow, info, running, until
 
 pytestmark = pytest.mark.usefixtures("ours_only")
@@ -69,3 +71,23 @@ def test_a_save_and_a_rewrite_in_flight_follow_the_rename_of_a_parent(tmp_path):
     assert (tmp_path / "third/data/dump.rdb").exists()
     with started(ours(tmp_path / "third/data", *LOGGED, shards=2, workers=1)) as server:
         assert digest(server) == expected
+
+
+@pytest.mark.parametrize("step", ["commit", "merge"])
+def test_a_rename_between_the_steps_of_a_save(tmp_path, step):
+    disk, manifest = FaultyDisk(tmp_path / "disk"), f"temp-{MANIFEST}"
+    (data := tmp_path / "data").mkdir()
+    syncs = [manifest] if step == "commit" else [manifest, "shard-1", manifest]
+    with started(disk.attach(ours(data, shards=2, workers=1))) as server:
+        call(server, "MSET", "a", "saved", "b", "saved")
+        disk.set_delay(HUNG_SECONDS, manifest)
+        assert call(server, "BGSAVE").startswith(b"+")
+        for name in syncs:
+            disk.set_delay(HUNG_SECONDS, name)
+            until(lambda name=name: any(name in sync.path for sync in disk.syncs_in_flight()))
+        data = data.rename(tmp_path / "renamed")
+        disk.set_delay(0)
+        assert_finishes(server)
+        assert (data / "dump.rdb").exists()
+    with started(ours(data, shards=2, workers=1)) as server:
+        assert call(server, "MGET", "a", "b").count(b"saved") == 2

@@ -12,6 +12,7 @@ import errno
 import shutil
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -32,6 +33,7 @@ from router.control.durability.merge_job import (
     describe,
     total_bytes,
 )
+from router.control.durability.pinned_directory import run_pinned
 from router.control.supervisor.supervisor import Supervisor
 
 DIRECTIVE: Final = "rdb-merged-copy"
@@ -161,9 +163,9 @@ class CopyKeeper:
         """Only a save may overwrite a file that an operator has put there, as in Redis."""
         find = _snapshot_to_copy if is_retry else lambda directory, _: read_manifest(directory)
 
-        def install(manifest: Manifest, merged: Path) -> None:
-            if find(directory, name) == manifest:
-                merged_copy.install(directory, name, manifest, merged)
+        def install(manifest: Manifest, merged: str, pinned: Path) -> None:
+            if find(pinned, name) == manifest:
+                merged_copy.install(pinned, name, manifest, pinned / merged)
                 logger.info("Merged the shards' snapshots into %s", directory / name)
 
         try:
@@ -175,8 +177,9 @@ class CopyKeeper:
                     self._job = MergeJob(directory)
                     await self._job.start(self._supervisor.plan, paths, growing=False)
                 await self._job.wait()
+                self._supervisor.plan.locate_files()
                 directory = self._job.path.parent  # it may have been renamed meanwhile
-                await DATA_DISK.run(install, manifest, self._job.path)
+                await run_pinned(directory, partial(install, manifest, self._job.path.name))
         except (MergeError, OSError) as error:
             self._failed(directory / name, describe(error))
         except LayoutError as error:

@@ -15,6 +15,7 @@ import os
 import signal
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +32,7 @@ from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
 from router.control.durability.copy_keeper import CopyKeeper
 from router.control.durability.errors import NotNow, SaveError
 from router.control.durability.merge_job import delete_files
+from router.control.durability.pinned_directory import run_pinned
 from router.control.durability.requesters import Requesters
 from router.control.durability.unsaved import UnsavedChanges
 from router.control.supervisor.child import Child
@@ -433,9 +435,10 @@ class Saver:
             await DATA_DISK.run(delete_files, paths)
             raise min(errors, key=lambda error: isinstance(error, NotNow))
         try:
-            await DATA_DISK.run(self._commit, paths[0], number)
+            await run_pinned(self._target[0], partial(self._commit, paths[0].name, number))
         except OSError as error:
             raise file_failure(error.strerror or str(error)) from None
+        self._supervisor.plan.locate_files()
         _log.info("DB saved on disk")
         self.saved_in = self._target
         self.unsaved.reset(cuts)
@@ -455,12 +458,12 @@ class Saver:
         else:
             self.saved_in = directory, name
 
-    def _commit(self, path: Path, number: int) -> None:
+    def _commit(self, temporary: str, number: int, directory: Path) -> None:
         """A disk job. `busy` keeps the state that it reads from changing."""
-        directory, name = self._target
+        _, name = self._target
         shards = len(self._supervisor.shards)
         if shards == 1:
-            snapshot_set.replace_with_plain(path, directory / name)
+            snapshot_set.replace_with_plain(directory / temporary, directory / name)
             return
         before = layout.read_manifest(directory)
         others = merged_copy.lines_for_commit(directory, name, before, number)

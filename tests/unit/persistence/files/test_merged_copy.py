@@ -61,7 +61,7 @@ def save(
 ) -> str:
     saver = saver_of(directory, name, copy=copy)
     saver._target, saver._slots = (directory, name), slots
-    saver._commit(Path(), write_shards(directory, value, len(slots)))
+    saver._commit("", write_shards(directory, value, len(slots)), directory)
     return asyncio.run(saver.copy.publish(directory, name, 0))
 
 
@@ -206,7 +206,7 @@ def test_shard_files_never_load_with_the_slots_of_another_dbfilename(
     else:  # the merge never ran
         saver = saver_of(tmp_path)
         saver._target, saver._slots = (tmp_path, NAME), slots
-        saver._commit(Path(), write_shards(tmp_path, "old", len(slots)))
+        saver._commit("", write_shards(tmp_path, "old", len(slots)), tmp_path)
     if is_restored:
         (tmp_path / "other.rdb").write_bytes(rdb("backup"))
         assert start(tmp_path, "other.rdb") == "backup"

@@ -1,0 +1,34 @@
+"""Runs disk jobs that must survive a rename of the data directory between their steps."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from actors.system.disk_queue import DATA_DISK
+
+
+def run_pinned(directory: Path, job: Callable[[Path], None]) -> asyncio.Future[None]:
+    """Queue a job, and pass it a path to `directory` that a rename does not affect.
+
+    Only the working directory can be opened without waiting for the disk. Any other keeps its name.
+    """
+    try:
+        descriptor = os.open(".", os.O_PATH) if directory == Path.cwd() else None
+    except OSError:  # the working directory was deleted, or no descriptor is left
+        descriptor = None
+    if descriptor is None:
+        return DATA_DISK.run(job, directory)
+
+    def run() -> None:
+        try:
+            job(Path(f"/proc/self/fd/{descriptor}"))
+        finally:
+            os.close(descriptor)
+
+    future = DATA_DISK.run(run)
+    if future.done():  # the queue is full
+        os.close(descriptor)
+    return future
