@@ -225,8 +225,9 @@ cdef class SnapshotFile:
         cdef Writing *writing = self.writing
         cdef Piece *piece
         cdef MarkedBuffer given = text[0]
+        cdef bint must_wait = at_least(given.out.used, GIVEN_BYTES_MAX) or ending >= AFTER_HEAD
         while not work_thread_try_lock(writing.thread):
-            if ending < AFTER_HEAD and not at_least(given.out.used, GIVEN_BYTES_MAX):
+            if not must_wait:
                 return
             with nogil:
                 usleep(LOOK_US)

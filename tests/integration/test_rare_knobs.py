@@ -23,6 +23,7 @@ SHRUNK = {
     "replica-round-bytes": 1024,
     "replica-round-waves": 2,
     "search-block-pairs": 8,
+    "snapshot-handoff-bytes": 256,
     "speculation-pattern-keys": 1,
     "sync-write-bytes": 64 << 10,
 }
@@ -96,3 +97,13 @@ def test_a_replica_with_other_shards_applies_dependent_writes(server):
             copies = [("COPY", number, number + 1, "REPLACE") for number in range(20)]
             client.pipeline([*chain, *copies] * 5)
         await_sync(server, replica)
+
+
+def test_a_snapshot_with_large_buffers(server):
+    with server.client(60) as client:
+        client.call("MSET", *range(30_000))
+        client.call("RPUSH", "saved", *["x" * 100] * 10_000)
+        expected = client.call("DEBUG", "DIGEST")
+        assert client.call("DEBUG", "RELOAD") == OK
+        assert client.call("DEBUG", "DIGEST") == expected
+    assert (knobs.REPORT / "snapshot-handoff-bytes.above").exists()
