@@ -146,9 +146,13 @@ build-asan build-debug: build-%: copy-% .stamps/run
 	@cd build/$* && SHARDIS_BUILD=$* SHARDIS_JOBS=$(JOBS) $(ABSOLUTE_PY) setup.py -q build_ext --inplace
 	@cd build/$* && SHARDIS_BUILD=$* $(BUILD_PROBES)
 
+# Recording a stack for every Python object is slow. For full allocation and free stacks in a
+# report, rerun with ASAN_FRAMES=30.
+ASAN_FRAMES ?= 2
+ASAN_COMMON = detect_leaks=0:malloc_context_size=$(ASAN_FRAMES)
 SANITIZED = env PYTHONPATH=$(CURDIR)/build/asan PYTHONMALLOC=malloc \
     LD_PRELOAD=$(shell cc -print-file-name=libasan.so):$(shell cc -print-file-name=libubsan.so) \
-    ASAN_OPTIONS=detect_leaks=0 UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1
+    ASAN_OPTIONS=$(ASAN_COMMON) UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1
 ASAN_UNIT ?= tests/property tests/sim/test_delegation.py \
     $(addprefix tests/unit/,protocol sessions lua persistence router/worker \
     actors/ipc/test_mailbox.py actors/ipc/test_zmtp.py \
@@ -170,7 +174,7 @@ asan-unit: build-asan .stamps/test oracles
 # Only the servers are sanitized here. A sanitizer report in a server's log fails the run.
 # greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
 asan-server: build-asan $(PROBES) .stamps/test oracles
-	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=1" \
+	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=$(ASAN_COMMON):detect_stack_use_after_return=1" \
 	    SHARDIS_PIPELINES=4 $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
 	    -k "not lookups and not spoilt" $(ASAN_SERVER) $(ARGS)
 

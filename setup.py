@@ -49,6 +49,8 @@ FLAGS = {
     ],
     "trace": ["-O0", "-g", "-DSHARDIS_DEBUG=1", "-DCYTHON_TRACE=1"],
 }[MODE] + shlex.split(os.environ.get("SHARDIS_CFLAGS", ""))
+# Many tests compare digests, and sanitized SHA-1 takes more than twice as long at -O0.
+MODULE_FLAGS = {"shards.inspect.digest_parts": ["-O1"]} if MODE == "asan" else {}
 LINK = ["-fsanitize=address,undefined"] if MODE == "asan" else []
 CHECKED = MODE != "release"
 JOBS = int(os.environ.get("SHARDIS_JOBS", "0")) or len(os.sched_getaffinity(0))
@@ -102,7 +104,12 @@ def kernels() -> list[Extension]:
         Extension(
             name,
             files,
-            extra_compile_args=[*FLAGS, "-fno-strict-aliasing", "-Wno-unreachable-code"],
+            extra_compile_args=[
+                *FLAGS,
+                *MODULE_FLAGS.get(name, ()),
+                "-fno-strict-aliasing",
+                "-Wno-unreachable-code",
+            ],
             extra_link_args=LINK,
             libraries=["dl"],
         )

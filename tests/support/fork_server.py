@@ -80,6 +80,9 @@ if __name__ == "__main__":
     standalone = preload()
     gc.collect()
     gc.freeze()
+    # The imports fill ASan's quarantine, which every child would copy page by page to recycle it.
+    if purge := getattr(ctypes.CDLL(None), "__sanitizer_purge_allocator", None):
+        purge()
     own_pid = os.getpid()
     with socket.socket(fileno=int(sys.argv[1])) as requests:
         started = serve(requests)
