@@ -27,6 +27,7 @@ USE = re.compile(
     ),
     re.MULTILINE,
 )
+NAME = re.compile("|".join(OPTIONAL.values()))  # a fast filter: USE is slow to search for
 WITH_FALLBACK = {("actors/system/memory_file.py", "os.memfd_create")}
 
 
@@ -34,7 +35,8 @@ def test_optional_attributes_are_only_used_behind_a_fallback() -> None:
     uses = {
         (str(path), use)
         for path in modules(".py", ".pyx")
-        for use in USE.findall((ROOT / path).read_text())
+        if NAME.search(text := (ROOT / path).read_text())
+        for use in USE.findall(text)
     }
     assert uses == WITH_FALLBACK
 

@@ -1,6 +1,8 @@
 """A shard's indexes against a brute-force reading of its keys, whatever changes them."""
 
+import gc
 import json
+import sys
 import tracemalloc
 from itertools import count, pairwise
 from random import Random
@@ -187,27 +189,35 @@ def test_the_parser_refuses_or_round_trips_any_arguments(seed):
 
 
 @pytest.fixture
-def traced_blocks():
-    """Unlike sys.getallocatedblocks, this also counts with PYTHONMALLOC=malloc, as under ASAN."""
-    yield lambda: len(tracemalloc.take_snapshot().traces)
+def start_counting():
+    """sys.getallocatedblocks is much faster, but is 0 with PYTHONMALLOC=malloc, as under ASAN."""
+
+    def start():
+        gc.collect()  # or the garbage of earlier tests could count as freed
+        if sys.getallocatedblocks():
+            return sys.getallocatedblocks
+        tracemalloc.start()
+        return lambda: len(tracemalloc.take_snapshot().traces)
+
+    yield start
     tracemalloc.stop()
 
 
 @pytest.mark.parametrize("command", ["FT.DROPINDEX words", "FLUSHALL", "SWAPDB 0 1"])
-def test_a_discarded_index_is_freed_in_steps(command, monkeypatch, traced_blocks):
+def test_a_discarded_index_is_freed_in_steps(command, monkeypatch, start_counting):
     shard = new_shard()
     monkeypatch.setattr(catalog, "monotonic", count().__next__)  # a slice is a step or two
     for number in range(5000):
         shard.call("HSET", f"a:{number}", "t", f"w{number}")
-    tracemalloc.start()
+    count_blocks = start_counting()
     shard.call("FT.CREATE", "words", "SCHEMA", "t", "TEXT", "t", "AS", "g", "TAG")
     open_index(shard.context, b"words")
-    blocks = [traced_blocks()]
+    blocks = [count_blocks()]
     shard.call(*command.split())
-    blocks.append(traced_blocks())
+    blocks.append(count_blocks())
     while shard.context.search.run_slice(3):
-        blocks.append(traced_blocks())
-    assert blocks[0] - traced_blocks() > 25_000
+        blocks.append(count_blocks())
+    assert blocks[0] - count_blocks() > 25_000
     assert max(before - after for before, after in pairwise(blocks)) < 8000
 
 

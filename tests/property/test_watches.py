@@ -139,7 +139,6 @@ class WatchMachine(RuleBasedStateMachine):
 
 
 TestWatches = WatchMachine.TestCase
-# Looking at all watches, after each step, takes some 15 ms.
 TestWatches.settings = settings(max_examples=scaled(15, 40), stateful_step_count=30, deadline=None)
 
 

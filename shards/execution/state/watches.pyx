@@ -363,5 +363,7 @@ cdef class Watches:
                 places[at] = places.get(at, 0) + 1
         assert not listed and all(self.by_key.values())
         assert self.attached == bool(self.by_key)
+        for i in places:
+            assert self.filter[i] in (places[i], COUNT_MAX)
         for i in range(<size_t>FILTER_SIZE):
-            assert self.filter[i] in (places.get(i, 0), COUNT_MAX)
+            assert self.filter[i] in (0, COUNT_MAX) or i in places
