@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -18,6 +19,7 @@ from tests.integration.test_growing import resized, state
 from tests.integration.test_memory_limit import MIB, OOM, VALUE, counted, info, limit
 from tests.support.fake_server import eventually
 from tests.support.moving import PATIENCE_SECONDS, die_at_once, move
+from tests.support.replicas import running
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration
 from tests.support.slots import slot
@@ -167,6 +169,32 @@ def test_concurrent_copies_that_replace_values_get_no_oom(server):
             for number, other in enumerate(others):
                 other.send(encode("COPY", f"{{a}}{number}", f"{{b}}{number}", "REPLACE"))
             assert [other.read_reply() for other in others] == [b":1\r\n"] * len(others)
+
+
+@pytest.mark.parametrize("form", ["exec", "script"])
+def test_a_block_that_has_migrated_a_key_is_not_rolled_back(form):
+    with running("--auto-unite", "no", shards=3) as server, contextlib.ExitStack() as stack:
+        client, other = (stack.enter_context(server.client(PATIENCE_SECONDS)) for _ in range(2))
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        listener.settimeout(PATIENCE_SECONDS)
+        client.call("MSET", "a", 1, "{a}leaving", 1)
+        limit(client, "noeviction", ROOM)
+        migrate = ("MIGRATE", *listener.getsockname(), "{a}leaving", 0, 600_000)
+        if form == "exec":
+            client.pipeline([("MULTI",), migrate, ("COPY", "a", "b")])
+            client.send(encode("EXEC"))
+        else:
+            client.call("CONFIG", "SET", "busy-reply-threshold", 600_000)
+            script = "return {redis.call(unpack(ARGV)), redis.call('copy', KEYS[1], KEYS[2])}"
+            client.send(encode("EVAL", script, 3, "a", "b", "{a}leaving", *migrate))
+        target = stack.enter_context(listener.accept()[0])
+        target.settimeout(PATIENCE_SECONDS)
+        assert target.recv(1024)
+        other.call("SETRANGE", "c", 8 * MIB, "x")
+        assert other.call("SET", "c", 1) == OOM
+        target.sendall(OK * 2)  # for SELECT and RESTORE
+        assert client.read_reply() == b"*2\r\n+OK\r\n:1\r\n"
+        assert client.call("EXISTS", "{a}leaving") == b":0\r\n"
 
 
 def test_copies_beyond_the_budget_take_turns(server):

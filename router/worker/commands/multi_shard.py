@@ -53,6 +53,8 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
 async def run_nested(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """Run a command of an EXEC or a script. An error is its reply. Raises ShardLost."""
     shards.act_for(command)
+    if command.name == "MIGRATE" or F.PUBSUB in command.flags:
+        shards.transaction.oom_error = None  # a rollback could not undo it; see `retry_on_oom`
     started = time.perf_counter_ns()
     try:
         if command.place is Place.ADMIN:
