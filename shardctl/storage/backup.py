@@ -16,6 +16,8 @@ from shardctl.common.options import print_json, refuse, server_command
 from shardctl.storage.running import require_stopped
 
 TIMESTAMP_DIGITS_MAX = 11
+SIZE_FILE = "backup-size"
+"""The total size of a backup's AOF files when it was taken."""
 
 
 @click.command()
@@ -61,11 +63,13 @@ def _copy_out(links: Path, directory: Path, second: int) -> int:
         file.write(f"{second}\n")
     try:
         copy(links, directory)
+        (directory / SIZE_FILE).write_text(f"{_aof_size(directory)}\n")
         sync_below(directory)
         sync_directory(directory.absolute().parent)
         return check(directory)
     except BaseException:  # a partial copy may have filled the server's disk
         (directory / TIME_FILE).unlink()
+        (directory / SIZE_FILE).unlink(missing_ok=True)
         for path in (directory / one.name for one in links.glob("*")):
             shutil.rmtree(path, ignore_errors=True)
             path.unlink(missing_ok=True)
@@ -105,6 +109,7 @@ def restore(source: Path, directory: Path, moment: str | None, force: bool) -> N
     require_stopped(directory)
     try:
         check_backup(source)
+        _warn_if_modified(source)
         end, is_exact = end_of(source) if second is not None else (0, False)
         with replacement.staging(directory) as staged:
             log, manifest = logs_in(source)[0]
@@ -126,6 +131,25 @@ def restore(source: Path, directory: Path, moment: str | None, force: bool) -> N
             err=True,
         )
     click.echo(f"Restored to {directory}. Start the server with `appendonly yes` to load it.")
+
+
+def _aof_size(directory: Path) -> int:
+    """Total size of the files that the manifests list. Raises BackupError, OSError."""
+    from persistence.aof.backup import logs_in
+
+    paths = (log / part.name for log, manifest in logs_in(directory) for part in manifest.parts)
+    return sum(path.stat().st_size for path in paths)
+
+
+def _warn_if_modified(source: Path) -> None:
+    """A server started on a backup writes to it, and the result still passes validation."""
+    recorded = source / SIZE_FILE
+    if recorded.exists() and recorded.read_bytes().strip() != b"%d" % _aof_size(source):
+        click.echo(
+            f"Warning: {source} has changed since the backup was taken. If a server was started "
+            "on it, that server's writes are restored too, including any FLUSHALL.",
+            err=True,
+        )
 
 
 def _second(text: str) -> int:
