@@ -182,7 +182,8 @@ def _set_digest(value: Value, reply: Any) -> None:
             reply = reply[::2], [float(score) or 0.0 for score in reply[1::2]]  # -0 equals 0
         case "string", str() if reply.startswith(HYPERLOGLOG):
             value.length, reply = None, HYPERLOGLOG
-    value.digest = hash(repr(reply))
+    # repr() of a binary string costs several times as much as reading it.
+    value.digest = hash(reply if isinstance(reply, str) else repr(reply))
 
 
 def _match(one: Value, other: Value) -> bool:
