@@ -227,7 +227,7 @@ class Worker(Host):
         maximum = enforced_maxmemory(self.settings)
         if not maximum or self.settings["maxmemory-policy"] != "noeviction":
             return None
-        return maximum - self.boot.page.total("limited_memory")
+        return maximum - int(self.boot.page.total("limited_memory"))
 
     def report_sample(self, keys: list[bytes]) -> None:
         if len(self.slot_samples) * self.worker_count < SLOT_SAMPLES_MAX:
