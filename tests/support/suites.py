@@ -45,6 +45,7 @@ LONG_SWEEPS = [
     "differential/test_admin_blocks.py::test_every_pair_*",
     "differential/test_differential.py::test_lookups_*",
     *files("integration", "large_values memory_limit pipelines type_contract"),
+    *files("integration", "costs_by_shape rude_input snapshot_point"),
     "integration/test_configuration.py::test_a_wrong_value_of_any_directive_*",
     "integration/test_transactions.py::test_a_command_may_have_more_than_a_million_keys*",
     *files("property", "damaged_* journal protocol_table undo_large"),
