@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import signal
 
 import pytest
 
 from tests.integration.test_held_keys import keys_of
 from tests.integration.test_waiting import CLUSTER, blocked, port_of
+from tests.support.processes import stopped
 from tests.support.replicas import until
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration
@@ -29,15 +28,6 @@ CASES = [
     ((*GROUP, A, ">"), *STREAM),
     ((*GROUP, A, B, ">", ">"), *STREAM),
 ]
-
-
-@contextlib.contextmanager
-def stopped(pid):
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
 
 
 def block(client, other, wait):

@@ -14,11 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.integration.test_departures import stopped
 from tests.integration.test_growing import resized, state
 from tests.integration.test_memory_limit import MIB, OOM, VALUE, counted, info, limit
 from tests.support.fake_server import eventually
 from tests.support.moving import PATIENCE_SECONDS, die_at_once, move
+from tests.support.processes import stopped
 from tests.support.replicas import running
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration
