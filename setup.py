@@ -49,8 +49,9 @@ FLAGS = {
     ],
     "trace": ["-O0", "-g", "-DSHARDIS_DEBUG=1", "-DCYTHON_TRACE=1"],
 }[MODE] + shlex.split(os.environ.get("SHARDIS_CFLAGS", ""))
-# Many tests compare digests, and sanitized SHA-1 takes more than twice as long at -O0.
-MODULE_FLAGS = {"shards.inspect.digest_parts": ["-O1"]} if MODE == "asan" else {}
+# Sanitized tests spend much of their time walking and digesting the keyspace.
+DIGESTING = ("shards.inspect.digest_parts", "shards.inspect.contract", "shards.keyspace.store")
+MODULE_FLAGS = {name: ["-O1"] for name in DIGESTING} if MODE == "asan" else {}
 LINK = ["-fsanitize=address,undefined"] if MODE == "asan" else []
 CHECKED = MODE != "release"
 JOBS = int(os.environ.get("SHARDIS_JOBS", "0")) or len(os.sched_getaffinity(0))

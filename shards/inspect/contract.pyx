@@ -37,6 +37,7 @@ from shards.lane.events cimport EVENT_KEY_MISS, Event
 cdef enum:
     KEYS_MAX = 256
     BYTES_MAX = 16 << 20
+    KEPT_BYTES_MAX = 512 << 10  # of `encoded`: the sanitizers make large allocations slow
     SHORT_BYTES_MAX = 256       # beyond that, xxHash is faster than sanitized SipHash
 
 
@@ -53,6 +54,7 @@ cdef class Contract:
     cdef set named              # by before_change
     cdef set told               # by changed or removed
     cdef set emptied            # physical databases
+    cdef Buffer encoded
 
     def __init__(self, Effects effects not None, report=None):
         memset(&self.native, 0, sizeof(self.native))
@@ -72,6 +74,9 @@ cdef class Contract:
         self.native.end = on_end
         self.digests = self.take()
         effects_attach(self.keyspace.store, &self.native)
+
+    def __dealloc__(self):
+        buffer_free(&self.encoded)
 
     def detach(self):
         """Look no longer."""
@@ -97,7 +102,6 @@ cdef class Contract:
         """The digests of all our keys; None: there are too many, or too large ones. O(n)"""
         cdef Store *store = self.keyspace.store
         cdef EntryList *found = &store.scratch
-        cdef Buffer out
         cdef uint32_t number
         cdef uint64_t keys = 0, cursor
         cdef size_t i, n
@@ -108,7 +112,6 @@ cdef class Contract:
                 keys += store.databases[number].size
         if keys > KEYS_MAX or store.used_memory > BYTES_MAX:
             return None
-        memset(&out, 0, sizeof(out))
         try:
             for number in range(store.database_count):
                 if store.databases[number] == NULL:
@@ -124,9 +127,10 @@ cdef class Contract:
                     if (self.effects.state.own_slots == NULL
                             or self.effects.state.own_slots[key_slot(key, n)]):
                         digests[number, PyBytes_FromStringAndSize(key, n)] = self.digest(
-                            &out, number, found.entries[i])
+                            &self.encoded, number, found.entries[i])
         finally:
-            buffer_free(&out)
+            if self.encoded.size > KEPT_BYTES_MAX:
+                buffer_free(&self.encoded)
         return digests
 
     def check(self):
