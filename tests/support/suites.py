@@ -6,7 +6,9 @@ Patterns match node ids below tests/. A test that matches none runs in `make tes
 from __future__ import annotations
 
 import fnmatch
+import functools
 import re
+from pathlib import Path
 
 import pytest
 
@@ -59,6 +61,23 @@ EXTENDED = [*THIRD_PARTY, *BUILD_AND_TOOLS, *OPERATIONS, *LONG_SWEEPS]
 ORACLE_FIXTURES = frozenset({"oracle_server", "newer_oracle"})
 
 
+@functools.cache
+def may_contain(path: Path, marker: str) -> bool:
+    """Whether a file can have tests with this marker, judged without importing it."""
+    if marker == "extended":
+        return any(path.match(pattern.partition("::")[0]) for pattern in EXTENDED)
+    return marker != "distributed" or "mark.distributed" in path.read_text()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip the files of other suites, which every process would otherwise import."""
+    required, _, rest = config.option.markexpr.partition(" and ")
+    if rest not in ("not slow", "not (slow or distributed)"):
+        return None
+    is_foreign = collection_path.match("test_*.py") and not may_contain(collection_path, required)
+    return is_foreign or None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     extended = re.compile("|".join(map(fnmatch.translate, EXTENDED)))
@@ -67,3 +86,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker("extended")
         if not ORACLE_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
             item.add_marker("oracle")
+        for marker in ("extended", "distributed"):
+            if item.get_closest_marker(marker) and not may_contain(item.path, marker):
+                raise pytest.UsageError(f"make test-{marker} would not collect {item.nodeid}")
