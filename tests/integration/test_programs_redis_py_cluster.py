@@ -9,17 +9,17 @@ from pathlib import Path
 import pytest
 
 from tests.support.durable import ours, started
+from tests.support.installing import install_packages
 
 PROGRAM = Path(__file__).with_name("programs") / "redis_py_cluster.py"
 
 
 def install(tmp_path: Path) -> Path:
     """The interpreter of a new environment that has the package."""
-    venv.create(tmp_path / "venv", with_pip=True)
+    venv.create(tmp_path / "venv", symlinks=True)
     python = tmp_path / "venv" / "bin" / "python"
     # redis-py 3 imports distutils, which setuptools provides from Python 3.12 on.
-    packages = ("redis-py-cluster==2.1.3", "setuptools")
-    subprocess.run([python, "-m", "pip", "install", "-q", *packages], check=True)
+    install_packages(python, "redis-py-cluster==2.1.3", "setuptools")
     return python
 
 

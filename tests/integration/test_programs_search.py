@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.installing import INSTALL_SECONDS, install_packages
 from tests.support.servers import ROOT, Configuration, ServerPool
 
 SOURCE = ROOT / "examples/search"
-INSTALL_SECONDS = 600
 END_SECONDS = 120
 EXPECTED = {
     "vector_search": """\
@@ -55,10 +55,7 @@ def packages() -> Path:
     place = ROOT / "build" / f"search-libraries-{digest[:12]}"
     done = place / "installed"
     if not done.exists():
-        install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--upgrade"]
-        subprocess.run(
-            [*install, "--target", place, "-r", requirements], check=True, timeout=INSTALL_SECONDS
-        )
+        install_packages(sys.executable, "--target", place, "-r", requirements)
         done.touch()
     return place
 

@@ -24,6 +24,7 @@ import pytest
 from scripts import oracles
 from scripts.extensions import SHARED_UTILITY
 from tests.meta.sources import PROJECT, ROOT, modules, tracked
+from tests.support.installing import install_packages
 
 BUILD_SECONDS_MAX = 1800
 EXTENSIONS = [*modules(".pyx"), Path(*SHARED_UTILITY.split("."))]
@@ -240,7 +241,7 @@ def test_what_is_published_builds_and_serves_without_this_tree(sdist: Path, tmp_
     (wheel,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         check_contents(archive.namelist())
-    run(fresh.python, "-m", "pip", "install", "-q", "--no-compile", wheel, cwd=tmp_path)
+    install_packages(fresh.python, wheel)
     assert "works" in run(fresh.python, TRY, cwd=tmp_path)
 
 
@@ -256,17 +257,13 @@ def oldest_compatible_python() -> Path:
 def test_the_lowest_permitted_dependencies_work(wheel: Path, tmp_path: Path) -> None:
     lowest = [line.replace(">=", "==") for line in PROJECT["project"]["dependencies"]]
     assert all("==" in line for line in lowest), "every dependency needs a lower bound"
-    # Debian ships ensurepip separately, so this environment's pip does the installing.
+    # Debian ships ensurepip separately.
     run(oldest_compatible_python(), "-m", "venv", "--without-pip", "environment", cwd=tmp_path)
     python = tmp_path / "environment/bin/python"
     tools = [
         f"{name}=={metadata.version(name)}" for name in ("pytest", "pytest-timeout", "hypothesis")
     ]
-    run(
-        *(sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-compile"),
-        *(wheel, *lowest, *tools),
-        cwd=tmp_path,
-    )
+    install_packages(python, wheel, *lowest, *tools)
     assert "works" in run(python, TRY, cwd=tmp_path)
     run(
         *(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:shardis"),
