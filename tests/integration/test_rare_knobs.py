@@ -23,6 +23,7 @@ SHRUNK = {
     "replica-round-bytes": 1024,
     "replica-round-waves": 2,
     "search-block-pairs": 8,
+    "search-block-strings": 4,
     "snapshot-handoff-bytes": 256,
     "speculation-pattern-keys": 1,
     "sync-write-bytes": 64 << 10,

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from array import array
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
+
+from shards.modules.search.arrays.columns import MISSING
+from shards.modules.search.fields.string_order import StringOrder
 
 T = TypeVar("T")
 Ids = NDArray[np.uint32]
@@ -28,11 +32,12 @@ def to_bitmap(ids: Ids) -> BitMap:
     return BitMap(array("I", ids.tobytes()), optimize=False)
 
 
-def grown(column: NDArray[Any], doc_id: int) -> NDArray[Any]:
+def grown(column: NDArray[Any], doc_id: int, padding: float = 0) -> NDArray[Any]:
     """A column that is long enough for an id: the same one, or a padded copy. Amortized O(1)"""
     if doc_id < len(column):
         return column
-    return np.pad(column, (0, doc_id + doc_id // 4 + 64 - len(column)))
+    added = np.full(doc_id + doc_id // 4 + 64 - len(column), padding, column.dtype)
+    return np.concatenate((column, added))
 
 
 def put(column: list[T | None], doc_id: int, value: T | None) -> None:
@@ -52,26 +57,65 @@ def scalars(values: list[Any]) -> Iterator[Any]:
 
 
 class SortKeys:
-    """The values of a SORTABLE TAG or TEXT field."""
+    """The values of a SORTABLE TAG or TEXT field, dictionary-encoded.
+
+    A document has `values[codes[doc_id]]`. Codes are unordered and reused; 0 stands for no value.
+    """
 
     def __init__(self) -> None:
-        self.values: list[bytes | None] = []
-        self.size = 0
+        self.codes = array("I")
+        self.values: list[bytes] = [MISSING]
+        self._uses = array("I", [0])
+        self._free = array("I")
+        self._order = StringOrder(self.values)  # smaller than a dict, and never rehashed
+        self._size = 0
 
     def set(self, doc_id: int, value: bytes | None) -> None:
-        """O(1)"""
-        if (old := self.get(doc_id)) is not None:
-            self.size -= len(old) + BYTES_OVERHEAD
-        elif value is None:
-            return
+        """O(log N)"""
+        codes = self.codes
+        if doc_id < len(codes) and (old := codes[doc_id]):
+            codes[doc_id] = 0
+            self._uses[old] -= 1
+            if not self._uses[old]:
+                self._release(old)
         if value is not None:
-            self.size += len(value) + BYTES_OVERHEAD
-        put(self.values, doc_id, value)
+            if doc_id >= len(codes):
+                codes.frombytes(bytes(codes.itemsize * (doc_id + 64 - len(codes))))
+            codes[doc_id] = code = self._order.find(value) or self._allocate(value)
+            self._uses[code] += 1
+
+    def _allocate(self, value: bytes) -> int:
+        if self._free:
+            self.values[code := self._free.pop()] = value
+        else:
+            code = len(self.values)
+            self.values.append(value)
+            self._uses.append(0)
+        self._order.add(code)
+        self._size += len(value) + BYTES_OVERHEAD
+        return code
+
+    def _release(self, code: int) -> None:
+        self._order.remove(code)
+        self._size -= len(self.values[code]) + BYTES_OVERHEAD
+        self.values[code] = MISSING
+        self._free.append(code)
 
     def get(self, doc_id: int) -> bytes | None:
         """O(1)"""
-        return self.values[doc_id] if doc_id < len(self.values) else None
+        code = self.codes[doc_id] if doc_id < len(self.codes) else 0
+        return self.values[code] if code else None
 
     def memory(self) -> int:
         """Estimated bytes. O(1)"""
-        return self.size + POINTER_BYTES * len(self.values)
+        arrays = self.codes.itemsize * (len(self.codes) + len(self._uses) + len(self._free))
+        return self._size + arrays + POINTER_BYTES * len(self.values) + self._order.memory()
+
+    def check(self) -> None:
+        """Assert the invariants. O(N log N)"""
+        self._order.check()
+        uses = Counter(filter(None, self.codes))
+        assert list(self._uses) == [uses[code] for code in range(len(self.values))]
+        assert sorted(self._order) == sorted(uses)
+        assert sorted([0, *uses, *self._free]) == list(range(len(self.values)))
+        assert self._size == sum(len(self.values[code]) + BYTES_OVERHEAD for code in uses)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 from pyroaring import BitMap
 
+from shards.modules.search.arrays.columns import GAP
 from shards.modules.search.fields.columns import Floats, grown
 from shards.modules.search.fields.sorted_pairs import PAIR_BYTES, SortedPairs
 
@@ -28,7 +29,7 @@ class PointIndex:
         if not prepared:
             return
         self.docs.add(doc_id)
-        self.first = grown(self.first, doc_id)
+        self.first = grown(self.first, doc_id, GAP)
         self.first[doc_id] = prepared[0]
         if len(prepared) > 1:
             self.several[doc_id] = prepared
@@ -40,6 +41,7 @@ class PointIndex:
         """O(log N) per value"""
         for value in self.points(doc_id):
             self.pairs.remove(value, doc_id)
+            self.first[doc_id] = GAP
         self.docs.discard(doc_id)
         if self.several.pop(doc_id, None):
             self.several_ids.remove(doc_id)
@@ -62,6 +64,7 @@ class PointIndex:
     def check(self) -> None:
         """Assert the invariants. O(N log N)"""
         self.pairs.check()
+        assert np.flatnonzero(~np.isnan(self.first)).tolist() == list(self.docs)
         assert BitMap(self.several) == self.several_ids <= self.docs
         assert all(self.first[doc_id] == points[0] for doc_id, points in self.several.items())
         forward = [(value, doc_id) for doc_id in self.docs for value in self.points(doc_id)]

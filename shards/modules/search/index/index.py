@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from pyroaring import BitMap
 
 from protocol.errors import CommandError
+from shards.modules.search.fields.string_order import StringOrder
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
 from shards.modules.search.index.subsets import Subsets
 
@@ -34,6 +35,8 @@ class Index:
     def __init__(self, definition: Definition) -> None:
         self.definition = definition
         self.uses = 0
+        self.cursors: Any = None
+        """Those of its aggregations, which outlive a rebuild: see aggregate/cursors."""
         self.clear()
 
     def clear(self) -> None:
@@ -41,6 +44,7 @@ class Index:
         self.live = BitMap()
         self.keys: list[bytes] = []
         """By id; empty for an id that is not live."""
+        self.key_order = StringOrder(self.keys)
         self.ids: dict[bytes, int] = {}
         self.fields: dict[bytes, Any] = {}
         """The FieldIndex of each attribute."""
@@ -49,8 +53,6 @@ class Index:
         self.failures = 0
         self.failed: dict[bytes | None, tuple[int, bytes, bytes]] = {}
         """The count, last reason and last key, by attribute. None stands for the whole index."""
-        self.cursors: Any = None
-        """The unread rows of its aggregations: see aggregate/cursors."""
         self._subsets = Subsets(self.live, self.keys)
         self._columns: list[tuple[bytes, FieldIndex, BitMap, array[int]]] = []
         self._free = BitMap()
@@ -128,6 +130,7 @@ class Index:
                 field.remove(doc_id)
         self.scores.pop(doc_id, None)
         self._key_bytes -= len(key)
+        self.key_order.remove(doc_id)
         self.keys[doc_id] = b""
         self.live.remove(doc_id)
         self._free.add(doc_id)
@@ -144,6 +147,7 @@ class Index:
             for column in self._columns:
                 column[3].append(ABSENT)
         self.ids[key] = doc_id
+        self.key_order.add(doc_id)
         self.live.add(doc_id)
         self._subsets.added(doc_id)
         self._key_bytes += len(key)
@@ -179,13 +183,13 @@ class Index:
             + len(self.ids) * DOCUMENT_OVERHEAD_BYTES
             + len(self.scores) * SCORE_BYTES
             + self._key_bytes
+            + self.key_order.memory()
             + self._subsets.memory()
         )
 
     def memory(self) -> int:
         """An estimate in bytes. O(fields)"""
-        cursors: int = 0 if self.cursors is None else self.cursors.memory()
-        return self.table_memory() + cursors + sum(column[1].memory() for column in self._columns)
+        return self.table_memory() + sum(column[1].memory() for column in self._columns)
 
     def check(self) -> None:
         """Raise AssertionError on a broken invariant. O(size)"""
@@ -196,6 +200,8 @@ class Index:
         assert self._key_bytes == sum(map(len, self.keys))
         assert BitMap(self.scores) <= self.live
         self._subsets.check()
+        self.key_order.check()
+        assert BitMap(self.key_order) == self.live
         for _, field, present, fingerprints in self._columns:
             assert present <= self.live
             assert len(fingerprints) == len(self.keys)

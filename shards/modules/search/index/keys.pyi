@@ -1,5 +1,5 @@
-from collections.abc import Callable, Iterable
-from typing import final
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, final
 
 from shards.keyspace.keyspace import Keyspace
 
@@ -18,6 +18,9 @@ class ChangedKeys:
 def hash_values(
     keyspace: Keyspace, name: bytes, fields: Iterable[bytes]
 ) -> dict[bytes, list[bytes]] | None: ...
+def hash_column(
+    keyspace: Keyspace, names: list[bytes], field: bytes, missing: object
+) -> Iterator[Any]: ...
 def hash_items(keyspace: Keyspace, name: bytes) -> dict[bytes, bytes]: ...
 def has_expired_data(keyspace: Keyspace, name: bytes) -> bool: ...
 def next_expiry(keyspace: Keyspace, name: bytes) -> int | None: ...

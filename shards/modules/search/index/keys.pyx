@@ -167,6 +167,17 @@ def hash_values(Keyspace keyspace not None, bytes name not None, fields):
     return found
 
 
+def hash_column(Keyspace keyspace not None, list names not None, bytes field not None, missing):
+    """Yield one field of each of some hashes, or `missing`. O(1) each"""
+    cdef Hash hash
+    cdef HashItem item
+    for name in names:
+        if open_hash(keyspace, name, &hash) and hash_get(&hash, field, len(field), &item):
+            yield item.value[:item.value_length]
+        else:
+            yield missing
+
+
 def hash_items(Keyspace keyspace not None, bytes name not None):
     """All fields of a hash with their values; none if there is no hash. O(its size)"""
     cdef Hash hash

@@ -1,0 +1,6 @@
+from shards.modules.search.arrays.forms import Column, Rows
+
+def leading(
+    keys: list[tuple[Column, bool]], count: int, nulls_last: bool = False, start: int = 0
+) -> Rows: ...
+def first_of_groups(keys: list[tuple[Column, bool]], groups: Rows, count: int) -> Rows: ...

@@ -1,0 +1,1 @@
+"""The expression language of APPLY and FILTER, for whole columns or for one document."""

@@ -1,0 +1,39 @@
+"""Bounds the time and memory that a query spends on its rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from protocol.errors import CommandError
+from shards.modules.search.arrays.columns import collect
+from shards.modules.search.expressions.literals import exceeded
+
+
+class TooLargeError(CommandError):
+    """The rows exceed the budget. Fewer at a time may fit."""
+
+
+@dataclass(slots=True)
+class Budget:
+    """`check` raises CommandError when the time is up."""
+
+    limit_bytes: int
+    check: Callable[[], None]
+    held_bytes: int = 0
+    """Of the operands that unfinished function calls hold."""
+
+    def require(self, size: int) -> None:
+        """Raise TooLargeError unless so many bytes fit."""
+        if self.held_bytes + size > self.limit_bytes:
+            raise self._error()
+
+    def collect(self, values: Iterable[Any]) -> list[Any]:
+        """List an iterator's values. Raises CommandError as soon as they exceed the budget."""
+        if (kept := collect(values, self.limit_bytes - self.held_bytes, self.check)) is None:
+            raise self._error()
+        return kept
+
+    def _error(self) -> TooLargeError:
+        return TooLargeError(exceeded("bytes of rows", self.limit_bytes).message)

@@ -1,0 +1,26 @@
+"""How queries and expressions read numbers, and quote a client's text in errors."""
+
+from __future__ import annotations
+
+import re
+
+from protocol.errors import CommandError
+
+NUMBER_SOURCE = rb"[+-]?(?:(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?|inf(?:inity)?)"
+NUMBER = re.compile(NUMBER_SOURCE + rb"(?![\w.])", re.IGNORECASE)
+SHOWN_BYTES = 32
+
+
+def to_number(text: bytes) -> float | None:
+    """A decimal number or an infinity; None for anything else."""
+    return float(text) if NUMBER.fullmatch(text) else None
+
+
+def shown(text: bytes) -> bytes:
+    """The start of a client's text, made safe for an error message."""
+    return re.sub(rb"[^ -~]", b"?", text[:SHOWN_BYTES])
+
+
+def exceeded(what: str, limit: int) -> CommandError:
+    """The error for a query that is over a limit."""
+    return CommandError(f"ERR query exceeds the limit of {limit} {what}".encode())

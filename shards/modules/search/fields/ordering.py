@@ -1,0 +1,70 @@
+"""Selects the first documents by (value, key). Those without a value come last."""
+
+from __future__ import annotations
+
+from array import array
+from typing import TYPE_CHECKING, Any
+
+import msgpack
+
+from shards.modules.search.arrays.columns import MISSING, Coded, concatenate, gather, take, to_list
+from shards.modules.search.arrays.selection import leading
+from shards.modules.search.fields.points import PointIndex
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from pyroaring import BitMap
+
+    from shards.modules.search.arrays.forms import Column, Rows
+
+
+def sort_column(field: Any, ids: Rows) -> Column:
+    """The sort values of a NUMERIC field, or of a SORTABLE TAG or TEXT field. O(ids)"""
+    if isinstance(field, PointIndex):
+        return gather(field.first, ids)
+    return Coded(gather(field.sort_keys.codes, ids), field.sort_keys.values, is_borrowed=True)
+
+
+def _first(values: Column, keys: list[bytes], ids: Rows, count: int, descending: bool) -> Rows:
+    rows = leading([(values, descending), (Coded(ids, keys), False)], count, nulls_last=True)
+    return take(ids, rows)
+
+
+def first_by_field(
+    field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool
+) -> Rows:
+    """The first ids by a field's `sort_column`. O(ids + count log count)"""
+    listed = ids.to_array()
+    return _first(sort_column(field, listed), keys, listed, count, descending)
+
+
+def first_by_values(
+    values: list[Any], keys: list[bytes], ids: BitMap, count: int, descending: bool
+) -> Rows:
+    """The first ids, given a value or None for each. O(ids + count log count)"""
+    return _first(values, keys, ids.to_array(), count, descending)
+
+
+def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool) -> bytes:
+    """A shard's input to `page_keys`: the values and keys of its first documents."""
+    first = first_by_field(field, keys, ids, count, descending)
+    column = sort_column(field, first)
+    values = (
+        column.tobytes()
+        if isinstance(column, array)
+        else [None if value is MISSING else value for value in to_list(column)]
+    )
+    packed: bytes = msgpack.packb((values, take(keys, first)))
+    return packed
+
+
+def page_keys(
+    shards: Iterable[bytes | memoryview], start: int, end: int, descending: bool
+) -> list[bytes]:
+    """The keys of one page, in order, from every shard's `leaders`."""
+    parts = [msgpack.unpackb(packed) for packed in shards]
+    values = concatenate([array("d", one) if type(one) is bytes else one for one, _ in parts])
+    keys: list[bytes] = concatenate([names for _, names in parts])
+    rows = leading([(values, descending), (keys, False)], end, nulls_last=True, start=start)
+    return take(keys, rows)
