@@ -50,9 +50,7 @@ cdef int del_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             key = argv.key
         else:
             key_at(shard, &argv.args[i], &key)
-        # An expired key counts as absent, so it goes first.
-        if store_write(shard.store, &key) != NULL:
-            store_delete(shard.store, &key)
+        if store_delete(shard.store, &key):
             shard_changed(shard, &key, EVENT_DEL, 1)
             deleted += 1
     return reply_count(out, deleted)

@@ -24,6 +24,7 @@ from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.field_index cimport free_field_index, reindex_fields, unindex_fields
+from shards.keyspace.handover cimport FLAG_OFFERED, FLAG_TAKEN
 from shards.memory.blob cimport (
     BLOB_MAPPED_BYTES_MIN,
     BLOB_PART_BYTES,
@@ -683,7 +684,10 @@ cdef inline void unlink(Store *store, Database *database, const Key *key, Entry 
 cdef void tell_removed(Store *store, const Key *key, Entry *entry,
                        RemoveReason reason) noexcept nogil:
     if store.listening & LISTEN_BEFORE:
+        if reason != REMOVED_MOVED and entry_encoding(entry) == ENCODING_RAW:
+            entry.key_flags |= FLAG_OFFERED
         store.hooks.before_change(store.hooks.effects, store, key, entry)
+        entry.key_flags &= ~<uint32_t>FLAG_OFFERED
     store.hooks.removed(store.hooks.effects, store, key, entry, reason)
 
 
@@ -691,6 +695,10 @@ cdef void discard(Store *store, const Key *key, Entry *entry, uint64_t *bucket) 
     """Delete an entry. The key may be the entry's own bytes: they go last."""
     cdef Database *database = store.databases[key.database]
     unlink(store, database, key, entry, bucket)
+    if unlikely(entry.key_flags & FLAG_TAKEN):
+        pool_discharge(&database.pool, malloc_usable_size(entry))
+        pool_charge(&store.kept, malloc_usable_size(entry))
+        return
     payload_free(store, database, entry)
     pool_free(&database.pool, entry)
 

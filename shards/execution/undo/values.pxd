@@ -22,7 +22,7 @@ cdef struct SavedValues:        # of one undo log
     Store *store
     IdTree tracked              # address of a value -> its Saved
 
-cdef struct Saved:              # followed by its entry, and before that by a stream's header
+cdef struct Saved:              # then a stream's header, then its entry unless that has FLAG_TAKEN
     Entry *entry                # in no table
     bint tracked                # the entry's value is still the keyspace's
     uint64_t charged            # to `store.kept`, for a value that is owned

@@ -13,6 +13,7 @@ from shards.keyspace.entry cimport (
     entry_value,
 )
 from shards.keyspace.field_index cimport reindex_fields
+from shards.keyspace.handover cimport FLAG_OFFERED, FLAG_TAKEN
 from shards.keyspace.store cimport (
     FORM_RAW, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE, Database, Key, Store,
     store_find, store_pool, store_set_blob, store_set_expire, store_set_integer, store_set_string,
@@ -97,11 +98,16 @@ cdef Saved *save_entry(SavedValues *values, const Entry *entry) noexcept nogil:
     cdef Store *store = values.store
     cdef const UndoHooks *undo = undo_hooks(entry)
     cdef size_t header = undo.header_bytes if undo != NULL else 0
+    cdef bint takes = entry.key_flags & FLAG_OFFERED and not entry_has_pointer(entry)
     cdef Saved *saved = <Saved *>pool_alloc(
-        &store.kept, sizeof(Saved) + header + entry_bytes(entry))
+        &store.kept, sizeof(Saved) + header + (0 if takes else entry_bytes(entry)))
     cdef Blob *blob = entry_blob(entry)
     memset(saved, 0, sizeof(Saved))
     saved.records.pool = &store.kept
+    if takes:
+        saved.entry = <Entry *>entry
+        saved.entry.key_flags |= FLAG_TAKEN
+        return saved
     saved.entry = <Entry *>(<char *>(saved + 1) + header)
     memcpy(saved.entry, entry, entry_bytes(entry))
     if not entry_has_pointer(entry):
@@ -269,4 +275,6 @@ cdef void free_saved(Store *store, Saved *saved) noexcept nogil:
         record = saved.records.newest
         saved.records.newest = record.older
         pool_free(&store.kept, record)
+    if saved.entry.key_flags & FLAG_TAKEN:
+        pool_free(&store.kept, saved.entry)
     pool_free(&store.kept, saved)
