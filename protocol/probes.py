@@ -9,6 +9,10 @@ LARGE: Final = 1
 """Too large to be copied to another shard."""
 AWAITED: Final = 2
 """Clients are blocked on it."""
+STUB: Final = 4
+"""Its value is not read, so its copy is an empty string with the same TTL."""
+OVER_BUDGET: Final = 8
+"""With LARGE: it is not copied because of the other keys' sizes."""
 
 # SHARDIS.SPECULATE takes one of these per command. A batch is never cut inside an EXEC.
 STANDALONE: Final = 0
@@ -24,7 +28,8 @@ an argument of SHARDIS.USED per lender, the indexes of commands that would block
 requests that ran, the time, and with MONITOR the lines of each command's script calls. Commands
 that would block or follow a cut have no reply."""
 LACKS_KEYS: Final = 1
-"""Then: the undeclared keys that must be locked first, and the transaction's position."""
+"""Then: the keys that must be locked or copied first, those of them whose values are read, and the
+transaction's position."""
 NEEDS_LARGE: Final = 2
 """Then: a large key of another shard that the first request uses."""
 UNFIT: Final = 3

@@ -419,6 +419,22 @@ def pack_small(ctx, list keys not None) -> bytes:
         buffer_free(&out)
 
 
+cdef void parcel_add(Buffer *out, const Key *key, const Entry *entry, bint is_stub) noexcept nogil:
+    cdef Labelled labelled = Labelled(<uint32_t>key.length, 0)
+    cdef size_t at = out.used
+    cdef Label label
+    buffer_append(out, &labelled, sizeof(labelled))
+    buffer_append(out, key.data, key.length)
+    if is_stub:
+        label = Label(
+            entry_expire_ms(entry), entry_lru(entry), 0, 0, RDB_STRING, ENCODING_EMBSTR, False)
+        buffer_append(out, &label, sizeof(label))
+        encode_length(out, 0)
+    elif entry != NULL:
+        parcel_write(out, entry)
+    (<Labelled *>(out.data + at)).number = <uint32_t>(out.used - at - sizeof(labelled) - key.length)
+
+
 cdef bytes next_labelled(const char **data, const char *end, uint32_t *number):
     """The next key, and its number; `data` is then after the key."""
     cdef Labelled labelled

@@ -195,10 +195,13 @@ def run_lent(
         reply.bulk(keys)
 
 
-@command("SHARDIS.COPIES", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
+@command("SHARDIS.COPIES", arity=-4, flags=WRITES, keys=Keys(3, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return PROBE's flags, followed by copies of the small keys for SPECULATE. O(N)"""
-    reply.bulk(ctx.scripts.lock_queries.probe(args[1:], True))
+    """Return PROBE's flags, followed by copies of the small keys for SPECULATE. O(N)
+
+    Arguments: the bytes after which to stop copying, how many of the first keys are not read, keys.
+    """
+    reply.bulk(ctx.scripts.lock_queries.copy(args[3:], int(args[1]), int(args[2])))
 
 
 @command("SHARDIS.GIVE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
@@ -210,7 +213,7 @@ def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.PROBE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
 def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return a byte of flags for each key (protocol/probes). O(keys)"""
-    reply.bulk(ctx.scripts.lock_queries.probe(args[1:], False))
+    reply.bulk(ctx.scripts.lock_queries.probe(args[1:]))
 
 
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))

@@ -35,6 +35,7 @@ cdef class Batch(Transaction):
     cdef int64_t calls          # of these scripts
     cdef list undeclared        # keys
     cdef list lacking           # those of them that were not expected
+    cdef set unread             # keys whose values need not be copied
     cdef list homes             # that large keys have demanded so far
     # Of the current attempt:
     cdef int32_t home           # -1: not chosen yet

@@ -2,7 +2,9 @@
 
 from protocol.errors import LOADING, CommandError
 from protocol.knobs import knob
-from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNOWN_SCRIPT
+from protocol.probes import (
+    AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, OVER_BUDGET, UNKNOWN_SCRIPT,
+)
 from protocol.replies import replies
 from router.worker.batching.sequences import successors
 
@@ -12,7 +14,9 @@ from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint16_t
 from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
-from router.worker.batching.members cimport Command, Member, command_count, joined, shard_of
+from router.worker.batching.members cimport (
+    Command, Member, command_count, joined, shard_of, unread_keys,
+)
 from router.worker.batching.observers cimport record_for_monitor, tracking_tags
 from router.worker.dispatch.move_guard cimport publish_write_order, some_move_is_blocked
 from router.worker.transactions.transaction cimport Transaction
@@ -25,6 +29,8 @@ ATTEMPTS_MAX = 6                # transactions per batch
 MORE_KEYS_MAX = knob("batch-more-keys", 512, lowest=0)
 SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = knob("batch-undeclared-bytes", 4 << 20, lowest=4)
+# What each request may copy from each shard. Running it outside a batch costs about as much.
+REQUEST_COPY_BYTES = 64 << 10
 BACKOFF_EXECS = 256
 OUTCOME_TIME_AT = 8             # in a successful reply to SHARDIS.SPECULATE
 
@@ -108,6 +114,20 @@ cdef dict by_shard(Batch batch, list more, list members):
     return groups
 
 
+cdef list copy_request(Batch batch, int32_t shard, list keys):
+    """SHARDIS.COPIES for these keys, which are reordered to match it."""
+    cdef Py_ssize_t i, requests = 0, unread = 0
+    cdef Member member
+    for member in batch.members:
+        requests += 1 if member.is_exec else len(member.commands)
+    for i in range(len(keys) if batch.unread else 0):
+        if keys[i] in batch.unread:
+            keys[unread], keys[i] = keys[i], keys[unread]
+            unread += 1
+    budget = requests * REQUEST_COPY_BYTES - len(batch.copies.get(shard, b""))
+    return [b"SHARDIS.COPIES", b"%d" % budget, b"%d" % unread, *keys]
+
+
 cdef int lock(Batch batch, dict keys, int64_t position) except -1:
     """Request locks. A dependent batch also gets copies from all shards but home.
 
@@ -124,10 +144,10 @@ cdef int lock(Batch batch, dict keys, int64_t position) except -1:
             commands = add_command(
                 None, batch.dispatcher.table, [b"SHARDIS.BACKDATE", b"%d" % position, *some], 2)
         stays = batch.caller.is_independent or shard == batch.home
-        name = b"SHARDIS.PROBE" if stays else b"SHARDIS.COPIES"
+        args = [b"SHARDIS.PROBE", *some] if stays else copy_request(batch, shard, some)
         batch.send(
             shard, RUN_LOCKS | RUN_KEYS | RUN_QUIET | RUN_NO_TOUCH | (0 if position else RUN_WAIT),
-            add_command(commands, batch.dispatcher.table, [name, *some], 1))
+            add_command(commands, batch.dispatcher.table, args, len(args) - len(some)))
     return 0
 
 
@@ -178,7 +198,7 @@ cdef list choose_home(Batch batch):
         batch.members = now + later
     if batch.home < 0:
         for shard in large.values() if large else batch.copies:
-            size = len(batch.copies[shard])
+            size = len(batch.copies.get(shard, b""))
             if batch.overlaps and shard == batch.hints.last_home:
                 size //= 2      # it is probably busy with the other batch
             if size > most:
@@ -240,6 +260,8 @@ def run_independent(Batch batch):
 def run_dependent(Batch batch):
     cdef int left
     batch.undeclared = expected_keys(batch)
+    batch.unread = unread_keys(batch.members)
+    batch.unread.difference_update(batch.undeclared)
     for left in reversed(range(<int>ATTEMPTS_MAX)):
         if (yield from attempt(batch, left > 0)) or not batch.members:
             return
@@ -290,23 +312,30 @@ def attempt(Batch batch, bint explores):
                 return False        # the next attempt finds that a watched key has expired
             yield from commit(batch, members, outcome)
             return True
-        if outcome[0] == NEEDS_LARGE and shard_of(batch.dispatcher, outcome[1]) not in batch.homes:
+        if (outcome[0] == NEEDS_LARGE and not batch.flags[outcome[1]] & OVER_BUDGET
+                and shard_of(batch.dispatcher, outcome[1]) not in batch.homes):
             batch.homes += [batch.home, shard_of(batch.dispatcher, outcome[1])]
             return False
         if outcome[0] != LACKS_KEYS:
             batch.expel(members[:1], outcome[0] != UNKNOWN_SCRIPT)
             return True
-        _, lacking, position = outcome
+        _, lacking, read, position = outcome
         batch.undeclared += lacking
         batch.lacking += lacking
-        if len(lacking) > MORE_KEYS_MAX:
+        reads_stub = not batch.unread.isdisjoint(read)
+        batch.unread.update(lacking)
+        batch.unread.difference_update(read)
+        if reads_stub or len(lacking) > MORE_KEYS_MAX:
             return False
         keys = by_shard(batch, lacking, [])
         lock(batch, keys, position)
         yield
         if take_grants(batch, keys, True) is None:
             # Other workers' batches go first now. If the keys follow a counter, they advance it.
-            batch.undeclared += successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
+            following = successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
+            if not read:
+                batch.unread.update(set(following).difference(batch.undeclared))
+            batch.undeclared += following
             return False
         left -= 1
     return True

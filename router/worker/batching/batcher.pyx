@@ -14,6 +14,7 @@ from protocol.commands import F, Place
 from protocol.errors import LOADING, CommandError
 from protocol.requests import encode
 from protocol.strategies import PerKey, Stepwise
+from protocol.value_use import value_rules
 from router.worker.batching.hints import Hints
 from router.worker.batching.sampling import DENSE
 
@@ -177,6 +178,7 @@ cdef class Batcher:
     cdef object clients
     cdef object sampler
     cdef bytes handling         # by command id
+    cdef bytes value_rules
     cdef list arrived
     cdef dict queues            # by kind
     cdef list running           # batches
@@ -196,6 +198,7 @@ cdef class Batcher:
         self.sampler = sampler
         self.dispatcher.coordinator.on_sample = sampler.prefixes.note_exec
         self.handling = bytes([handling_of(command) for command in host.table.by_id])
+        self.value_rules = value_rules(host.table)
         self.arrived = []
         self.queues = {}
         self.running = []
@@ -230,6 +233,7 @@ cdef class Batcher:
         member.session = session
         member.id = id
         member.args = args
+        member.value_rules = self.value_rules
         member.is_exec = is_exec
         member.watches = is_exec and bool(session.watched)
         # It has to be able to return to the session's input without a trace.

@@ -32,6 +32,8 @@ cdef class Member:
     cdef bint may_block
     cdef bytes name             # what similar requests share: the script, or else the first key
     cdef list keys              # may repeat
+    cdef list unread            # indexes in `keys` of those whose values are not read; or None
+    cdef bytes value_rules      # see protocol/value_use
     cdef size_t key_bytes
     cdef list commands
     cdef size_t size            # of the commands in RESP
@@ -41,6 +43,7 @@ cdef class Member:
     cdef bint take_exec(self) except -1
     # Also take the session's next commands, up to the last that needs a batch or is a script, and
     # those right after it that use the same keys.
+    # Beyond `count_max`, only reads of keys that it has already, which share their copies.
     # skips: tells by a script's text, digest or name that it cannot be batched; or None.
     cdef int take_pipeline(self, uint32_t count_max, skips) except -1
     # False if a watched key has moved or its shard has restarted.
@@ -51,6 +54,8 @@ cdef class Member:
     cdef int answer(self, list replies, const uint64_t *nanoseconds) except -1
 
 cdef Py_ssize_t command_count(list members) noexcept
+# The keys whose values none of their commands reads.
+cdef set unread_keys(list members)
 # The headers, the RESP and the roles of all their commands.
 cdef list joined(list members)
 # Group members that need the same shards and share keys, directly or through others.

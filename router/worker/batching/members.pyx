@@ -4,7 +4,7 @@ from protocol.commands import F, Place
 from protocol.probes import ENDS_EXEC, IN_EXEC, MAY_BLOCK, STANDALONE
 
 cimport cython
-from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from protocol.cross cimport CROSS_LOCAL
 from protocol.envelope cimport CommandHeader
@@ -14,6 +14,7 @@ from protocol.reply cimport Reply
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_NONE, CommandSpec, takes
+from protocol.value_checks cimport reads_value
 from router.worker.dispatch.batches cimport Batches
 from router.worker.dispatch.move_guard cimport some_move_is_blocked, targets_used
 from router.worker.dispatch.state cimport WorkerState
@@ -24,6 +25,7 @@ from sessions.core.session cimport ATTENTION_ACL, ATTENTION_FEED, STATE_BARRIER,
 
 cdef enum:
     KEYS_MAX = 4096                 # of one command
+    COMMANDS_MAX = 64               # of a pipeline
     PLAIN_COMMANDS_MAX = 8          # in a row, between two of a pipeline that need a batch
     RECENT_KEYS_MAX = 16            # that `repeats_keys` compares with
 
@@ -33,6 +35,7 @@ cdef Knob REQUEST_BYTES_MAX = knob("batch-request-bytes", 4 << 20, lowest=128)
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_KEYLESS = F.NO_MANDATORY_KEYS | F.PUBSUB
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+cdef uint32_t FLAG_READONLY = F.READONLY
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_NOT_PIPELINED = F.BLOCKING | F.PUBSUB | F.INTERNAL
 cdef int PLACE_SHARD = Place.SHARD.value
@@ -68,6 +71,11 @@ cdef Command add(Member member, int32_t id, bytes raw):
     if count < 0 or count > <int32_t>KEYS_MAX:
         return None
     cdef Command command = Command.__new__(Command)
+    cdef uint8_t rule = (<const uint8_t *>member.value_rules)[id]
+    cdef const char *end = <const char *>raw + len(raw)
+    cdef const char *options = end
+    if dispatcher.scan.argc > 3:
+        options = <const char *>raw + spans[3].offset
     command.raw = raw
     command.role = STANDALONE
     command.header = CommandHeader(len(raw), 0, 0, id, 0)
@@ -80,6 +88,10 @@ cdef Command add(Member member, int32_t id, bytes raw):
             command.header = CommandHeader(len(raw), spans[at].offset, len(key), id, slot)
             member.name = key if member.name is None else member.name
         command.spans_shards |= dispatcher.owner[slot] != dispatcher.owner[command.header.slot]
+        if not reads_value(rule, at, options, end):
+            if member.unread is None:
+                member.unread = []
+            member.unread.append(len(member.keys))
         member.keys.append(key)
         member.key_bytes += len(key)
     if dispatcher.table.specs[id].incomplete and dispatcher.scan.argc > 2:      # a pattern?
@@ -178,14 +190,22 @@ cdef class Member:
         cdef Py_ssize_t count = 1, keys = len(self.keys)    # up to the last that needs a batch
         cdef size_t size = self.size, key_bytes = self.key_bytes
         cdef Command command
+        cdef set known = None
         if (session.attention & ~(ATTENTION_ACL | ATTENTION_FEED) or session.state != STATE_BARRIER
                 or self.dispatcher.renames is not None or self.size >= BYTES_MAX):
             return 0
-        while (len(self.commands) < min(count_max, count + PLAIN_COMMANDS_MAX + 1)
+        while (len(self.commands) < min(<int>COMMANDS_MAX, count + PLAIN_COMMANDS_MAX + 1)
                and self.key_bytes < KEY_BYTES_MAX):
             command = add_pipelined(self, self.size - size, skips)
             if command is None:
                 break
+            if len(self.commands) > <Py_ssize_t>count_max:
+                if command.script is not None or not (
+                        self.dispatcher.table.specs[command.header.id].flags & FLAG_READONLY):
+                    break
+                known = known or set(self.keys[:keys])
+                if not known.issuperset(self.keys[keys:]):
+                    break
             if command.script is not None or command.spans_shards or (
                     len(self.commands) == count + 1 and repeats_keys(self, keys)):
                 input_skip(&session.input, self.size - size)
@@ -261,6 +281,23 @@ cdef Py_ssize_t command_count(list members) noexcept:
     for member in members:
         count += len((<Member>member).commands)
     return count
+
+
+cdef set unread_keys(list members):
+    cdef set unread = set()
+    cdef list read = []
+    cdef Member member
+    cdef Py_ssize_t at, start
+    for member in members:
+        start = len(read)
+        read += member.keys
+        for at in member.unread or ():
+            if at < len(member.keys):       # else its command did not join
+                unread.add(member.keys[at])
+                read[start + at] = None
+    if unread:
+        unread.difference_update(read)
+    return unread
 
 
 cdef list joined(list members):

@@ -26,10 +26,12 @@ cdef class Attempt:
     cdef uint32_t database              # logical
     cdef Writes writes
     cdef bint explores                  # else an undeclared key makes its request unfit
-    cdef dict lacking                   # undeclared keys that the worker has to lock
+    cdef dict lacking                   # keys for the worker to lock or copy -> whether it is read
     cdef dict found                     # those of this shard that were free
     cdef list guessed                   # the remote ones among them, to be deleted afterwards
     cdef set large                      # locked keys that were not copied
+    cdef set stubs                      # locked keys that were copied without their values
+    cdef bytes value_rules              # see protocol/value_use
     cdef list refusal                   # the reply if the first request cannot run
     cdef list blocked                   # indexes of commands that would block
     cdef Buffer times                   # nanoseconds that each command with a reply took

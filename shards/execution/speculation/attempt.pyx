@@ -1,10 +1,11 @@
 """One speculative execution; see attempt.pxd."""
 
-from protocol.probes import AWAITED, LARGE, NEEDS_LARGE, UNFIT
+from protocol.probes import AWAITED, LARGE, NEEDS_LARGE, STUB, UNFIT
+from protocol.value_use import value_rules
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.buffer cimport buffer_free
@@ -14,6 +15,7 @@ from protocol.cross cimport (
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.table cimport CHANNELS_FIRST, CommandSpec, has_one_key
+from protocol.value_checks cimport reads_value
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.parked cimport WRITES
 from shards.execution.call.runner cimport Call, Runner, owns_slot
@@ -50,6 +52,8 @@ cdef class Attempt:
         self.blocked = []
         self.refusal = [UNFIT]
         self.large = {key for key, flag in flags.items() if flag & LARGE}
+        self.stubs = {key for key, flag in flags.items() if flag & STUB}
+        self.value_rules = value_rules(runner.table.table)
         self.writes = Writes(runner, serving, ticket.wants[0].slot if ticket.count else 0)
         self.writes.awaited.update([key for key, flag in flags.items() if flag & AWAITED])
 
@@ -66,7 +70,7 @@ cdef class Attempt:
         if unlikely(not call.keyed):    # only a message that any shard may publish
             return spec.channels == CHANNELS_FIRST and not spec.route_at
         if likely(has_one_key(spec)):
-            return reach(self, &call.argv.key) and (
+            return reach(self, &call.argv.key, reads(self, call, spec.key_first)) and (
                 spec.strategy != CROSS_IN_PLACE or owns_slot(runner, call.argv.key.slot))
         if not reach_all(self, call, spec.flags & WRITES and not splits(spec)
                          and not spec.traits & TRAIT_SELECTIVE):
@@ -84,7 +88,7 @@ cdef class Attempt:
         self.writes.referred = (self.writes.referred or []) + keys
         for name in keys:
             key = self.runner.keyspace.key(name, self.database)
-            if not reach(self, &key):
+            if not reach(self, &key, True):
                 return False
             if self.runner.last_use is not None:
                 self.runner.last_use.note(key.hash, self.ticket.position)
@@ -112,6 +116,12 @@ cdef class Attempt:
         return spent_ns() - self.began_ns > SLOW_NS + credit_ns
 
 
+cdef inline bint reads(Attempt attempt, const Call *call, uint32_t position) noexcept:
+    cdef const char *end = call.argv.raw + call.argv.raw_length
+    return reads_value((<const uint8_t *>attempt.value_rules)[call.id], position,
+                       call.argv.args[3].data if call.argv.argc > 3 else end, end)
+
+
 cdef bint reach_all(Attempt attempt, const Call *call, bint sends_values) except -1:
     """`reach` for each key of a command; sets `local`. Large values cannot be sent."""
     cdef Runner runner = attempt.runner
@@ -121,7 +131,7 @@ cdef bint reach_all(Attempt attempt, const Call *call, bint sends_values) except
     cdef uint32_t i
     for i in range(runner.find_keys(call.id, &call.argv)):
         key_at(&runner.shard, &call.argv.args[runner.key_indexes[i]], &key)
-        if not reach(attempt, &key):
+        if not reach(attempt, &key, reads(attempt, call, runner.key_indexes[i])):
             return False
         ours = ours and owns_slot(runner, key.slot)
         alike = alike and key.slot == call.argv.key.slot
@@ -131,13 +141,17 @@ cdef bint reach_all(Attempt attempt, const Call *call, bint sends_values) except
     return attempt.local or not has_large
 
 
-cdef bint reach(Attempt attempt, const Key *key) except -1:
+cdef bint reach(Attempt attempt, const Key *key, bint is_read) except -1:
     """Whether a command may use this key. An undeclared one is added to `lacking`."""
     cdef Runner runner = attempt.runner
     cdef bint ours = owns_slot(runner, key.slot)
     if ours and attempt.locks.holds(attempt.ticket, key.hash):
         return True
     name = PyBytes_FromStringAndSize(key.data, key.length)
+    if is_read and (name in attempt.stubs or name in attempt.lacking):
+        if not attempt.explores:
+            return False
+        attempt.lacking[name] = True
     if name in runner.lent or name in attempt.found:
         return True
     if name in attempt.large:
@@ -150,7 +164,7 @@ cdef bint reach(Attempt attempt, const Key *key) except -1:
     if not attempt.explores or len(attempt.lacking) == LACKING_MAX:
         return False
     if name not in attempt.lacking:
-        attempt.lacking[name] = None
+        attempt.lacking[name] = is_read
         attempt.progress += 1
     if ours:
         return not attempt.locks.concerns(key.hash)   # another undo log may track its value

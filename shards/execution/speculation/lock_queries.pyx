@@ -1,12 +1,12 @@
 """Answers a transaction's questions about the keys that it has locked in this shard."""
 
-from persistence.migration.parcel import pack_small
-from protocol.probes import AWAITED, LARGE
+from protocol.probes import AWAITED, LARGE, OVER_BUDGET, STUB
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t
 
-from persistence.migration.parcel cimport parcel_is_large
+from persistence.migration.parcel cimport parcel_add, parcel_is_large
+from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
 from protocol.envelope cimport RUN_INTERNAL
 from protocol.native_knobs cimport Knob, exceeds, knob
 from shards.execution.call.delegates cimport Delegates
@@ -16,12 +16,18 @@ from shards.execution.state.blocking cimport blocking_queue_of
 from shards.execution.state.locks cimport MODE_READS_ALL, Locks, Ticket, Want
 from shards.execution.state.waiting cimport ParkedRun, Transaction, headers_of, run_of
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_hash
+from shards.keyspace.store cimport store_entry_footprint, store_prefetch_all
 
 cdef enum:
-    COPIED_AT_ONCE = 128            # keys
+    PREFETCHED_KEYS = 32
+    FREE_COPY_BYTES = 1 << 10       # copying this costs about as much as locking the key
 
-# Per shard and request; further keys count as large.
-cdef Knob COPIED_BYTES_MAX = knob("speculation-copy-bytes", 16 << 20, lowest=1)
+# Per shard and lock request, whatever its budget.
+cdef Knob COPIED_BYTES_MAX = knob("speculation-copy-bytes", 4 << 20, lowest=1)
+# A value that is not read is still copied up to this footprint, in case a script reads it later.
+cdef Knob UNREAD_BYTES_MAX = knob("speculation-unread-bytes", 128, lowest=16)
+
+cdef uint8_t IS_LARGE = LARGE, IS_AWAITED = AWAITED, IS_STUB = STUB, IS_OVER_BUDGET = OVER_BUDGET
 
 
 @cython.final
@@ -35,32 +41,58 @@ cdef class LockQueries:
         self.runner = runner
         self.serving = serving
 
-    def probe(self, list keys not None, bint copies):
-        """A byte of protocol.probes flags per key; with `copies`, then the small values. O(N)"""
+    cdef uint8_t flags_of(self, const Key *key, const Entry *entry) noexcept:
+        cdef uint8_t flags = 0
+        if entry != NULL and parcel_is_large(self.runner.shard.store, entry):
+            flags = IS_LARGE
+        if blocking_queue_of(self.serving.table, self.runner.shard.database, key) != NULL:
+            flags |= IS_AWAITED
+        return flags
+
+    def probe(self, list keys not None):
+        """See SHARDIS.PROBE."""
+        cdef bytearray found = bytearray()
+        cdef Key key
+        for name in keys:
+            key = self.runner.keyspace.key(name, self.runner.shard.database)
+            found.append(self.flags_of(&key, store_find(self.runner.shard.store, &key)))
+        return bytes(found)
+
+    def copy(self, list keys not None, int64_t budget, size_t unread):
+        """See SHARDIS.COPIES. An expired key is copied too, and expires when it is used."""
         cdef Runner runner = self.runner
         cdef Store *store = runner.shard.store
-        cdef int64_t now_ms = store.now_ms
-        cdef bytearray found = bytearray(len(keys))
-        cdef bint is_full = False
+        cdef size_t i, start, count = len(keys)
+        cdef Buffer out = Buffer(NULL, 0, 0)
+        cdef Key window[PREFETCHED_KEYS]
+        cdef const Key *key
         cdef Entry *entry
-        cdef Key key
-        cdef Py_ssize_t i
-        for i in range(len(keys)):
-            if copies and i % COPIED_AT_ONCE == 0:
-                is_full = exceeds(len(found) - len(keys), COPIED_BYTES_MAX)
-                store.now_ms = 0        # an expired key is copied too, and expires when it is used
-                try:
-                    if not is_full:
-                        found += pack_small(runner.context, keys[i:i + COPIED_AT_ONCE])
-                finally:
-                    store.now_ms = now_ms
-            key = runner.keyspace.key(keys[i], runner.shard.database)
-            entry = store_find(store, &key)
-            if is_full or (entry != NULL and parcel_is_large(store, entry)):
-                found[i] = LARGE
-            if blocking_queue_of(self.serving.table, runner.shard.database, &key) != NULL:
-                found[i] |= <uint8_t>AWAITED
-        return bytes(found)
+        cdef uint8_t flags
+        buffer_reserve(&out, count)
+        out.used = count
+        try:
+            for i in range(count):
+                if i % PREFETCHED_KEYS == 0:
+                    prefetch_keys(runner, keys[i:i + PREFETCHED_KEYS], window)
+                key = &window[i % PREFETCHED_KEYS]
+                entry = store_find(store, key)
+                flags = self.flags_of(key, entry)
+                if entry == NULL:
+                    pass
+                elif i < unread and exceeds(store_entry_footprint(store, entry), UNREAD_BYTES_MAX):
+                    flags = flags & ~IS_LARGE | IS_STUB
+                elif not flags & IS_LARGE and (
+                        budget <= 0 or exceeds(out.used - count, COPIED_BYTES_MAX)):
+                    flags |= IS_LARGE | IS_OVER_BUDGET
+                start = out.used
+                if not flags & IS_LARGE:
+                    parcel_add(&out, key, entry, flags & IS_STUB)
+                if out.used - start > FREE_COPY_BYTES:
+                    budget -= <int64_t>(out.used - start)
+                out.data[i] = flags
+            return out.data[:out.used]
+        finally:
+            buffer_free(&out)
 
     def unlocked(self, list keys not None):
         """Those of the keys that belong to this shard, and that the transaction has not locked."""
@@ -102,6 +134,14 @@ cdef class LockQueries:
         held.position = self.runner.shard.store.position
         return (min(positions, default=0), last_use_of(self.runner, keys),
                 fixed_time_of(self.runner, first) if positions else 0)
+
+
+cdef int prefetch_keys(Runner runner, list names, Key *keys) except -1:
+    cdef Py_ssize_t i
+    for i in range(len(names)):
+        keys[i] = runner.keyspace.key(names[i], runner.shard.database)
+    store_prefetch_all(runner.shard.store, keys, len(names))
+    return 0
 
 
 cdef int64_t fixed_time_of(Runner runner, int64_t position) except -1:

@@ -63,7 +63,7 @@ cdef class Speculator:
         cdef Reply replies = Reply(reply.resp)
         cdef uint32_t ran = 0
         cdef size_t count = len(headers) // sizeof(CommandHeader)
-        cdef list copied = [], large = [], ends = [], lines = []
+        cdef list copied = [], ends = [], lines = []
         cdef dict importing = {}
         # Not the time of the grants: an undeclared key may have been used since then.
         runner.move_to(attempt.ticket.position, False)
@@ -71,8 +71,7 @@ cdef class Speculator:
         counts = runner.counts()
         try:
             for some in copies:
-                copied += unpack_small(context, some, large, importing)
-            attempt.large.update(large)
+                copied += unpack_small(context, some, [], importing)
             runner.lend(copied)
             published = begin(self, attempt)
             try:
@@ -90,7 +89,8 @@ cdef class Speculator:
                 unpack(context, key, value)
             runner.end_loan()
         if attempt.lacking:
-            outcome = [LACKS_KEYS, list(attempt.lacking), attempt.ticket.position]
+            read = [key for key, is_read in attempt.lacking.items() if is_read]
+            outcome = [LACKS_KEYS, list(attempt.lacking), read, attempt.ticket.position]
         elif ran:
             if ends:
                 tags = roles[count:]

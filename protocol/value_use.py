@@ -1,0 +1,47 @@
+"""Which keys a command uses without reading their values, so that a batch need not copy them.
+
+The command may still depend on whether such a key exists, and on its TTL.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from protocol.commands import Command, CommandTable
+from protocol.strategies import Compute, Rename
+
+READS_ALL: Final = 0
+READS_NONE: Final = 255
+READS_BY_OPTION: Final = 254
+"""SET. Any other rule is the position of the only key that is not read."""
+
+# Key specs cannot tell these from STRLEN or DELEX, which have the same flags.
+VALUELESS: Final = frozenset(
+    {
+        *("DEL", "UNLINK", "EXISTS", "TOUCH", "PERSIST", "TTL", "PTTL"),
+        *("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", "EXPIRETIME", "PEXPIRETIME"),
+        *("SETEX", "PSETEX", "SETNX", "MSET", "MSETEX", "MSETNX", "RESTORE"),
+    }
+)
+
+
+@lru_cache(maxsize=4)
+def value_rules(table: CommandTable) -> bytes:
+    """The rule of each command id, for `reads_value` in value_checks.pxd."""
+    return bytes(map(_rule_of, table.by_id))
+
+
+def _rule_of(command: Command) -> int:
+    strategy = command.cross
+    if command.name in VALUELESS:
+        return READS_NONE
+    if command.name == "SET":
+        return READS_BY_OPTION
+    if isinstance(strategy, Compute | Rename):
+        replaces = isinstance(strategy, Compute) and strategy.selective is not None
+        for spec in command.keys:
+            flags = spec.flags.upper().split()
+            if not spec.keyword and ("OW" in flags or (replaces and "RO" not in flags)):
+                return READS_ALL if "ACCESS" in flags else spec.first
+    return READS_ALL
