@@ -44,6 +44,7 @@ from router.control.topology.key_groups import choose_key_groups
 from router.control.topology.members import Members
 from router.control.topology.stored import stored_shards
 from router.control.topology.striping import stripe_new_node
+from sessions.net.tls_reload import CertificateWatcher
 
 DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 """Of a daemon that is not told another, as redis-server's: who replaces it looks there."""
@@ -134,6 +135,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     members = Members(inherited=predecessor.sockets)
     try:
         config.values["maxclients"] = clients_at_start(config["maxclients"], config.values)
+        certificates = CertificateWatcher(config.values)
         context = _tls_context(config)
         check_backlog(config["tcp-backlog"])
         listeners.open(config.values)
@@ -178,6 +180,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
                 place,
                 slots,
                 context,
+                certificates,
                 directory,
                 kept,
                 supervision,

@@ -84,8 +84,14 @@ async def _serve(system: System, listeners: Listeners, supervision: Supervision)
     for number in (signal.SIGTERM, signal.SIGINT):
         service.loop.add_signal_handler(number, setattr, service, "stopping", True)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    if system.config["tls-port"]:
-        service.connections.tls.context = server_context(service.settings)
+
+    async def load_tls() -> None:
+        context = server_context(service.settings) if system.config["tls-port"] else None
+        system.load_tls()
+        service.connections.tls.context = context
+
+    await load_tls()
+    reloading = asyncio.create_task(system.certificates.run(load_tls))
     await system.resolver.start()
     service.connections.listen(listeners.sockets)
     logger.info("Sentinel ID is %s", state.id)
@@ -98,6 +104,7 @@ async def _serve(system: System, listeners: Listeners, supervision: Supervision)
         system.scripts.tick()
         service.connections.sweep()
         await asyncio.sleep(delay_ms / 1000)
+    reloading.cancel()
     supervision.tell(STOPPING)
     if state.dirty:
         state.save()

@@ -44,7 +44,8 @@ async def relay_replica(host: Barriers, session: Session, args: list[bytes], pat
     if session.has_left:
         return b""
     request = _request_of(session, handshake, args)
-    passes = session.driver is host.reactor and not session.output_bytes + session.input_bytes
+    is_plain = session.driver is host.reactor and session.transport != "tls"
+    passes = is_plain and not session.output_bytes + session.input_bytes
     end = socket.socket(socket.AF_UNIX)
     try:
         end.setblocking(False)

@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 from protocol.knobs import knob
 from replication.replica.errors import LinkError
 from replication.status import LinkStatus
-from sessions.net.tls_context import TlsError, client_context
+from sessions.net.tls_context import TlsError, outgoing_context
 
 UNREAD_BYTES_MAX: Final = knob("replica-unread-bytes", 4 << 20, lowest=16 << 10)
 UNSENT_BYTES_MAX: Final = 1 << 20
@@ -46,7 +46,7 @@ class Connection(asyncio.Protocol):
         """Raises LinkError."""
         source = settings["bind-source-addr"]
         try:
-            context = client_context(settings) if settings["tls-replication"] else None
+            context = outgoing_context(settings) if settings["tls-replication"] else None
             async with asyncio.timeout(settings["repl-timeout"]):
                 await asyncio.get_running_loop().create_connection(
                     lambda: self, *address, ssl=context, local_addr=(source, 0) if source else None

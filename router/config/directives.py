@@ -129,6 +129,8 @@ NEWER: Final = (
     Directive("max-new-tls-connections-per-cycle", Integer(1, 1000), "1"),
     Directive("stream-idmp-duration", Integer(1, 86400), "100"),
     Directive("stream-idmp-maxsize", Integer(1, 10000), "100"),
+    Directive("tls-auth-clients-user", Choice(("CN", "URI", "off")), "off"),
+    Directive("tls-auto-reload-interval", Integer(), "1"),
 )
 
 DIRECTIVES: Final[tuple[Directive, ...]] = (

@@ -233,10 +233,10 @@ class ShutdownOptions(TextValue):
 
 
 def _word(words: tuple[str, ...], argument: str) -> str:
-    word = argument.lower()
-    if word not in words:
-        raise _no_such_word(words)
-    return word
+    for word in words:
+        if word.lower() == argument.lower():
+            return word
+    raise _no_such_word(words)
 
 
 def _no_such_word(words: tuple[str, ...]) -> ValueRefused:

@@ -72,12 +72,6 @@ WITHOUT_EFFECT: Final[dict[str, Pending]] = {
     "cluster-announce-client-tls-port": refuses(CLIENT_ADDRESS, "0"),
     "import-mode": refuses("import mode is not supported; use shardctl migrate", "no"),
     "rdma-port": refuses("RDMA is not supported", "0"),
-    "tls-auth-clients-user": refuses(
-        "mapping client certificates to users is not supported; clients must use AUTH", "off"
-    ),
-    "tls-auto-reload-interval": refuses(
-        "certificates are not reloaded automatically; use CONFIG SET tls-cert-file", "0"
-    ),
     "unixsocketgroup": refuses(
         "setting the socket's group is not supported; put it in a setgid directory", ""
     ),

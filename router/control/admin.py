@@ -53,6 +53,7 @@ from router.control.topology.open_slots import OpenSlots
 from router.control.topology.retry import MoveError
 from sessions.acl.denials import MULTI, TOPLEVEL, Denials
 from sessions.acl.permissions import DENIED_COMMAND
+from sessions.net.tls_context import TlsError
 from sessions.stats.slowlog import DIRECTIVES, REDACTED, Monitor
 
 if TYPE_CHECKING:
@@ -258,6 +259,25 @@ class Admin:
                     return
             async with self.saver.busy:  # others may make changes meanwhile
                 pass
+
+    async def reload_certificates(self) -> None:
+        """Make every process load the TLS files again. Raises TlsError if they are invalid.
+
+        Unlike CONFIG SET, it marks no directive as changed, which an upgrade would carry over.
+        """
+        async with self._changing:
+            same = {"tls-cert-file": self.config["tls-cert-file"]}
+            try:
+                if self.bus is not None:
+                    self.bus.check(same)
+                staged = self.endpoint.stage(same)
+                self._apply(same)
+            except SetError as error:
+                raise TlsError(str(error)) from None
+            self.endpoint.commit(staged)
+            if self.bus is not None:
+                self.bus.configure(same)
+            await self.broadcast({"op": "config", "changes": same})
 
     async def remove_shard(self, number: int, in_exec: bool) -> None:
         """Have one shard less: this one. Raises GrowthError, SetError."""

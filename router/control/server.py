@@ -68,6 +68,7 @@ from router.control.topology.retry import MoveError
 from router.control.topology.uniting import Uniting
 from sessions.acl.renames import RenameError, renames_of
 from sessions.cluster.messages import BOOT_VIEW
+from sessions.net.tls_reload import CertificateWatcher
 
 DRAIN_SECONDS_MAX: Final = 10.0
 """How long an exiting router waits for its pending file operations."""
@@ -84,6 +85,7 @@ class Startup:
     place: LogPlace
     slots: Slots
     context: Any
+    certificates: CertificateWatcher
     directory: PrivateDirectory
     descriptors: frozenset[int]
     supervision: Supervision
@@ -196,7 +198,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     dashboard.open()
     router = RouterSettings(config, supervisor, dashboard)
     replication.on_role = router.set_role
-    endpoint = Endpoint(listeners, members, supervisor, config)
+    endpoint = Endpoint(listeners, members, supervisor, config, startup.certificates)
     admin = Admin(
         config,
         program.table,
@@ -355,6 +357,7 @@ async def _run_until(
             admin.saver.run(),
             admin.replication.run(),
             admin.rewriter.run(),
+            admin.endpoint.certificates.run(admin.reload_certificates),
             Rebalancing(config, supervisor, admin.moves).run(),
         )
         tasks = [showing, *map(asyncio.ensure_future, upkeep)]

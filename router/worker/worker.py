@@ -114,7 +114,6 @@ class Worker(Host):
             self.settings,
             self.loop,
             self.schedule_flush,
-            self.spawn,
         )
         self.connections.tls.context = boot.tls
         if index != REPLICATOR:

@@ -79,6 +79,7 @@ def _stats(service: Service) -> Fields:
         "acl_access_denied_cmd": stats["denied_command"],
         "acl_access_denied_key": stats["denied_key"],
         "acl_access_denied_channel": stats["denied_channel"],
+        "acl_access_denied_tls_cert": stats["denied_tls_cert"],
     }
 
 

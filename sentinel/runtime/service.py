@@ -71,7 +71,7 @@ class Service(Barriers):
         self.reactor = Reactor(dispatcher, admission.accept)
         self.clients = ClientControl(dispatcher, self.loop, flush)
         self.connections = Connections(
-            dispatcher, self.reactor, admission, self.settings, self.loop, flush, self.spawn
+            dispatcher, self.reactor, admission, self.settings, self.loop, flush
         )
         self.connections.apply({})
         self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)

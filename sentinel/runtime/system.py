@@ -20,6 +20,7 @@ from sentinel.runtime.outbound import Outbound
 from sentinel.runtime.resolver import Resolver
 from sentinel.runtime.scripts import Scripts
 from sessions.net.tls_context import client_context
+from sessions.net.tls_reload import CertificateWatcher
 
 SIMULATED_CRASH_CODE: Final = 99
 
@@ -33,8 +34,13 @@ class System:
         self.config = load(self.state, path, overrides)
         self.acl = Acl(self.config, table)
         self.on_event: Callable[[str, str], None] | None = None
-        self._tls = client_context(self.config.values) if self.config["tls-replication"] else None
+        self.certificates = CertificateWatcher(self.config.values)
+        self.load_tls()
         self._writer = ConfigWriter(self.config.file, self._directives)
+
+    def load_tls(self) -> None:
+        """Load the certificates for outgoing connections. Raises TlsError."""
+        self._tls = client_context(self.config.values) if self.config["tls-replication"] else None
 
     def now(self) -> int:
         # This clock includes suspended time, so a resumed machine enters TILT.

@@ -18,13 +18,15 @@ if TYPE_CHECKING:
     from sessions.stats.client_info import ClientInfo
 
 DENIED_AUTH: Final = 3
+DENIED_CERTIFICATE: Final = 5
 REASONS: Final = {
     DENIED_COMMAND: "command",
     DENIED_KEY: "key",
     DENIED_AUTH: "auth",
     DENIED_CHANNEL: "channel",
+    DENIED_CERTIFICATE: "tls-cert",
 }
-FIGURES: Final = {reason: f"denied_{word}" for reason, word in REASONS.items()}
+FIGURES: Final = {word: "denied_" + word.replace("-", "_") for word in REASONS.values()}
 TOPLEVEL: Final = "toplevel"
 MULTI: Final = "multi"
 LUA: Final = "lua"
@@ -107,7 +109,7 @@ class Denials:
             self.held.append(new)
 
     def log(self, new: Denial) -> None:
-        self.figures[f"denied_{new.reason}"] += 1
+        self.figures[FIGURES[new.reason]] += 1
         add(self.entries, new, self.entries_max)
 
     def hold(self) -> None:

@@ -121,7 +121,7 @@ def _is_new(session: Session) -> bool:
 
 
 def _has_more(descriptor: int) -> bool:
-    """Whether something has arrived that has not been read. With TLS nobody knows."""
+    """Whether something has arrived that has not been read."""
     if descriptor < 0:
         return False
     (count,) = struct.unpack("i", fcntl.ioctl(descriptor, termios.FIONREAD, b"\0\0\0\0"))

@@ -8,10 +8,10 @@ and the figures.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import math
 import socket
 import time
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from actors.ipc.listening import Listener, receive_listeners
@@ -23,11 +23,13 @@ from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer, Take
 from sessions.net.hangups import end_unread_hangups
 from sessions.net.reactor import Reactor
-from sessions.net.tls import TlsDriver
+from sessions.net.tls_acceptor import TlsAcceptor
 from sessions.stats.disconnections import DISCONNECTIONS
 
 SWEEP_SECONDS_MIN: Final = 0.05
 """A process whose cron runs more often looks after its clients no more often than this."""
+
+TLS_RETRY_SECONDS: Final = 10.0
 
 CLIENT_LIMIT_MIN: Final = 128 << 10
 """With less for all clients, nobody could talk to the server any more."""
@@ -44,16 +46,14 @@ class Connections:
         settings: Mapping[str, Any],
         loop: asyncio.AbstractEventLoop,
         schedule_flush: Callable[[], None],
-        spawn: Callable[[Coroutine[Any, Any, None]], object],
     ) -> None:
         self.dispatcher = dispatcher
         self.reactor = reactor
         self.admission = admission
         self.settings = settings
-        self.loop = loop
         self.schedule_flush = schedule_flush
-        self.spawn = spawn
-        self.tls = TlsDriver(self, dispatcher)
+        self.tls = TlsAcceptor(reactor, admission, loop, schedule_flush)
+        self._retry_tls_at = math.inf
         self.listeners: Sequence[Listener] = ()
         self.balancer: Balancer | None = None  # set if other processes share the listeners
         self.swept_at = time.monotonic()
@@ -104,11 +104,17 @@ class Connections:
     def apply_tls(self, changes: Mapping[str, Any]) -> None:
         """Make new TLS connections use the directives, and the files, as they are now."""
         if not self.settings["tls-port"]:
-            self.tls.context = None
+            self.tls.context, self._retry_tls_at = None, math.inf
         elif self.tls.context is None or not tls_context.DIRECTIVES.isdisjoint(changes):
-            # The router has made such a context already: it would have met and told any error.
-            with contextlib.suppress(tls_context.TlsError):
-                self.tls.context = tls_context.server_context(self.settings)
+            self._load_tls()
+
+    def _load_tls(self) -> None:
+        try:
+            self.tls.context = tls_context.server_context(self.settings)
+            self._retry_tls_at = math.inf
+        except tls_context.TlsError:
+            # The router has just loaded the same files, so the cause should be temporary.
+            self._retry_tls_at = time.monotonic() + TLS_RETRY_SECONDS
 
     # Upkeep
 
@@ -119,6 +125,8 @@ class Connections:
         if elapsed < SWEEP_SECONDS_MIN:
             return
         self.swept_at = now
+        if now >= self._retry_tls_at:
+            self._load_tls()
         self.dispatcher.trim_idle()
         end_unread_hangups(self.dispatcher.sessions)
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)

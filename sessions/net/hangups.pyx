@@ -11,17 +11,11 @@ cdef inline bint has_left(Session session) noexcept:
     return session.input_ended or session.state & STATE_CLOSED
 
 
-cdef int descriptor_of(Session session) except -2:
-    if session.fd < 0 and session.transport == "tls":
-        return session.driver.fileno()
-    return session.fd
-
-
 cdef int watch_session(Rounds rounds, Session session) except -1:
     if has_left(session):
         note_departure(rounds, session.id)
         return 0
-    return watch_client(rounds, session.id, descriptor_of(session))
+    return watch_client(rounds, session.id, session.fd)
 
 
 def end_unread_hangups(list sessions not None):
@@ -30,8 +24,8 @@ def end_unread_hangups(list sessions not None):
     for session in sessions:
         if (session is not None and (session.blocked or session.waits_for_keys)
                 and not has_left(session) and not session.reads_on()
-                and descriptor_of(session) >= 0):
+                and session.fd >= 0):
             poll = select.poll()
-            poll.register(descriptor_of(session), select.POLLRDHUP)
+            poll.register(session.fd, select.POLLRDHUP)
             if poll.poll(0):
                 session.abort()

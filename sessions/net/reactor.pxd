@@ -9,6 +9,7 @@ from sessions.net.poller cimport Poller, epoll_event
 cdef class Reactor(Poller):
     cdef readonly Dispatcher dispatcher
     cdef list listening         # descriptors of `listen`
+    cdef list tls_streams       # by descriptor: a TlsStream, or None
     # (socket, peer) -> (client id, address, local address), or None to refuse
     cdef object on_accept
     cdef public object on_linger  # starts the timer for `flush_lingering`; None: nothing lingers
@@ -38,7 +39,7 @@ cdef class Reactor(Poller):
     cdef const int64_t *word
     cdef int64_t word_value
     cdef object on_word
-    cpdef int check_word(self) except -1
+    cdef int check_word(self) except -1
     cdef void _end_cycle(self, int64_t started) noexcept
     cdef int _handle(self, const epoll_event *events, int count) except -1
     cdef int _open(self, connection, peer, take) except -1
@@ -54,4 +55,5 @@ cdef class Reactor(Poller):
     cdef int _flush_dirty(self) except -1
     cdef int _end_of_input(self, Session session) except -1
     cdef int _arm(self, Session session) except -1
+    cdef int _end_tls(self, int fd) except -1
     cdef void _close(self, Session session)

@@ -1,4 +1,4 @@
-"""Plain TCP and unix connections of one process, a worker or a shard; see reactor.pxd.
+"""TCP, TLS and Unix connections of one process, a worker or a shard; see reactor.pxd.
 
 One tick: read what is readable, send each shard its batch, take what the shards have answered,
 write it out. A worker sleeps in the reactor's epoll set (fused_loop.pyx). Other processes nest the
@@ -35,6 +35,7 @@ from sessions.core.session cimport (
     STATE_CLOSING, Session,
 )
 from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
+from sessions.net.tls_stream cimport TLS_ENDED, TLS_OPEN, TlsStream
 from sessions.push.subscriptions cimport Subscriptions
 
 cdef extern from "sys/socket.h" nogil:
@@ -97,6 +98,13 @@ cdef bint waits_briefly(Session session) noexcept:
         id == session.rules.exec_id or session.rules.table.specs[id].place == PLACE_SHARD)
 
 
+cdef inline TlsStream tls_of(Reactor reactor, int fd):
+    """The TLS layer of a connection, or None."""
+    if <size_t>fd < <size_t>len(reactor.tls_streams):
+        return <TlsStream>reactor.tls_streams[fd]
+    return None
+
+
 cdef class Reactor(Poller):
     """`on_accept(connection, peer)` is asked about each new connection.
 
@@ -109,6 +117,7 @@ cdef class Reactor(Poller):
         self.dispatcher = dispatcher
         self.on_accept = on_accept
         self.listening = []
+        self.tls_streams = []
         self.lingering = {}
         self.hearers = []
         self.later_hearers = []
@@ -131,7 +140,7 @@ cdef class Reactor(Poller):
     def listen(self, listener, take=None):
         """Accept every connection of this non-blocking listening socket.
 
-        With `take(connection, peer)`, its connections are another driver's: this one only accepts.
+        If given, `take(connection, peer)` gets each one first, and may pass it to `adopt` later.
         """
         self.watch(listener.fileno(), EPOLLIN, partial(self._accept_all, listener, take))
         self.listening.append(listener.fileno())
@@ -148,7 +157,7 @@ cdef class Reactor(Poller):
         PyBuffer_Release(&view)
         self.word_owner, self.word_value, self.on_word = word, word[0], on_change
 
-    cpdef int check_word(self) except -1:
+    cdef int check_word(self) except -1:
         cdef int64_t value = atomic_load(self.word)
         if unlikely(value != self.word_value):
             self.word_value = value
@@ -254,8 +263,6 @@ cdef class Reactor(Poller):
         return True
 
     cdef int _open(self, connection, peer, take) except -1:
-        cdef epoll_event event
-        cdef Session session
         cdef bint is_unix = connection.family == _socket.AF_UNIX
         try:
             connection.setblocking(False)
@@ -270,20 +277,38 @@ cdef class Reactor(Poller):
             accepted = None     # the peer has gone already
         if accepted is None:
             connection.close()
-            return 0
-        client_id, address, local_address = accepted
-        session = self.dispatcher.open_session(client_id)
+        else:
+            self.adopt(connection, accepted)
+        return 0
+
+    def adopt(self, connection, identity, TlsStream tls=None):
+        """Take over a socket and return its session. `identity` is what `on_accept` returns."""
+        cdef epoll_event event
+        client_id, address, local_address = identity
+        self.dispatcher.now_ms = clock_ns(CLOCK_MONOTONIC) // 1_000_000
+        cdef Session session = self.dispatcher.open_session(client_id)
         session.address = address
         session.local_address = local_address
         session.driver = self
-        session.transport = "unix" if is_unix else "tcp"
+        session.transport = "unix" if connection.family == _socket.AF_UNIX else "tcp"
         session.fd = connection.detach()
+        if tls is not None:
+            session.transport = "tls"
+            while len(self.tls_streams) <= session.fd:
+                self.tls_streams.append(None)
+            self.tls_streams[session.fd] = tls
         session.interest = EPOLLIN
         event.events = EPOLLIN
         event.data.ptr = <void *>session
         if epoll_ctl(self.epoll_fd, EPOLL_CTL_ADD, session.fd, &event) < 0:
             self._close(session)
-        return 0
+        return session
+
+    def read_now(self, Session session not None):
+        """Read from a connection without waiting for epoll. The caller flushes the sessions."""
+        Reactor.check_word(self)
+        if session.fd >= 0:
+            self._readable(session)
 
     def refuse(self, listener):
         """Reject one connection although no descriptor is free; False if none could be taken.
@@ -319,6 +344,7 @@ cdef class Reactor(Poller):
         cdef char *target = self.buffer
         cdef size_t size = READ_BYTES
         cdef ssize_t n
+        cdef TlsStream tls = tls_of(self, session.fd)
         cdef bint direct = (
             session.input.buffer.used and session.wanted > READ_BYTES and session.state == 0
         )
@@ -326,10 +352,20 @@ cdef class Reactor(Poller):
             # The rest of a large value goes straight after what is there of it.
             size = session.wanted if session.wanted < LARGE_READ_BYTES_MAX else LARGE_READ_BYTES_MAX
             target = buffer_reserve(&session.input.buffer, size)
-        elif unlikely(session.attention & ATTENTION_SUBSCRIBED):
+        elif unlikely(session.attention & ATTENTION_SUBSCRIBED) and tls is None:
             return self._read_apart(session)
-        n = receive_stamped(session.fd, target, size, &session.arrived_ns)
-        return self._take(session, target, n, direct)
+        if tls is None:
+            n = receive_stamped(session.fd, target, size, &session.arrived_ns)
+            return self._take(session, target, n, direct)
+        n = tls.receive(target, size, &session.arrived_ns)
+        if likely(n > 0):
+            self._take(session, target, n, direct)
+        if unlikely(tls.state != TLS_OPEN) and session.fd >= 0:
+            if tls.state == TLS_ENDED:
+                self._end_of_input(session)
+            else:
+                self._connection_lost(session)
+        return 0
 
     cdef int _read_apart(self, Session session) except -1:
         """Read from a subscriber: each SUBSCRIBE alone, so that its time of arrival is its own."""
@@ -412,6 +448,7 @@ cdef class Reactor(Poller):
         cdef ssize_t n
         cdef char *data
         cdef size_t size, left = SEND_BYTES_MAX
+        cdef TlsStream tls = tls_of(self, session.fd)
         if unlikely(session.close_over_limit()):
             return 0
         while True:
@@ -425,8 +462,11 @@ cdef class Reactor(Poller):
                 size = output.tail.used
                 if size == 0:
                     break
-            n = c_send(session.fd, data + output.sent, min(size - output.sent, left),
-                       MSG_NOSIGNAL | MSG_DONTWAIT)
+            if tls is None:
+                n = c_send(session.fd, data + output.sent, min(size - output.sent, left),
+                           MSG_NOSIGNAL | MSG_DONTWAIT)
+            else:
+                n = tls.send(data + output.sent, min(size - output.sent, left))
             if unlikely(n < 0):
                 if errno == EINTR:
                     continue
@@ -600,6 +640,7 @@ cdef class Reactor(Poller):
             self.closed_meanwhile.append(session)
         cdef int fd = session.fd
         if fd >= 0 and unlikely(session.output_class == CLASS_REPLICA):
+            self._end_tls(fd)
             shutdown(fd, SHUT_RDWR)     # see `lend`
         session.fd = -1
         try:
@@ -608,7 +649,15 @@ cdef class Reactor(Poller):
             if fd >= 0:
                 # Another process that polls the socket just now would keep it in this set.
                 epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, fd, NULL)
+                self._end_tls(fd)
                 c_close(fd)
+
+    cdef int _end_tls(self, int fd) except -1:
+        cdef TlsStream tls = tls_of(self, fd)
+        if tls is not None:
+            self.tls_streams[fd] = None
+            tls.close()
+        return 0
 
     def _connection_lost(self, Session session):
         if not session.has_commands_due:
@@ -617,6 +666,7 @@ cdef class Reactor(Poller):
         fd, session.fd = session.fd, -1
         epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, fd, NULL)
         Orphan(session, self.dispatcher.host.loop, self.close_session)
+        self._end_tls(fd)
         c_close(fd)
         session.mark_dirty()
 

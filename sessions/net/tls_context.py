@@ -59,6 +59,7 @@ which is how new certificates of the same name are put in force."""
 
 logger = logging.getLogger("shardis")
 Settings = Mapping[str, Any]
+_last_outgoing: dict[tuple[Any, ...], ssl.SSLContext] = {}  # at most one, by its directives
 
 
 class TlsError(Exception):
@@ -97,10 +98,24 @@ def client_context(settings: Settings) -> ssl.SSLContext:
     return context
 
 
+def outgoing_context(settings: Settings) -> ssl.SSLContext:
+    """A new `client_context`, or the last one while its files are invalid. Raises TlsError."""
+    directives = tuple(value for name, value in settings.items() if name.startswith("tls-"))
+    try:
+        context = client_context(settings)
+    except TlsError:
+        if directives not in _last_outgoing:
+            raise
+        return _last_outgoing[directives]
+    _last_outgoing.clear()
+    _last_outgoing[directives] = context
+    return context
+
+
 def migration_context(settings: Settings) -> ssl.SSLContext | None:
     """The context for a MIGRATE connection, or None for plain TCP. Raises OSError."""
     try:
-        return client_context(settings) if settings["tls-cluster"] else None
+        return outgoing_context(settings) if settings["tls-cluster"] else None
     except TlsError as error:
         raise OSError(str(error)) from None
 

@@ -116,7 +116,6 @@ class ShardPort(Barriers):
             settings,
             loop,
             self.schedule_flush,
-            self.spawn,
         )
         self.connections.tls.context = tls
         self.clients = ClientControl(self.dispatcher, loop, self.schedule_flush)

@@ -82,9 +82,7 @@ def test_aliases_are_set_shown_redacted_and_rewritten(tmp_path: Path) -> None:
     assert path.read_text().startswith('masterauth "new"\nlog-format logfmt\n')
 
 
-@pytest.mark.parametrize(
-    "line", ["tls-auth-clients-user CN", "unixsocketgroup wheel", "import-mode yes"]
-)
+@pytest.mark.parametrize("line", ["rdma-port 6379", "unixsocketgroup wheel", "import-mode yes"])
 def test_a_directive_that_cannot_be_enforced_is_refused(line: str) -> None:
     with pytest.raises(ConfigError, match="is not supported"):
         loaded(line)

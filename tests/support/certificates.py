@@ -59,6 +59,17 @@ def certificates() -> Certificates:
     return Certificates(directory)
 
 
+def mount_secret(folder: Path, name: str) -> None:
+    """Make tls.crt and tls.key lead to this pair by swapping a symlink, as Kubernetes does."""
+    version = Path(tempfile.mkdtemp(dir=folder))
+    for suffix in ("crt", "key"):
+        shutil.copy(certificates().directory / f"{name}.{suffix}", version / f"tls.{suffix}")
+        if not (link := folder / f"tls.{suffix}").is_symlink():
+            link.symlink_to(f"..data/{link.name}")
+    (folder / "..new").symlink_to(version.name)
+    (folder / "..new").replace(folder / "..data")
+
+
 def server_options() -> list[str]:
     """Directives of a server whose clients need no certificate."""
     files = certificates()

@@ -494,6 +494,7 @@ def stats(figures: Figures) -> Fields:
         ("acl_access_denied_cmd", total(figures.clients, "denied_command") + own_denied),
         ("acl_access_denied_key", total(figures.clients, "denied_key")),
         ("acl_access_denied_channel", total(figures.clients, "denied_channel")),
+        ("acl_access_denied_tls_cert", total(figures.clients, "denied_tls_cert")),
         # The event loops that clients are served by: those of workers and of shards with a port.
         ("eventloop_cycles", total(figures.clients, "cycles")),
         ("eventloop_duration_sum", total(figures.clients, "cycle_us")),

@@ -16,6 +16,7 @@ from router.config import Config, set_failed
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.members import Members
 from sessions.net import tls_context
+from sessions.net.tls_reload import CertificateWatcher, FileVersions, file_versions
 
 NOT_BOUND: Final = "Failed to bind to specified addresses."
 NOT_LISTENING: Final = "Unable to listen on this port. Check server logs."
@@ -29,6 +30,7 @@ class Change:
     sockets: Staged | None = None
     members: list[Staged] = field(default_factory=list)  # of the shards' own ports
     context: Any = None  # an ssl.SSLContext when the old one is to be replaced
+    tls_files: FileVersions | None = None  # if they are loaded again
     given_up: list[Listener] = field(default_factory=list)
 
     def abandon(self) -> None:
@@ -43,8 +45,14 @@ class Endpoint:
     """The listeners and the TLS context of the server, and the workers that use them."""
 
     def __init__(
-        self, listening: Listeners, members: Members, supervisor: Supervisor, config: Config
+        self,
+        listening: Listeners,
+        members: Members,
+        supervisor: Supervisor,
+        config: Config,
+        certificates: CertificateWatcher,
     ) -> None:
+        self.certificates = certificates
         self._listeners = listening
         self._members = members
         self._supervisor = supervisor
@@ -54,6 +62,8 @@ class Endpoint:
         """Prepare everything that may fail. Raises SetError, and then nothing has changed."""
         settings = {**self._config.values, **changes}
         change = Change()
+        if not tls_context.DIRECTIVES.isdisjoint(changes):
+            change.tls_files = file_versions(settings)
         if settings["tls-port"] and (
             self._supervisor.plan.tls is None or not tls_context.DIRECTIVES.isdisjoint(changes)
         ):
@@ -80,6 +90,8 @@ class Endpoint:
         The new values are those of the configuration by now.
         """
         plan = self._supervisor.plan
+        if change.tls_files is not None:
+            self.certificates.loaded = change.tls_files
         if change.context is not None:
             plan.tls = change.context
         elif not self._config["tls-port"]:

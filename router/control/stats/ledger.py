@@ -23,7 +23,7 @@ COUNTERS: Final = PROCESSOR_TIME | {
     *("input_bytes", "output_bytes", "reads", "writes", "cycles", "cycle_us"),
     *("cross_shard", "dependent", "batches", "batched", "batch_us"),
     *("link_messages", "link_reads", "evicted_scripts"),
-    *("denied_auth", "denied_command", "denied_key", "denied_channel"),
+    *("denied_auth", "denied_command", "denied_key", "denied_channel", "denied_tls_cert"),
 }
 """The figures of router.stats that only go up; all others are levels, and end with the process."""
 

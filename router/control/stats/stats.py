@@ -61,6 +61,7 @@ class ClientStats(TypedDict, total=False):
     denied_command: int  # refused by the rules for a user
     denied_key: int
     denied_channel: int
+    denied_tls_cert: int  # certificates that named no enabled user
     query_buffer_bytes_max: int  # the largest of a client's buffers in the last seconds
     output_buffer_bytes_max: int
     tracking_clients: int

@@ -1,0 +1,142 @@
+"""Runs the TLS handshakes of one process, and hands the established connections to its reactor."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import select
+import socket
+import ssl
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from sessions.acl.certificates import log_in_by_certificate
+from sessions.net.admission import Admission, address_of
+from sessions.net.reactor import Reactor
+from sessions.net.tls_stream import TlsStream
+
+HANDSHAKE_SECONDS_MAX: Final = 10.0
+HANDSHAKE_SLICE_SECONDS: Final = 0.002
+"""Time spent on handshakes before established clients are served again."""
+
+logger = logging.getLogger("shardis")
+
+
+@dataclass(slots=True, eq=False)
+class Handshake:
+    """A connection that is either watched by the reactor or queued for its next step."""
+
+    connection: socket.socket
+    peer: Any
+    stream: TlsStream
+    is_queued: bool = False
+
+
+class TlsAcceptor:
+    """New connections use the current `context`. Handshakes count towards maxclients."""
+
+    def __init__(
+        self,
+        reactor: Reactor,
+        admission: Admission,
+        loop: asyncio.AbstractEventLoop,
+        schedule_flush: Callable[[], None],
+    ) -> None:
+        self.context: ssl.SSLContext | None = None
+        self.failed_handshakes = 0
+        self._reactor = reactor
+        self._admission = admission
+        self._loop = loop
+        self._schedule_flush = schedule_flush
+        self._timeouts: dict[Handshake, asyncio.TimerHandle] = {}
+        self._queue: deque[Handshake] = deque()
+
+    def take(self, connection: socket.socket, peer: Any) -> None:
+        """Start a handshake at the next unread byte of a non-blocking socket. Raises OSError."""
+        stream = self.context and TlsStream(self.context, connection.fileno())
+        if stream is None or self._admission.admit(connection) is not None:
+            connection.close()  # an error reply would cost a handshake
+            return
+        handshake = Handshake(connection, peer, stream)
+        timeout = self._loop.call_later(HANDSHAKE_SECONDS_MAX, self._time_out, handshake)
+        self._timeouts[handshake] = timeout
+        self._wait(handshake, select.EPOLLIN)
+
+    def _wait(self, handshake: Handshake, events: int) -> None:
+        handshake.is_queued = False
+        on_ready = partial(self._enqueue, handshake)
+        try:
+            self._reactor.watch(handshake.connection.fileno(), events, on_ready)
+        except OSError as error:
+            self._fail(handshake, str(error))
+
+    def _enqueue(self, handshake: Handshake) -> None:
+        self._reactor.unwatch(handshake.connection.fileno())
+        if not self._queue:
+            self._loop.call_soon(self._run_queue)
+        handshake.is_queued = True
+        self._queue.append(handshake)
+
+    def _run_queue(self) -> None:
+        deadline = time.monotonic() + HANDSHAKE_SLICE_SECONDS
+        try:
+            while self._queue and time.monotonic() < deadline:
+                if (handshake := self._queue.popleft()) in self._timeouts:
+                    self._step(handshake)
+        finally:
+            if self._queue:
+                self._loop.call_soon(self._run_queue)
+
+    def _step(self, handshake: Handshake) -> None:
+        try:
+            events = handshake.stream.handshake()
+        except OSError as error:
+            self._fail(handshake, str(error))
+            return
+        if events:
+            self._wait(handshake, events)
+        else:
+            self._establish(handshake)
+
+    def _establish(self, handshake: Handshake) -> None:
+        admission, connection, stream = self._admission, handshake.connection, handshake.stream
+        if refusal := admission.refusal(connection, handshake.peer):
+            stream.close(refusal)
+            self._drop(handshake)
+            return
+        try:
+            identity = admission.register(connection, handshake.peer, "tls")
+        except OSError:
+            self._drop(handshake)
+            return
+        self._timeouts.pop(handshake).cancel()
+        session = self._reactor.adopt(connection, identity, stream)
+        if (field := admission.settings["tls-auth-clients-user"]) != "off":
+            log_in_by_certificate(admission.accounts, session, stream.peer_certificate(), field)
+        self._reactor.read_now(session)  # commands may have arrived with the handshake
+        self._schedule_flush()
+
+    def _time_out(self, handshake: Handshake) -> None:
+        if not handshake.is_queued:
+            self._reactor.unwatch(handshake.connection.fileno())
+        self._fail(handshake, "TLS handshake timed out")
+
+    def _fail(self, handshake: Handshake, reason: str) -> None:
+        connection = handshake.connection
+        self.failed_handshakes += 1
+        logger.warning(
+            "Error accepting a client connection: %s (addr=%s laddr=%s)",
+            reason,
+            address_of(connection.family, handshake.peer),
+            address_of(connection.family, connection.getsockname()),
+        )
+        self._drop(handshake)
+
+    def _drop(self, handshake: Handshake) -> None:
+        self._timeouts.pop(handshake).cancel()
+        self._admission.release()
+        handshake.connection.close()

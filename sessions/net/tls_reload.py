@@ -1,0 +1,90 @@
+"""tls-auto-reload-interval: notices that certificate, key or CA files have changed.
+
+The files are polled by path, which follows swapped symlinks and works on network file systems.
+A change must be stable for one tick, because a partly written chain or CA bundle may be valid.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from actors.system.disk_queue import DiskQueue
+from sessions.net.tls_context import Settings, TlsError
+
+TICK_SECONDS: Final = 1.0
+RETRY_TICKS: Final = 60
+"""Files that failed to load are retried this often, even if they do not change."""
+FILES: Final = (
+    *("tls-cert-file", "tls-key-file", "tls-client-cert-file", "tls-client-key-file"),
+    *("tls-ca-cert-file", "tls-dh-params-file"),
+)
+SWITCHES: Final = ("tls-port", "tls-replication", "tls-cluster")
+TLS_DISK: Final = DiskQueue()
+"""A hung secrets volume must not delay other file operations."""
+
+FileVersions = dict[str, tuple[int, ...]]
+logger = logging.getLogger("shardis")
+
+
+def file_versions(settings: Settings) -> FileVersions:
+    """Identify the current contents of the TLS files that exist. Call it before loading them."""
+    paths = [settings[name] for name in FILES if settings[name]]
+    if directory := settings["tls-ca-cert-dir"]:
+        with contextlib.suppress(OSError, ValueError):
+            paths += [os.path.join(directory, name) for name in os.listdir(directory)]
+    versions: FileVersions = {}
+    for path in paths:
+        with contextlib.suppress(OSError, ValueError):
+            if os.path.isfile(path):  # a pipe cannot be read again
+                status = os.stat(path)
+                versions[path] = status.st_ino, status.st_size, status.st_ctime_ns
+    return versions
+
+
+class CertificateWatcher:
+    """Create it before the files are first loaded. `settings` is the live configuration."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.loaded = file_versions(settings)
+        self._settings = settings
+        self._seen = self.loaded
+        self._ticks = 0
+        self._polled_at = 0
+        self._reload_at = 0
+
+    async def run(self, reload: Callable[[], Awaitable[None]]) -> None:
+        """`reload` loads the files again, or raises TlsError and changes nothing."""
+        while True:
+            await asyncio.sleep(TICK_SECONDS)
+            await self.tick(reload)
+
+    async def tick(self, reload: Callable[[], Awaitable[None]]) -> None:
+        self._ticks += 1
+        if not self._is_due():
+            return
+        self._polled_at = self._ticks
+        loaded = self.loaded
+        previous, self._seen = self._seen, await TLS_DISK.run(file_versions, dict(self._settings))
+        if self._seen != previous or self.loaded is not loaded:  # CONFIG SET may have intervened
+            self._reload_at = self._ticks + 1
+        if self._seen == self.loaded or self._ticks < self._reload_at:
+            return
+        try:
+            await reload()
+        except TlsError:
+            self._reload_at = self._ticks + RETRY_TICKS
+            logger.warning("The changed TLS files cannot be loaded. Keeping the previous ones.")
+        else:
+            self.loaded = self._seen
+            logger.info("Reloaded the TLS certificates")
+
+    def _is_due(self) -> bool:
+        interval: int = self._settings["tls-auto-reload-interval"]
+        if not interval or not any(self._settings[name] for name in SWITCHES):
+            return False
+        return self._seen != self.loaded or self._ticks - self._polled_at >= interval
