@@ -147,6 +147,7 @@ COUNTERS: Final = {
     "acl_access_denied_cmd": "acl_access_denied_cmd_total",
     "acl_access_denied_key": "acl_access_denied_key_total",
     "acl_access_denied_channel": "acl_access_denied_channel_total",
+    "acl_access_denied_tls_cert": "acl_access_denied_tls_cert_total",
 }
 OF_SHARDS: Final = (
     ("slots", "slots", "Hash slots owned by the shard."),
