@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -34,6 +33,9 @@ MODULES: Final = (
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")
 """The commands that read documents through the index in their first argument."""
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
+BUILD_MASK_BITS: Final = 2048  # as in actors/ipc/page
+ANY_FIELD: Final = b"\0*"
+ANY_TEXT_FIELD: Final = b"\0TEXT"
 MODULE_CATEGORIES: Final = tuple(module.category for module in MODULES)
 
 
@@ -45,8 +47,13 @@ def module_of(command: str) -> Module | None:
 
 def index_bits(name: bytes) -> int:
     """The bits of a search index or alias in the shared page's Bloom filter of builds."""
-    code = crc32(name)
-    return sum({1 << code // 63**digit % 63 for digit in range(4)})
+    code = hash(name)  # equal in all processes, which are forked from one
+    return sum({1 << (code >> shift) % BUILD_MASK_BITS for shift in (0, 16, 32, 48)})
+
+
+def field_bits(name: bytes, field: bytes) -> int:
+    """The same for a field or a wildcard, while the rest of its index is ready."""
+    return index_bits(b"%b\0%b" % (name, field))
 
 
 def write_modules(reply: Reply) -> None:

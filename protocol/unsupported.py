@@ -24,7 +24,7 @@ VECTOR_SET_COMMANDS: Final = frozenset(
 )
 SEARCH_COMMANDS: Final = (
     *("config", "dictadd", "dictdel", "dictdump", "explain", "explaincli", "hybrid", "profile"),
-    *("spellcheck", "sugadd", "sugdel", "sugget", "suglen", "syndump", "synupdate", "tagvals"),
+    *("spellcheck", "sugadd", "sugdel", "sugget", "suglen", "tagvals"),
 )
 COMMANDS: Final = frozenset(
     {

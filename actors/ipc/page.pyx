@@ -50,9 +50,17 @@ cdef void clear(SharedPage page, int64_t *line) noexcept:
     memset(line, 0, PROCESS_BYTES)
 
 
+cdef enum:
+    BUILD_MASK_WORDS = 32
+
+
 cdef inline int64_t *index_builds(SharedPage page) noexcept:
-    """After the last shard's figures: a mask for each shard, see `set_index_builds`."""
+    """After the last shard's figures: for each shard, whether its `build_mask` has a bit set."""
     return page_shard(page, <int>SHARDS_MAX)
+
+
+cdef inline int64_t *build_mask(SharedPage page, int shard) noexcept:
+    return index_builds(page) + <int>SHARDS_MAX + shard * <int>BUILD_MASK_WORDS
 
 
 cdef class SharedPage:
@@ -62,7 +70,7 @@ cdef class SharedPage:
         self.base = NULL
         self.bytes = (<size_t>SHARED_FIELDS * LINE_BYTES
                       + <size_t>(<int>WORKERS_MAX + <int>SHARDS_MAX) * PROCESS_BYTES
-                      + <size_t>SHARDS_MAX * sizeof(int64_t))
+                      + <size_t>SHARDS_MAX * (1 + <int>BUILD_MASK_WORDS) * sizeof(int64_t))
         cdef void *base = mmap(NULL, self.bytes, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS, -1, 0)
         if base == MAP_FAILED:
@@ -168,17 +176,26 @@ cdef class SharedPage:
         cdef int at = FIELDS[field]
         return page_sum(self, <ProcessField>at)
 
-    def set_index_builds(self, int index, int64_t mask):
+    def set_index_builds(self, int index, mask):
         """Publish which search indexes a shard is building (protocol.modules.index_bits). O(1)."""
         self.line(True, index)      # checks the index
-        atomic_store(index_builds(self) + index, mask)
+        cdef bytes packed = mask.to_bytes(sizeof(int64_t) * BUILD_MASK_WORDS, "little")
+        cdef const int64_t *words = <const int64_t *><const char *>packed
+        cdef int word
+        for word in range(<int>BUILD_MASK_WORDS):
+            atomic_store(build_mask(self, index) + word, words[word])
+        atomic_store(index_builds(self) + index, mask != 0)
 
     def index_builds(self):
         """The union of all shards' masks. O(shards)."""
-        cdef int64_t mask = 0
-        cdef int i
+        cdef int64_t words[<int>BUILD_MASK_WORDS]
+        cdef int i, word
+        cdef object mask = 0
         for i in range(page_shards(self)):
-            mask |= atomic_load(index_builds(self) + i)
+            if atomic_load(index_builds(self) + i):
+                for word in range(<int>BUILD_MASK_WORDS):
+                    words[word] = atomic_load(build_mask(self, i) + word)
+                mask |= int.from_bytes((<char *>words)[:sizeof(words)], "little")
         return mask
 
     def clear_worker(self, int index):

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
-from protocol.modules import INDEX_NOT_READY, QUERIES, index_bits
+from protocol.modules import ANY_FIELD, INDEX_NOT_READY, QUERIES, field_bits, index_bits
+from shards.modules.search.readiness import fields_read
 from shards.modules.search.timeouts import timeout_seconds
 
 if TYPE_CHECKING:
@@ -20,6 +21,11 @@ if TYPE_CHECKING:
     from sessions.core.session import Session
 
 POLL_SECONDS: Final = 0.002
+
+
+def is_building(mask: int, needs: list[int]) -> bool:
+    """Whether the Bloom filter has any of these entries."""
+    return any(mask & bits == bits for bits in needs)
 
 
 class IndexBuilds:
@@ -34,18 +40,22 @@ class IndexBuilds:
         self._loop = loop
         self._queries = {table[name].id for name in QUERIES if name in table}
         self._release = release
-        self._held: dict[Session, tuple[int, float]] = {}
-        """The bits of each query's index, and its deadline."""
-        self._overdue: dict[Session, int] = {}
+        self._held: dict[Session, tuple[list[int], float]] = {}
+        """The bits of each query's index and fields, and its deadline."""
+        self._overdue: dict[Session, list[int]] = {}
         self._is_polling = False
 
     def holds(self, session: Session, command_id: int, args: list[bytes], page: SharedPage) -> bool:
         """Whether the session must wait with this command. O(shards + arguments)"""
-        bits = index_bits(args[1])
-        if command_id not in self._queries or page.index_builds() & bits != bits:
+        mask, name = page.index_builds(), args[1]
+        whole, any_field = index_bits(name), field_bits(name, ANY_FIELD)
+        if command_id not in self._queries or not is_building(mask, [whole, any_field]):
             return False
         try:
-            self._held[session] = bits, self._loop.time() + timeout_seconds(args)
+            needs = [whole, *(field_bits(name, field) for field in fields_read(args))]
+            if not is_building(mask, needs):
+                return False
+            self._held[session] = needs, self._loop.time() + timeout_seconds(args)
         except CommandError:  # the shards report it without building
             return False
         if not self._is_polling:
@@ -59,19 +69,19 @@ class IndexBuilds:
 
     def fail_if_overdue(self, session: Session) -> None:
         """Raise CommandError if the session's query has waited for its whole TIMEOUT."""
-        if self._overdue.pop(session, 0):
+        if self._overdue.pop(session, None):
             raise CommandError(INDEX_NOT_READY)
 
     def _poll(self, page: SharedPage) -> None:
         building, now = page.index_builds(), self._loop.time()
-        for session, bits in list(self._overdue.items()):
-            if session.closed or building & bits != bits:
+        for session, needs in list(self._overdue.items()):
+            if session.closed or not is_building(building, needs):
                 del self._overdue[session]
-        for session, (bits, deadline) in list(self._held.items()):
-            if building & bits == bits and not session.closed:
+        for session, (needs, deadline) in list(self._held.items()):
+            if is_building(building, needs) and not session.closed:
                 if now < deadline:
                     continue
-                self._overdue[session] = bits
+                self._overdue[session] = needs
             del self._held[session]
             self._release(session)
         self._is_polling = bool(self._held or self._overdue)

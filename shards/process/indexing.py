@@ -37,6 +37,7 @@ class Indexing:
     def start(self) -> None:
         self._is_due = False
         if self._catalog is not None:
+            self._catalog.follower.rebuild()  # even where the AOF says SKIPINITIALSCAN
             self._wake()
 
     def _adopt(self, catalog: Catalog) -> None:

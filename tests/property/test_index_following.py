@@ -78,9 +78,10 @@ def expected(shard, name, keys):
 
 def indexed(shard, name):
     shard.executor.runner.refresh_time()
-    index = open_index(shard.context, name).index
+    view = open_index(shard.context, name)
+    index = view.index
     index.check()
-    return {key: index.fields[b"n"].sort_value(doc_id) for key, doc_id in index.ids.items()}
+    return {index.keys[doc_id]: index.fields[b"n"].sort_value(doc_id) for doc_id in view.visible}
 
 
 def roll_back_everything(shard, rng, keys, name):
@@ -119,6 +120,10 @@ def test_indexes_match_the_keys(seed, monkeypatch):
     clock = iter(range(1 << 60))
     monkeypatch.setattr(follower, "monotonic", lambda: next(clock))  # a slice is a few steps
     monkeypatch.setattr(scan, "PAGE_KEYS", 2)
+    if seed % 2:
+        monkeypatch.setattr(scan, "PREFIXES_COMPARED_MAX", 1)
+        monkeypatch.setattr(follower, "SWEEP_STEPS_PER_QUERY", 0)
+        monkeypatch.setattr(follower, "RUNNING_SCANS_MAX", 1)
     shard.keyspace.replica = seed == 3  # expired keys stay
     for name in DEFINITIONS:
         assert shard.call(*creation(name)) == b"+OK\r\n"

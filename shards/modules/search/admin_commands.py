@@ -18,8 +18,8 @@ from shards.modules.search.schema.parser import (
     log_skipped,
     parse_create,
     quoted,
-    unsupported,
 )
+from shards.modules.search.schema.synonyms import parse_update
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -75,7 +75,7 @@ def exists(ctx: Context, name: bytes) -> bool:
 @command("FT._CREATEIFNX", arity=-2, **ADDS)
 @definition_change
 def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Create an index, which is then built in the background. O(indexes)"""
+    """Create an index, which is then built in the background. O(fields)"""
     if ctx.database != 0:
         raise CommandError(b"Cannot create index on db != 0")
     if is_conditional(args) and exists(ctx, args[1]):
@@ -91,17 +91,17 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT._ALTERIFNX", arity=-5, **ADDS)
 @definition_change
 def alter(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Add fields to an index, which are then filled in the background. O(indexes)"""
+    """Add fields to an index, which are then filled in the background. O(fields)"""
     index = find_index(ctx, args[1], info.UNKNOWN_INDEX)
     words = Words(args, 2)
-    if words.accept(b"SKIPINITIALSCAN"):
-        raise unsupported(b"FT.ALTER option SKIPINITIALSCAN")
+    scans = not words.accept(b"SKIPINITIALSCAN")
     if not (words.accept(b"SCHEMA") and words.accept(b"ADD")):
         raise CommandError(b"ALTER must be followed by SCHEMA ADD")
-    name = args[6] if len(args) > 6 and args[5].upper() == b"AS" else args[4]
+    first = args[words.at : words.at + 3] or [b""]
+    name = first[2] if len(first) == 3 and first[1].upper() == b"AS" else first[0]
     if is_conditional(args) and index.definition.field(name) is not None:
         return None
-    ctx.search.alter(index, add_fields(index.definition, args, words.at))
+    ctx.search.alter(index, add_fields(index.definition, args, words.at), scans=scans)
     return [b"FT.ALTER", index.definition.name, *args[2:]]
 
 
@@ -204,6 +204,22 @@ def list_aliases(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.set(len(aliases))
     for alias in aliases:
         reply.bulk(alias)
+
+
+@command("FT.SYNUPDATE", arity=-4, **ADDS)
+@definition_change
+def update_synonyms(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Add terms to a synonym group. O(terms)"""
+    index = find_index(ctx, args[1], info.UNKNOWN_INDEX)
+    ctx.search.update_synonyms(index, *parse_update(args))
+    return [b"FT.SYNUPDATE", index.definition.name, *args[2:]]
+
+
+@command("FT.SYNDUMP", arity=2, flags=F.READONLY)
+def dump_synonyms(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return each synonym with its groups. O(N log N) for N synonyms"""
+    by_term = find_index(ctx, args[1], info.UNKNOWN_INDEX).synonyms.by_term
+    info.write(reply, {term: sorted(by_term[term]) for term in sorted(by_term)})
 
 
 @command("FT._LIST", arity=1, flags=F.READONLY, acl=("admin",))

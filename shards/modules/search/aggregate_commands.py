@@ -8,7 +8,7 @@ from protocol.commands import F, Place, command
 from protocol.errors import CommandError
 from protocol.reply import Reply
 from protocol.strategies import FanOut, FollowUp, Request
-from shards.modules.search.timeouts import timeout_seconds
+from shards.modules.search.readiness import open_query
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
@@ -21,9 +21,8 @@ ELSEWHERE: Final = b":0\r\n"  # a shard's reply if it does not have the cursor
 
 def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
     """This shard's rows, leading rows or partial groups."""
-    from shards.modules.search.index.access import open_index
 
-    view = open_index(ctx, args[1], lambda: timeout_seconds(args))
+    view = open_query(ctx, args)
 
     from shards.modules.search.aggregate import plan, source
 

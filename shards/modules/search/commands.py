@@ -9,8 +9,7 @@ import msgpack
 from protocol.commands import F, Place, command
 from protocol.replies import replies as split_replies
 from protocol.strategies import FanOut, Request, Survey
-from shards.modules.search.index.access import open_index
-from shards.modules.search.timeouts import timeout_seconds
+from shards.modules.search.readiness import open_query
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -38,7 +37,7 @@ def start(ctx: Context, args: list[bytes], resp: int) -> Search:
     """Find this shard's matches."""
     from shards.modules.search.query.search import Search
 
-    return Search(open_index(ctx, args[1], lambda: timeout_seconds(args)), args, resp)
+    return Search(open_query(ctx, args), args, resp)
 
 
 @command(
@@ -71,7 +70,7 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's statistics for the terms of an FT.SEARCH."""
     from shards.modules.search.query.search import survey
 
-    view = open_index(ctx, args[1], lambda: timeout_seconds(args))
+    view = open_query(ctx, args)
     reply.bulk(msgpack.packb(survey(view, args)))
 
 

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from shards.modules.search.query.options import QueryOptions
 
 
 def timeout_seconds(args: list[bytes]) -> float:
+    """Raises CommandError."""
+    return query_options(args).timeout_ms / 1000 or math.inf
+
+
+def query_options(args: list[bytes]) -> QueryOptions:
     """Of an FT.SEARCH, an FT.AGGREGATE or a shard's part of one. Raises CommandError."""
     from shards.modules.search.aggregate.plan import Plan
     from shards.modules.search.query.options import SearchOptions
 
     is_aggregate = args[0].upper().endswith(b"AGGREGATE")
-    options = Plan(args).options if is_aggregate else SearchOptions.parse(args)
-    return options.timeout_ms / 1000 or math.inf
+    return Plan(args).options if is_aggregate else SearchOptions.parse(args)

@@ -95,7 +95,7 @@ def test_info_has_the_layout_that_clients_read(server, client):
         ("FT.INFO x", "Unknown index name"),
         ("FT.ALIASADD docs docs", "conflicts"),
         ("FT.ALIASDEL x", "Alias does not exist"),
-        ("FT.SYNDUMP docs", "FT.SYNDUMP"),
+        ("FT.SPELLCHECK docs word", "FT.SPELLCHECK"),
     ],
 )
 def test_bad_commands_are_refused_and_change_nothing(server, client, command, error):
@@ -327,6 +327,7 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
             primary.link.sendall(b"".join(encode(*line.split()) for line in stream))
             until(lambda: call(replica, "EXISTS", "last") == b":1\r\n")
             assert search(replica, index="current") == {b"last"}
+            assert run(replica, "FT.SYNDUMP docs") == [b"a", [b"group"], b"b", [b"group"]]
             assert run(replica, "JSON.GET j") == b'{"a":[2,3],"s":"xy"}'
             assert "FILTER is not supported" in replica.log(200)
     redis = Oracle().start()

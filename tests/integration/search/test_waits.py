@@ -39,6 +39,25 @@ def test_the_timeout_covers_the_wait_for_a_build(server):
         assert client.call("FT.DROPINDEX", "slow") == b"+OK\r\n"
 
 
+def test_only_queries_on_new_fields_wait_after_an_alter(server):
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("FT.CREATE", "slow", "SCHEMA", "color", "TAG")
+        client.call("FT.ALIASADD", "alias", "slow")
+        assert len(found(client, index="slow")) == 3000
+        _, old, new, unqualified = client.pipeline(
+            [
+                ("FT.ALTER", "slow", "SCHEMA", "ADD", *SLOW[3:]),
+                ("FT.SEARCH", "slow", "@color:{red}", "TIMEOUT", 600_000),
+                ("FT.SEARCH", "alias", "@1:none", "TIMEOUT", 1),
+                ("FT.SEARCH", "slow", "none", "TIMEOUT", 1),
+            ]
+        )
+        assert old.startswith(b"*21\r\n:3000\r\n")
+        assert b"being built" in new
+        assert b"being built" in unqualified
+        assert client.call("FT.DROPINDEX", "slow") == b"+OK\r\n"
+
+
 def test_an_abandoned_cursor_counts_as_memory_until_it_expires(server):
     def size():
         return int(info(server, "search")["search_used_memory_indexes"])

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 AT_SHARD_PORT: Final = b"ERR Search commands need all shards: send them to the server's main port"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class View:
     """An index as one command sees it. Valid until that command ends."""
 
@@ -68,19 +68,34 @@ def find_index(ctx: Context, name: bytes, error: bytes = b"") -> Index:
     index: Index | None = None if ctx.search is None else ctx.search.find(name)
     if index is None:
         raise CommandError(error or b"No such index %b" % quoted(name))
+    index.was_used = True
     return index
 
 
-def open_index(ctx: Context, name: bytes, timeout: Callable[[], float] = lambda: math.inf) -> View:
+def open_index(
+    ctx: Context,
+    name: bytes,
+    timeout: Callable[[], float] = lambda: math.inf,
+    fields: Callable[[], set[bytes]] | None = None,
+) -> View:
     """An index that reflects every write so far. Raises CommandError.
 
     It continues a build for up to `timeout()` seconds. Workers avoid that by holding queries back.
+    If the caller names the `fields()` that it reads, other new fields may remain incomplete.
     """
     index = find_index(ctx, name)
     follower = ctx.search.follower
-    if not (follower.catch_up(index, 0) or follower.catch_up(index, timeout())):
-        raise CommandError(INDEX_NOT_READY)
+    if not follower.catch_up(index, 0):
+        needs_pending = fields is None or not index.unready().isdisjoint(fields())
+        if not follower.catch_up(index, timeout(), needs_pending=needs_pending):
+            raise CommandError(INDEX_NOT_READY)
     index.uses += 1
-    readable = readable_keys(ctx, name)
-    is_unrestricted = readable.covers(index.definition.prefixes)
-    return View(ctx, index, index.live if is_unrestricted else index.subset(readable))
+    return View(ctx, index, visible_documents(ctx, name, index))
+
+
+def visible_documents(ctx: Context, name: bytes, index: Index) -> BitMap:
+    """Those that have not expired, and that the user may read."""
+    visible, readable = index.visible(ctx.keyspace.now_ms), readable_keys(ctx, name)
+    if readable.covers(index.definition.prefixes):
+        return visible
+    return index.subset(readable) if visible is index.live else index.subset(readable) & visible

@@ -8,7 +8,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
-from protocol.modules import index_bits
+from protocol.modules import field_bits, index_bits
 from shards.lane.effects import TO_AOF
 from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.follower import Follower
@@ -19,6 +19,7 @@ from shards.modules.search.schema.parser import (
     log_skipped,
     parse_create,
 )
+from shards.modules.search.schema.synonyms import Synonyms, parse_update
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -47,6 +48,9 @@ class Catalog:
         self.follower = Follower(ctx, lambda: self.on_work())
         self._sizes: dict[Index, int] = {}
         self._bytes = 0
+        self._working: set[Index] = set()  # those that may have deferred work
+        self._mask = 0
+        self._mask_version: tuple[int, bool] | None = None
         self._sweep_at_ms: int | None = None
 
     def find(self, name: bytes) -> Index | None:
@@ -59,7 +63,12 @@ class Catalog:
         index = self._new_index(definition)
         self._save_for_rollback()
         self.indexes[definition.name] = index
-        self._follow([index])
+        has_keys = self._ctx.keyspace.size(0) > 0
+        self.follower.add([index], scans=has_keys and not definition.skips_initial_scan)
+        index.is_partial = has_keys and definition.skips_initial_scan
+        if index in self.follower.building():
+            self._mask |= index_bits(definition.name)
+        self._changed([index])
 
     def _new_index(self, definition: Definition) -> Index:
         if self.find(definition.name) is not None:
@@ -68,17 +77,29 @@ class Catalog:
             raise CommandError(b"ERR A server can have at most %d indexes" % INDEXES_MAX)
         return Index(definition)
 
-    def alter(self, index: Index, definition: Definition) -> None:
+    def alter(self, index: Index, definition: Definition, *, scans: bool) -> None:
         self._save_for_rollback()
+        self.follower.apply_writes()
+        added = {field.name for field in definition.fields} - index.fields.keys()
         index.extend(definition)
-        self._follow([index])
+        if scans:
+            index.pending |= added
+            self.follower.rescan(index, is_backfill=not index.is_partial)
+        index.is_partial = not scans
+        self._changed([index])
+
+    def update_synonyms(self, index: Index, group: bytes, terms: list[bytes]) -> None:
+        self._save_for_rollback()
+        index.synonyms.update(group, terms)
+        self._changed([index])
 
     def drop(self, index: Index) -> None:
         self._save_for_rollback()
         name = index.definition.name
         del self.indexes[name]
         self.aliases = {alias: to for alias, to in self.aliases.items() if to != name}
-        self._follow([])
+        self._forget(index)
+        self._changed([])
 
     def set_alias(self, alias: bytes, index: Index, *, may_replace: bool) -> None:
         checked_name(alias, b"The alias")
@@ -90,11 +111,13 @@ class Catalog:
             raise CommandError(b"ERR A server can have at most %d aliases" % ALIASES_MAX)
         self._save_for_rollback()
         self.aliases[alias] = index.definition.name
+        self._mask_version = None
         self.on_work()
 
     def delete_alias(self, alias: bytes) -> None:
         self._save_for_rollback()
         del self.aliases[alias]
+        self._mask_version = None
 
     def flushed(self) -> None:
         """Database 0 was flushed, which drops all indexes.
@@ -112,10 +135,11 @@ class Catalog:
     # Persistence
 
     def commands(self) -> list[list[bytes]]:
-        """The commands that recreate all indexes and aliases."""
+        """The commands that recreate all indexes, aliases and synonyms."""
         return [
             *(create_command(index.definition) for index in self.indexes.values()),
             *([b"FT.ALIASADD", alias, name] for alias, name in self.aliases.items()),
+            *(one for name, index in self.indexes.items() for one in index.synonyms.commands(name)),
         ]
 
     def restore(self, commands: Iterable[list[bytes]]) -> None:
@@ -124,23 +148,31 @@ class Catalog:
         Of two definitions with one name, the later counts.
         """
         before, self.indexes, self.aliases = self.indexes, {}, {}
-        created = []
-        for command in {(words[0], words[1]): words for words in commands}.values():
+        for command in commands:
             try:
                 match command:
                     case [b"FT.CREATE", name, *_]:
                         definition = parse_create(command)
+                        self.indexes.pop(name, None)
                         index = before.get(name)
                         if index is None or index.definition != definition:
-                            created.append(index := self._new_index(definition))
+                            index = self._new_index(definition)
+                        index.synonyms = Synonyms()
                         self.indexes[name] = index
                     case [b"FT.ALIASADD", alias, name] if name in self.indexes:
                         self.aliases[alias] = name
+                    case [b"FT.SYNUPDATE", name, _, _, *_] if name in self.indexes:
+                        self.indexes[name].synonyms.update(*parse_update(command))
                     case _:
                         raise CommandError(b"not a valid definition")
             except CommandError as error:
                 log_skipped(command, error)
-        self._follow(created)
+        old, new = set(before.values()), set(self.indexes.values())
+        for index in old - new:
+            self._forget(index)
+        self.follower.add(list(new - old), scans=True)
+        self._mask_version = None
+        self._changed(new)
 
     def _save_for_rollback(self) -> None:
         scripts = self._ctx.scripts
@@ -148,11 +180,14 @@ class Catalog:
         if saved is not None and saved.catalog is None:
             saved.catalog, saved.commands = self, self.commands()
 
-    def _follow(self, to_build: list[Index]) -> None:
-        self.follower.follow(self.indexes.values(), to_build)
-        self._sizes = {index: self._sizes.get(index, 0) for index in self.indexes.values()}
-        self._bytes = sum(self._sizes.values())
-        self._count_memory()
+    def _forget(self, index: Index) -> None:
+        self.follower.remove(index)
+        self._working.discard(index)
+        self._bytes -= self._sizes.pop(index, 0)
+
+    def _changed(self, indexes: Iterable[Index]) -> None:
+        self._count_memory(indexes)
+        self.on_work()
 
     # Background work
 
@@ -161,16 +196,19 @@ class Catalog:
         has_more = self.follower.run_slice(seconds)
         touched, until = self.follower.touched, monotonic() + seconds
         self._sweep_cursors()
-        self._count_memory()
+        self._working |= touched
         disposal = self.follower.disposal
         while disposal and monotonic() < until:
             disposal.step()
         # Queries wait for a build but not for deferred work, so the build goes first.
-        for index in touched - self.follower.building():
-            while index in touched and monotonic() < until:
+        for index in self._working.difference(self.follower.building()):
+            while index in self._working and monotonic() < until:
+                touched.add(index)
                 if not index.work():
-                    touched.remove(index)
-        return has_more or bool(touched or disposal)
+                    self._working.remove(index)
+        self._count_memory(touched)
+        touched.clear()
+        return has_more or bool(self._working or disposal)
 
     @property
     def next_work_ms(self) -> int | None:
@@ -194,10 +232,10 @@ class Catalog:
                 self.follower.touched.add(index)
                 self._sweep_at_ms = now_ms + CURSOR_SWEEP_MS
 
-    def _count_memory(self) -> None:
-        for index in self.follower.touched:
+    def _count_memory(self, indexes: Iterable[Index]) -> None:
+        for index in indexes:
             size = index.memory()
-            self._bytes += size - self._sizes[index]
+            self._bytes += size - self._sizes.get(index, 0)
             self._sizes[index] = size
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
 
@@ -215,12 +253,19 @@ class Catalog:
         ]
 
     def build_mask(self) -> int:
-        """The `index_bits` of each name and alias of the indexes that are being built."""
-        names = {index.definition.name for index in self.follower.building()}
-        if not names:
-            return 0
-        names.update([alias for alias, name in self.aliases.items() if name in names])
-        return reduce(or_, map(index_bits, names))
+        """A Bloom filter of the indexes and fields that are being built, under all their names."""
+        version = self.follower.builds_version, self.follower.is_replaced
+        if version != self._mask_version:
+            named = {index.definition.name: index for index in self.follower.building()}
+            named |= {alias: named[name] for alias, name in self.aliases.items() if name in named}
+            self._mask = reduce(or_, map(self._build_bits, named, named.values()), 0)
+            self._mask_version = version
+        return self._mask
+
+    def _build_bits(self, name: bytes, index: Index) -> int:
+        if not self.follower.is_usable(index):
+            return index_bits(name)
+        return reduce(or_, (field_bits(name, field) for field in index.unready()), 0)
 
 
 class SavedCatalog:

@@ -36,5 +36,9 @@ class Disposal:
                 pending += item, item.pop()
             elif type(item) is dict and item:
                 pending += item, *item.popitem()
+            elif hasattr(item, "dispose_step"):  # a native structure, which frees itself
+                if item.dispose_step():
+                    pending.append(item)
+                return
             elif isinstance(item, SortedList) or type(item).__module__.startswith(OWNERS):
                 pending += getattr(item, "__dict__", {}).values()

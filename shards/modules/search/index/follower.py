@@ -7,7 +7,6 @@ does not depend on what happened to the key, or on how often it is repeated.
 
 from __future__ import annotations
 
-from collections import deque
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -16,20 +15,26 @@ from sortedcontainers import SortedList
 from protocol.errors import CommandError
 from protocol.knobs import knob
 from protocol.slots import SLOTS, key_slot
+from shards.modules.search.index.deadlines import NEVER
 from shards.modules.search.index.disposal import Disposal
 from shards.modules.search.index.documents import read_indexed
-from shards.modules.search.index.keys import ChangedKeys, has_expired_data, next_expiry
+from shards.modules.search.index.keys import ChangedKeys, has_expired_data, key_expiry, next_expiry
 from shards.modules.search.index.scan import Scan, matching_keys
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection
 
     from shards.lane.context import Context
     from shards.modules.search.index.index import Index
 
 BACKLOG_KEYS_MAX: Final = knob("search-backlog-keys", 256, lowest=0)
 """A slice runs until at most so many changed keys are left, which throttles the writers."""
+SWEEP_STEPS_PER_QUERY: Final = 64
+"""A query first removes a few expired documents, because it runs faster without a mask."""
+RUNNING_SCANS_MAX: Final = 8
+"""Further builds wait and then share a scan, so that they do not each read all keys."""
 EXPIRY_BYTES: Final = 200
+AT_ONCE: Final = -1  # as a time
 ALL_SLOTS: Final = b"\1" * SLOTS
 AS_FLAG: Final = b"\0" + b"\1" * 255
 
@@ -46,11 +51,18 @@ class Follower:
         self._keyspace = ctx.keyspace
         self._on_work = on_work
         self._changed = ChangedKeys(ctx.keyspace, on_work)
-        self._indexes: list[Index] = []
-        self._by_prefix: dict[bytes, list[Index]] = {}
-        self._prefix_lengths: list[int] = []
-        self._scans: deque[Scan] = deque()
-        self._expiry_of: dict[bytes, int] = {}
+        self._indexes: set[Index] = set()
+        self._by_prefix: dict[bytes, set[Index]] = {}
+        self._prefix_lengths: set[int] = set()
+        self._stale_prefixes = 0  # of dropped indexes, but still watched
+        self._scans: list[Scan] = []
+        self._turn = 0
+        self._builds: dict[Index, dict[Scan, bool]] = {}  # True: only pending fields need the scan
+        self.builds_version = 0
+        """Changes when a build starts or ends, except for the builds that `add` starts."""
+        self._expiring: set[Index] = set()  # all that have deadlines or masked documents
+        self._sweep_after_ms = NEVER  # none of them has anything to remove until then
+        self._expiry_of: dict[bytes, int] = {}  # the next expiry of a hash's fields
         self._expiries = SortedList()  # of (expiry, key)
         self._hidden_at: dict[bytes, int] = {}  # when keys were indexed without their expired data
         self._last_hidden_ms = 0
@@ -59,30 +71,65 @@ class Follower:
         self.disposal = Disposal()
         """The contents of dropped and cleared indexes, which the owner frees."""
 
-    def follow(self, indexes: Iterable[Index], to_build: list[Index]) -> None:
-        """Follow these indexes from now on, and scan all keys for some of them."""
-        before, self._indexes = self._indexes, list(indexes)
-        self._by_prefix = {}
-        for index in self._indexes:
+    def add(self, indexes: list[Index], *, scans: bool) -> None:
+        """Follow new indexes. Without a scan, they get only the keys that change from now on."""
+        if not scans:
+            self.apply_writes()
+        for index in indexes:
+            self._indexes.add(index)
             for prefix in index.definition.prefixes:
-                self._by_prefix.setdefault(prefix, []).append(index)
-        self._prefix_lengths = sorted(set(map(len, self._by_prefix)))
-        self._changed.watch(self._by_prefix)
-        followed = set(self._indexes)
-        for index in set(before) - followed:
-            self._clear(index)
-        self.touched &= followed
-        self.touched.update(to_build)
-        for scan in self._scans:
-            scan.indexes &= followed
-            if scan.is_full:  # the new scan would not find the documents of lost slots
-                scan.indexes.difference_update(to_build)
-        self._scans = deque(scan for scan in self._scans if scan.indexes)
-        if to_build:
-            self._scans.append(Scan(self._keyspace, to_build))
+                self._by_prefix.setdefault(prefix, set()).add(index)
+                self._prefix_lengths.add(len(prefix))
+                self._changed.watch_also(prefix)
+        if scans and indexes:
+            self._scan_all(indexes)
+
+    def remove(self, index: Index) -> None:
+        """Stop following an index, and dispose of its contents. Amortized O(its prefixes)"""
+        self._indexes.remove(index)
+        self.touched.discard(index)
+        self._expiring.discard(index)
+        for scan in list(self._builds.get(index, ())):
+            self._leave(scan, index)
+        self._clear(index)
+        for prefix in set(index.definition.prefixes):
+            self._by_prefix[prefix].remove(index)
+            if not self._by_prefix[prefix]:
+                del self._by_prefix[prefix]
+                self._stale_prefixes += 1
+        if self._stale_prefixes >= len(self._by_prefix):
+            self._stale_prefixes = 0
+            self._prefix_lengths = set(map(len, self._by_prefix))
+            self._changed.watch(self._by_prefix)
         if not self._indexes:
             self._forget_expiries()
-        self._on_work()
+
+    def rescan(self, index: Index, *, is_backfill: bool) -> None:
+        """Scan all keys again. After a backfill, only the pending fields can have changed."""
+        for scan, was_backfill in list(self._builds.get(index, {}).items()):
+            if scan.is_full:  # the new scan would not find the documents of lost slots
+                is_backfill &= was_backfill
+                self._leave(scan, index)
+        self._scan_all([index], is_backfill)
+        self.builds_version += 1
+
+    def _scan_all(self, indexes: list[Index], is_backfill: bool = False) -> None:
+        waiting = self._scans[RUNNING_SCANS_MAX:]
+        scan = next((one for one in waiting if one.is_full and not one.has_started), None)
+        if scan is None:
+            self._scans.append(scan := Scan(self._keyspace, []))
+        scan.indexes.update(indexes)
+        for index in indexes:
+            self._builds.setdefault(index, {})[scan] = is_backfill
+
+    def _leave(self, scan: Scan, index: Index) -> None:
+        scan.indexes.remove(index)
+        if not scan.indexes:
+            self._scans.remove(scan)
+        del self._builds[index][scan]
+        if not self._builds[index]:
+            del self._builds[index]
+        self.builds_version += 1
 
     def rebuild(self) -> None:
         """Start over, because keys were loaded without effects."""
@@ -94,54 +141,83 @@ class Follower:
         if not self._indexes or (old := slot_bits(before)) == (new := slot_bits(after)):
             return
         gained, lost = (new & ~old).to_bytes(SLOTS), (old & ~new).to_bytes(SLOTS)
-        self._scans.append(Scan(self._keyspace, self._indexes, gained, lost))
+        self._scans.append(scan := Scan(self._keyspace, list(self._indexes), gained, lost))
+        for index in self._indexes:
+            self._builds.setdefault(index, {})[scan] = False
+        self.builds_version += 1
         self._on_work()
 
     # State
 
-    def building(self) -> set[Index]:
+    @property
+    def is_replaced(self) -> bool:
+        """Whether all indexes are about to be rebuilt."""
+        return bool(self._indexes) and self._changed.is_replaced
+
+    def building(self) -> Collection[Index]:
         """The indexes for which `catch_up` could take long."""
-        if self._changed.is_replaced:
-            return set(self._indexes)
-        return set().union(*(scan.indexes for scan in self._scans))
+        return self._indexes if self._changed.is_replaced else self._builds
+
+    def is_usable(self, index: Index) -> bool:
+        """Whether at most its pending fields are being built."""
+        return not self._changed.is_replaced and all(self._builds.get(index, {}).values())
 
     def progress(self, index: Index) -> float:
         """From 0 to 1, which means that it is not being built."""
         if self._changed.is_replaced:
             return 0
-        return min((scan.progress for scan in self._scans if index in scan.indexes), default=1)
+        return min((scan.progress for scan in self._builds.get(index, ())), default=1)
 
     @property
     def next_expiry_ms(self) -> int | None:
         """After this time, `run_slice` has work to do."""
-        return self._expiries[0][0] if self._expiries else None
+        earliest = min(self._sweep_after_ms, self._expiries[0][0] if self._expiry_of else NEVER)
+        return None if earliest == NEVER else earliest
 
     def memory(self) -> int:
         return (len(self._expiry_of) + len(self._hidden_at)) * EXPIRY_BYTES
 
     # Work
 
-    def catch_up(self, index: Index, seconds: float = float("inf")) -> bool:
-        """Apply every write so far, and then expiries and the index's build for at most so long.
+    def apply_writes(self) -> None:
+        """Apply every write so far."""
+        if self.is_replaced:
+            self._restart()
+        while self._changed.keys:
+            self._refresh_next()
 
-        Returns whether the index is current.
+    def catch_up(
+        self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
+    ) -> bool:
+        """Apply every write so far, then field expiries and the index's build for at most so long.
+
+        Returns whether the index's visible documents are current.
         """
-        self._restart_if_replaced()
-        if self._keyspace.now_ms < self._last_hidden_ms:
+        now_ms = self._keyspace.now_ms
+        if self._changed.keys or self._changed.is_replaced:
+            self.apply_writes()
+        if now_ms < self._last_hidden_ms:
             self._rewind()
-        until = monotonic() + seconds
-        while self._refresh_next():
-            if not self._changed.keys and self._is_expiry_due() and monotonic() >= until:
-                return False
-        for scan in [scan for scan in self._scans if index in scan.indexes]:
-            self._run_scan(scan, until)
-        return not any(index in scan.indexes for scan in self._scans)
+        if self._expiry_of or index in self._builds:
+            until = monotonic() + seconds
+            while self._refresh_next():
+                if self._is_expiry_due() and monotonic() >= until:
+                    return False
+            for scan, is_backfill in list(self._builds.get(index, {}).items()):
+                if (needs_pending or not is_backfill) and not self._run_scan(scan, until):
+                    return False
+        if self._sweep_after_ms < now_ms:
+            for _ in range(SWEEP_STEPS_PER_QUERY):
+                if not self._sweep_step(index):
+                    break
+        return True
 
     def run_slice(self, seconds: float) -> bool:
         """Work for about so long. Returns whether more remains."""
         if not self._indexes:
             return False
-        self._restart_if_replaced()
+        if self._changed.is_replaced:
+            self._restart()
         changed, until = self._changed.keys, monotonic() + seconds
         while self._refresh_next():
             if len(changed) <= BACKLOG_KEYS_MAX and monotonic() > until:
@@ -149,16 +225,19 @@ class Follower:
                 break
         else:
             has_more = False
-        if self._scans:  # it has time of its own, or steady writes would starve it
-            self._scans.rotate(-1)
-            self._run_scan(self._scans[0], monotonic() + seconds)
+        # These have time of their own, or steady writes would starve them.
+        if self._sweep_after_ms < self._keyspace.now_ms:
+            has_more |= not self._sweep(monotonic() + seconds)
+        if self._scans:
+            self._turn = (self._turn + 1) % min(len(self._scans), RUNNING_SCANS_MAX)
+            self._run_scan(self._scans[self._turn], monotonic() + seconds)
         self._changed.is_armed = True
         return has_more or bool(self._scans)
 
     def documents(self, index: Index) -> list[bytes]:
         """The keys that the index has, or will have when it is built. O(keys) during a build."""
-        if self.catch_up(index, 0):
-            return list(index.ids)
+        if self.catch_up(index, float("inf") if index.is_partial else 0):
+            return [index.keys[doc_id] for doc_id in index.visible(self._keyspace.now_ms)]
         pages = matching_keys(self._keyspace, index.definition.prefixes, self._ctx.own_slots)
         return [key for _, keys in pages for key in keys if self._is_accepted(index, key)]
 
@@ -169,26 +248,61 @@ class Follower:
             return False
         return document is not None and index.accepts(document)
 
-    def _restart_if_replaced(self) -> None:
-        if self._changed.is_replaced:
-            self._changed.reset()
-            self._forget_expiries()
-            self._scans.clear()
-            for index in self._indexes:
-                self._clear(index)
-            self.follow(self._indexes, self._indexes)
+    def _restart(self) -> None:
+        self._changed.reset()
+        self._forget_expiries()
+        self._scans.clear()
+        self._builds.clear()
+        for index in self._indexes:
+            self._clear(index)
+        self.touched |= self._indexes
+        self._scan_all(list(self._indexes))
+        self.builds_version += 1
+        self._on_work()
 
     def _clear(self, index: Index) -> None:
         self.disposal.add(vars(index).values())
         index.clear()
 
-    def _run_scan(self, scan: Scan, until: float) -> None:
+    def _run_scan(self, scan: Scan, until: float) -> bool:
+        """Returns whether it is complete."""
         while monotonic() < until:
             if scan.page:
                 self._refresh(scan.page.pop(), scan.indexes)
             elif not scan.advance():
-                self._scans.remove(scan)
-                return
+                for index in list(scan.indexes):
+                    self._leave(scan, index)
+                    if scan.is_full and index.pending:
+                        index.complete_fields()
+                        self._sweep_later(index, AT_ONCE)
+                return True
+        return False
+
+    def _sweep_later(self, index: Index, time_ms: int) -> None:
+        self._expiring.add(index)
+        self._sweep_after_ms = min(self._sweep_after_ms, time_ms)
+
+    def _sweep(self, until: float) -> bool:
+        """Remove masked and expired documents. Returns whether none is left."""
+        for index in list(self._expiring):
+            while self._sweep_step(index):
+                if monotonic() > until:
+                    return False
+        times = {one: AT_ONCE if one.masked else one.deadlines.earliest for one in self._expiring}
+        self._expiring = {index for index, time_ms in times.items() if time_ms != NEVER}
+        self._sweep_after_ms = min(times.values(), default=NEVER)
+        return self._sweep_after_ms != AT_ONCE
+
+    def _sweep_step(self, index: Index) -> bool:
+        """Returns whether there was anything to do."""
+        if index.masked:
+            index.purge_one()
+            self.touched.add(index)
+        elif expired := index.deadlines.expired(self._keyspace.now_ms, 1):
+            self._refresh(index.keys[expired[0]])
+        else:
+            return False
+        return True
 
     def _rewind(self) -> None:
         """Restore what expired for a query with a later time: readers can overtake each other."""
@@ -201,7 +315,7 @@ class Follower:
         return bool(self._expiry_of) and self._expiries[0][0] < self._keyspace.now_ms
 
     def _refresh_next(self) -> bool:
-        """Refresh one key that has changed or expired; False if there is none."""
+        """Refresh one key that has changed or has an expired field; False if there is none."""
         if changed := self._changed.keys:
             self._refresh(changed.pop())
             if not changed:
@@ -213,34 +327,35 @@ class Follower:
         return True
 
     def _refresh(self, key: bytes, only: set[Index] | None = None) -> None:
-        slots = self._ctx.own_slots
+        keyspace, slots = self._keyspace, self._ctx.own_slots
         is_ours = slots is None or slots[key_slot(key)]
-        expiry = next_expiry(self._keyspace, key) if is_ours else None
-        covering = {
-            index
-            for length in self._prefix_lengths
-            for index in self._by_prefix.get(key[:length], ())
-        }
+        expiry = next_expiry(keyspace, key) if is_ours else None
+        deadline_ms = (expiry and key_expiry(keyspace, key)) or NEVER
+        if expiry == deadline_ms:  # no field expires before the key
+            expiry = 0
+        covering: set[Index] = set()
+        for length in self._prefix_lengths:
+            covering.update(self._by_prefix.get(key[:length], ()))
         if key in self._hidden_at:
             del self._hidden_at[key]
             only = None
-        if is_ours and covering and has_expired_data(self._keyspace, key):
-            self._hidden_at[key] = now_ms = self._keyspace.now_ms
-            self._last_hidden_ms = max(self._last_hidden_ms, now_ms)
-        # A key's expiry is shared by its indexes, so all must be current when it advances.
+        if is_ours and covering and has_expired_data(keyspace, key):
+            self._hidden_at[key] = keyspace.now_ms
+            self._last_hidden_ms = max(self._last_hidden_ms, keyspace.now_ms)
+        # A field's expiry is shared by the key's indexes, so all must be current when it advances.
         if self._expiry_of.get(key, expiry) != expiry:
             only = None
         is_document = False
         for index in covering if only is None else covering & only:
             self.touched.add(index)
             if expiry is None:
-                index.delete(key)
+                index.discard(key, keyspace.now_ms)
             else:
-                is_document |= self._update(index, key)
-        if is_document or key in self._expiry_of:
+                is_document |= self._update(index, key, deadline_ms)
+        if (expiry and is_document) or key in self._expiry_of:
             self._set_expiry(key, expiry if covering else 0)
 
-    def _update(self, index: Index, key: bytes) -> bool:
+    def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
         """Returns whether the key has the index's type."""
         try:
             document = read_indexed(self._keyspace, index.definition, key)
@@ -250,7 +365,9 @@ class Follower:
         if document is None:
             index.delete(key)
             return False
-        index.put(key, document)
+        index.put(key, document, deadline_ms)
+        if deadline_ms != NEVER:
+            self._sweep_later(index, deadline_ms)
         return True
 
     def _set_expiry(self, key: bytes, expiry: int | None) -> None:
@@ -263,5 +380,6 @@ class Follower:
                 self._expiry_of[key] = expiry
 
     def _forget_expiries(self) -> None:
+        self._expiring, self._sweep_after_ms = set(), NEVER
         self.disposal.add((self._expiry_of, self._expiries, self._hidden_at))
         self._expiry_of, self._expiries, self._hidden_at = {}, SortedList(), {}

@@ -10,14 +10,18 @@ from typing import TYPE_CHECKING, Any, Final
 from pyroaring import BitMap
 
 from protocol.errors import CommandError
+from protocol.modules import ANY_FIELD, ANY_TEXT_FIELD
 from shards.modules.search.fields.string_order import StringOrder
+from shards.modules.search.index.deadlines import NEVER, Deadlines
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
 from shards.modules.search.index.subsets import Subsets
+from shards.modules.search.schema.definition import LANGUAGES
+from shards.modules.search.schema.synonyms import Synonyms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from shards.modules.search.schema.definition import Definition
+    from shards.modules.search.schema.definition import Definition, Field
 
 ABSENT: Final = 0  # the fingerprint of a field without values
 DOCUMENT_OVERHEAD_BYTES: Final = 72  # the headers of its key and id objects, and allocator rounding
@@ -37,10 +41,21 @@ class Index:
         self.uses = 0
         self.cursors: Any = None
         """Those of its aggregations, which outlive a rebuild: see aggregate/cursors."""
+        self.was_used = True
+        """Set by every command and indexed write, and cleared by `IdleTimes`."""
+        self.synonyms = Synonyms()
         self.clear()
 
     def clear(self) -> None:
         """Forget all documents."""
+        self.deadlines = Deadlines()
+        self.masked = BitMap()
+        """Live ids that queries must not see, and that are removed in the background."""
+        self.pending: set[bytes] = set()
+        """Attributes that FT.ALTER has added, and that some documents still lack."""
+        self._doomed = BitMap()  # rejected by a pending field
+        self.is_partial = False
+        """Whether SKIPINITIALSCAN has left out keys or values that a scan would add."""
         self.live = BitMap()
         self.keys: list[bytes] = []
         """By id; empty for an id that is not live."""
@@ -54,7 +69,7 @@ class Index:
         self.failed: dict[bytes | None, tuple[int, bytes, bytes]] = {}
         """The count, last reason and last key, by attribute. None stands for the whole index."""
         self._subsets = Subsets(self.live, self.keys)
-        self._columns: list[tuple[bytes, FieldIndex, BitMap, array[int]]] = []
+        self._columns: list[tuple[Field, FieldIndex, BitMap, array[int]]] = []
         self._free = BitMap()
         self.scores: dict[int, float] = {}
         self._key_bytes = 0
@@ -67,28 +82,48 @@ class Index:
             created = self.fields[field.name] = create_field_index(field, definition)
             present = self.present[field.name] = BitMap()
             fingerprints = array("q", [ABSENT]) * len(self.keys)
-            self._columns.append((field.identifier, created, present, fingerprints))
+            self._columns.append((field, created, present, fingerprints))
 
-    def put(self, key: bytes, document: Mapping[bytes, list[Any]]) -> int | None:
+    def put(
+        self, key: bytes, document: Mapping[bytes, list[Any]], deadline_ms: int = NEVER
+    ) -> int | None:
         """Index a document's values, by identifier. Fields that have not changed are left alone.
 
         Returns its id, or None if a field rejects it, which removes any earlier version.
         """
         doc_id = self.ids.get(key)
+        language = self._language(document) if self.definition.language_field else None
         changes = []
-        try:
-            for identifier, field, present, fingerprints in self._columns:
-                values = document.get(identifier)
-                new = fingerprint(values) if values else ABSENT
-                if new != (ABSENT if doc_id is None else fingerprints[doc_id]):
-                    prepared = field.prepare(values) if values else None
-                    changes.append((field, present, fingerprints, new, prepared))
-        except (ValueError, CommandError) as error:
-            attribute = next(name for name, one in self.fields.items() if one is field)
-            self.reject(key, error, attribute)
-            return None
+        is_doomed = False
+        for declared, field, present, fingerprints in self._columns:
+            values = document.get(declared.identifier)
+            inputs: list[Any] = (
+                [values, language] if language and declared.type == "TEXT" else [values]
+            )
+            new = fingerprint(inputs) if values else ABSENT
+            if new == (ABSENT if doc_id is None else fingerprints[doc_id]):
+                continue
+            try:
+                prepared = field.prepare(*inputs) if values else None
+            except (ValueError, CommandError) as error:
+                if doc_id is None or declared.name not in self.pending:
+                    self.reject(key, error, declared.name)
+                    return None
+                if not is_doomed:
+                    self._count_failure(key, error, declared.name)
+                is_doomed, new, prepared = True, ABSENT, None
+            changes.append((field, present, fingerprints, new, prepared))
         if doc_id is None:
+            if self.masked:  # keeps pace with expiry on a shard that is never idle
+                self.purge_one()
             doc_id = self._allocate(key)
+        else:
+            self.masked.discard(doc_id)
+            self._doomed.discard(doc_id)
+        if is_doomed:
+            self._doomed.add(doc_id)
+        self.deadlines.set(doc_id, deadline_ms)
+        self.was_used = True
         for field, present, fingerprints, new, prepared in changes:
             fingerprints[doc_id] = new
             if doc_id in present:
@@ -100,11 +135,19 @@ class Index:
         self._set_score(doc_id, document.get(self.definition.score_identifier or b""))
         return doc_id
 
+    def _language(self, document: Mapping[bytes, list[Any]]) -> str | None:
+        """The document's own language, unless that is unknown or the index's default."""
+        value = next(iter(document.get(self.definition.language_field or b"", ())), None)
+        if isinstance(value, bytes):
+            value = value.decode("latin-1")
+        name = value.lower() if isinstance(value, str) else None
+        return name if name in LANGUAGES and name != self.definition.language else None
+
     def accepts(self, document: Mapping[bytes, list[Any]]) -> bool:
         """Whether `put` would index the document."""
         try:
-            for identifier, field, _, _ in self._columns:
-                if values := document.get(identifier):
+            for declared, field, _, _ in self._columns:
+                if values := document.get(declared.identifier):
                     field.prepare(values)
         except (ValueError, CommandError):
             return False
@@ -112,17 +155,55 @@ class Index:
 
     def reject(self, key: bytes, error: Exception, attribute: bytes | None = None) -> None:
         """Count an indexing failure, and leave the key out."""
+        self._count_failure(key, error, attribute)
+        self.delete(key)
+
+    def _count_failure(self, key: bytes, error: Exception, attribute: bytes | None) -> None:
         reason = error.message if isinstance(error, CommandError) else str(error).encode()
         self.failures += 1
         for name in {None, attribute}:
             self.failed[name] = self.failed.get(name, (0,))[0] + 1, reason, key
-        self.delete(key)
+
+    def unready(self) -> set[bytes]:
+        """The pending attributes, and the wildcards that match them."""
+        types = {field.type for field in self.definition.fields if field.name in self.pending}
+        return {*self.pending, ANY_FIELD, *([ANY_TEXT_FIELD] if "TEXT" in types else [])}
+
+    def complete_fields(self) -> None:
+        """The pending fields have seen every document, so their rejections take effect."""
+        self.pending.clear()
+        self.masked |= self._doomed
+        self._doomed.clear()
+
+    def discard(self, key: bytes, now_ms: int) -> None:
+        """Delete a document, or only mask it if it has expired, as many may have at once."""
+        doc_id = self.ids.get(key)
+        if doc_id is None or doc_id in self.masked:
+            return
+        if self.deadlines.get(doc_id) < now_ms:
+            self.deadlines.set(doc_id, NEVER)
+            self.masked.add(doc_id)
+        else:
+            self.delete(key)
+
+    def purge_one(self) -> None:
+        """Delete a masked document."""
+        self.delete(self.keys[self.masked.max()])
+
+    def visible(self, now_ms: int) -> BitMap:
+        """The documents that exist at this time: `live` itself, if that is all of them."""
+        if self.deadlines.earliest >= now_ms and not self.masked:
+            return self.live
+        return self.live - self.masked - BitMap(self.deadlines.expired(now_ms, len(self.keys)))
 
     def delete(self, key: bytes) -> int | None:
         """Remove a document, and return the id that it had."""
         doc_id = self.ids.pop(key, None)
         if doc_id is None:
             return None
+        self.deadlines.set(doc_id, NEVER)
+        self.masked.discard(doc_id)
+        self._doomed.discard(doc_id)
         for _, field, present, fingerprints in self._columns:
             fingerprints[doc_id] = ABSENT
             if doc_id in present:
@@ -180,6 +261,8 @@ class Index:
         return (
             sys.getsizeof(self.ids)
             + len(self.keys) * 8 * (1 + len(self._columns))
+            + self.deadlines.memory()
+            + self.synonyms.memory()
             + len(self.ids) * DOCUMENT_OVERHEAD_BYTES
             + len(self.scores) * SCORE_BYTES
             + self._key_bytes
@@ -194,6 +277,9 @@ class Index:
     def check(self) -> None:
         """Raise AssertionError on a broken invariant. O(size)"""
         assert self.live == BitMap(self.ids.values())
+        assert self.masked | self._doomed <= self.live
+        assert BitMap(self.deadlines.expired(NEVER, len(self.keys))) <= self.live
+        self.deadlines.check()
         assert len(self.live) == len(self.ids)
         assert self._free == BitMap(range(len(self.keys))) - self.live
         assert all(self.keys[doc_id] == key for key, doc_id in self.ids.items())

@@ -7,7 +7,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
 from protocol.reply import Reply
-from shards.modules.search.index.access import find_index
+from shards.modules.search.index.access import find_index, visible_documents
 from shards.modules.search.index.acl import readable_keys
 from shards.modules.search.schema.definition import DEFAULT_LANGUAGE, Definition, Field
 from shards.modules.search.schema.parser import (
@@ -36,7 +36,7 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
     index = find_index(ctx, name, UNKNOWN_INDEX)
     ctx.search.follower.catch_up(index, BUILD_SECONDS)
     readable = readable_keys(ctx, name)
-    visible = index.live if readable.covers(index.definition.prefixes) else index.subset(readable)
+    visible = visible_documents(ctx, name, index)
     counts = Counter(
         documents=len(visible),
         ids=len(index.keys),
@@ -143,8 +143,12 @@ def describe_definition(definition: Definition) -> dict[str, Any]:
         "key_type": "JSON" if definition.on_json else "HASH",
         "prefixes": [*definition.prefixes],
     }
+    if definition.filter is not None:
+        described["filter"] = definition.filter
     if definition.language != DEFAULT_LANGUAGE:
         described["default_language"] = definition.language
+    if definition.language_field is not None:
+        described["language_field"] = definition.language_field
     described["default_score"] = definition.score
     if definition.score_field is not None:
         described["score_field"] = definition.score_field

@@ -3,6 +3,8 @@
 Indexes cover database 0 only.
 """
 
+from bisect import bisect_left
+
 cimport cython
 from libc.stdint cimport int64_t, uint32_t
 from libc.string cimport memcmp, memset
@@ -102,6 +104,16 @@ cdef class ChangedKeys:
             effects_detach(self.keyspace.store, &self.consumer)
             self.reset()
         self.prefixes = shortest
+
+    def watch_also(self, bytes prefix not None):
+        """Add one prefix. O(log n) comparisons, plus one for each prefix that it replaces."""
+        if not self.prefixes:
+            self.watch([prefix])
+        elif not self.matches(prefix, len(prefix)):
+            start = end = bisect_left(self.prefixes, prefix)
+            while end < len(self.prefixes) and self.prefixes[end].startswith(prefix):
+                end += 1
+            self.prefixes[start:end] = [prefix]
 
     @property
     def is_replaced(self):
@@ -203,6 +215,13 @@ def has_expired_data(Keyspace keyspace not None, bytes name not None):
         return False
     hash_load(keyspace.store, &key, entry, &hash)
     return 0 < earliest_deadline(hash.encoding, hash.value) < hash.now_ms
+
+
+def key_expiry(Keyspace keyspace not None, bytes name not None):
+    """The last millisecond before a live key expires as a whole; 0 if it will not. O(1)"""
+    cdef Key key = keyspace.key(name, 0)
+    cdef Entry *entry = keyspace.live_entry(&key)
+    return 0 if entry == NULL else max(entry_expire_ms(entry), 0)
 
 
 def next_expiry(Keyspace keyspace not None, bytes name not None):

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from shards.modules.search.index.index import Index
 
 PAGE_KEYS: Final = 64
+PREFIXES_COMPARED_MAX: Final = 32
+"""With more, a scan lists every key: the follower's lookup is faster than trying each."""
 UNFINISHED: Final = 0.99
 """The most progress that an unfinished scan reports."""
 
@@ -49,6 +51,7 @@ class Scan:
     ) -> None:
         self.indexes = set(indexes)
         self.is_full = gained is None
+        self.has_started = False
         self.page: list[bytes] = []
         """Keys that were found and not yet indexed."""
         self._passed = 0
@@ -65,10 +68,13 @@ class Scan:
                     at += len(keys)
                     yield len(keys), [key for key in keys if lost[key_slot(key)]]
         prefixes = {prefix for index in self.indexes for prefix in index.definition.prefixes}
+        if len(prefixes) > PREFIXES_COMPARED_MAX:
+            prefixes = {b""}
         yield from matching_keys(keyspace, tuple(prefixes), gained)
 
     def advance(self) -> bool:
         """Fetch the next page, which may be empty. False at the end."""
+        self.has_started = True
         passed, self.page = next(self._pages, (-1, []))
         self._passed += passed
         return passed >= 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, Literal
@@ -65,6 +66,13 @@ class Definition:
     no_highlight: bool = False
     no_fields: bool = False
     no_frequencies: bool = False
+    language_field: bytes | None = None
+    filter: bytes | None = None
+    """The expression that a key must satisfy to be a document."""
+    idle_seconds_max: int | None = None
+    """TEMPORARY: after so long without use, it is dropped with its documents."""
+    skips_initial_scan: bool = dataclasses.field(default=False, compare=False)
+    """Affects only its creation, and is not stored."""
 
     @cached_property
     def stop_words(self) -> frozenset[str]:
@@ -84,8 +92,8 @@ class Definition:
     @cached_property
     def identifiers(self) -> frozenset[bytes]:
         """The hash fields or JSON paths that indexing reads."""
-        score = () if self.score_identifier is None else (self.score_identifier,)
-        return frozenset((*score, *(field.identifier for field in self.fields)))
+        special = filter(None, (self.score_identifier, self.language_field))
+        return frozenset((*special, *(field.identifier for field in self.fields)))
 
     @cached_property
     def nullable(self) -> frozenset[bytes]:

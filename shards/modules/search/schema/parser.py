@@ -33,8 +33,13 @@ INDEX_FLAGS: Final = {
     b"NOFIELDS": "no_fields",
     b"NOFREQS": "no_frequencies",
 }
-UNSUPPORTED_OPTIONS: Final = frozenset(
-    b"FILTER LANGUAGE_FIELD PAYLOAD_FIELD TEMPORARY SKIPINITIALSCAN INDEXALL ASYNC".split()
+UNSUPPORTED_OPTIONS: Final = (
+    b"FILTER",
+    b"TEMPORARY",
+    b"LANGUAGE_FIELD",
+    b"PAYLOAD_FIELD",
+    b"INDEXALL",
+    b"ASYNC",
 )
 FIELD_FLAGS: Final = {  # in the order of FT.INFO
     b"CASESENSITIVE": "case_sensitive",
@@ -125,8 +130,9 @@ def parse_create(args: list[bytes]) -> Definition:
             raise CommandError(b"No schema found")
         parse_index_option(words, options)
     definition = Definition(checked_name(args[1], b"The index name"), **options)
-    if definition.on_json and definition.score_field is not None:
-        check_path(definition.score_field)
+    for path in definition.score_field, definition.language_field:
+        if definition.on_json and path is not None:
+            check_path(path)
     return add_fields(definition, args, words.at)
 
 
@@ -153,6 +159,8 @@ def parse_index_option(words: Words, options: dict[str, Any]) -> None:
         options["score"] = score
     elif option == b"SCORE_FIELD":
         options["score_field"] = words.take(option)
+    elif option == b"SKIPINITIALSCAN":
+        options["skips_initial_scan"] = True
     elif option in UNSUPPORTED_OPTIONS:
         raise unsupported(b"FT.CREATE option " + option)
     else:
@@ -247,6 +255,12 @@ def create_command(definition: Definition) -> list[bytes]:
         words += [b"LANGUAGE", definition.language.encode()]
     if definition.score_field is not None:
         words += [b"SCORE_FIELD", definition.score_field]
+    if definition.language_field is not None:
+        words += [b"LANGUAGE_FIELD", definition.language_field]
+    if definition.filter is not None:
+        words += [b"FILTER", definition.filter]
+    if definition.idle_seconds_max is not None:
+        words += [b"TEMPORARY", b"%d" % definition.idle_seconds_max]
     if definition.stopwords is not None:
         words += [b"STOPWORDS", b"%d" % len(definition.stopwords), *definition.stopwords]
     words += [flag for flag, name in INDEX_FLAGS.items() if getattr(definition, name)]

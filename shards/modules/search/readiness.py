@@ -1,0 +1,62 @@
+"""Which fields a query must wait for after FT.ALTER. Any process may import this."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from protocol.modules import ANY_FIELD, ANY_TEXT_FIELD
+from shards.modules.search.index.access import View, open_index
+from shards.modules.search.timeouts import query_options, timeout_seconds
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from shards.lane.context import Context
+    from shards.modules.search.query.nodes import Node
+
+PROPERTY: Final = re.compile(rb"@((?:[\w\x80-\xff]|\\.)+)", re.DOTALL)
+ESCAPE: Final = re.compile(rb"\\([^0-9A-Za-z])")
+NAMES_MAX: Final = 1024
+READ_ALL_TEXT: Final = frozenset({b"WITHSCORES", b"ADDSCORES", b"HIGHLIGHT", b"SUMMARIZE"})
+
+
+def open_query(ctx: Context, args: list[bytes]) -> View:
+    """The index of a query, complete in all the fields that it reads. Raises CommandError."""
+    return open_index(ctx, args[1], lambda: timeout_seconds(args), lambda: fields_read(args))
+
+
+def fields_read(args: list[bytes]) -> set[bytes]:
+    """A superset of a query's attributes, with wildcards. Raises CommandError."""
+    from shards.modules.search.query.parser import parse
+
+    if args[0].upper().endswith(b"HYBRID"):
+        return {ANY_FIELD}
+    options = query_options(args)
+    names = set(_in_clause(parse(args[2], options.params, options.dialect)))
+    for word in args[3:]:
+        names.update((word, word.removeprefix(b"@")))
+        names.update(ESCAPE.sub(rb"\1", name) for name in PROPERTY.findall(word))
+        if word.upper() in READ_ALL_TEXT:
+            names.add(ANY_TEXT_FIELD)
+    return names if len(names) <= NAMES_MAX else {ANY_FIELD}
+
+
+def _in_clause(node: Node) -> Iterator[bytes]:
+    from shards.modules.search.query import nodes
+
+    match node:
+        case nodes.Term():
+            yield from node.fields or (ANY_TEXT_FIELD,)
+        case nodes.Everything():
+            yield from node.fields or ()
+        case nodes.Intersection() | nodes.Union():
+            for child in node.children:
+                yield from _in_clause(child)
+        case nodes.Negation() | nodes.Optional():
+            yield from _in_clause(node.child)
+        case nodes.Nearest():
+            yield node.field
+            yield from _in_clause(node.filter)
+        case _:
+            yield getattr(node, "field", ANY_FIELD)

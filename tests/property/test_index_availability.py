@@ -1,0 +1,94 @@
+"""Queries do not wait for the background work that they do not depend on."""
+
+from itertools import count
+from random import Random
+
+import pytest
+
+from shards.modules.search.index import follower, scan
+from shards.modules.search.index.deadlines import NEVER, Deadlines
+from tests.support.search import SearchShard
+
+
+@pytest.fixture
+def shard(monkeypatch):
+    monkeypatch.setattr(follower, "monotonic", count().__next__)  # a slice is a few steps
+    shard = SearchShard()
+    shard.ask("FT.CREATE i SCHEMA t TEXT g TAG")
+    for n in range(200):
+        shard.ask(f"HSET {n} t {'word' if n % 3 else 'other'} g x n {n if n % 2 else 'bad'} u new")
+    shard.settle()
+    return shard
+
+
+@pytest.mark.parametrize(
+    ("query", "waits"),
+    [
+        ("FT.SEARCH i @g:{x}", False),
+        ("FT.SEARCH i @t:word SORTBY g", False),
+        ("FT.AGGREGATE i * GROUPBY 1 @g", False),
+        ("FT.SEARCH i word", True),
+        ("FT.SEARCH i @t:word WITHSCORES", True),
+        ("FT.SEARCH i @t|u:word", True),
+        ("FT.SEARCH i '@g:{x} -@n:[1 2]'", True),
+        ("FT.SEARCH i * SORTBY n", True),
+        ("FT.SEARCH i * FILTER n 1 2", True),
+        ("FT.AGGREGATE i * APPLY 1+@n AS m", True),
+    ],
+)
+def test_a_query_waits_only_for_the_new_fields_that_it_reads(shard, query, waits):
+    shard.ask("FT.ALTER i SCHEMA ADD n NUMERIC u TEXT")
+    assert isinstance(shard.ask(query + " TIMEOUT 0"), list)
+    assert bool(shard.catalog.build_mask()) != waits
+
+
+def test_the_rejections_of_a_new_field_take_effect_together(shard):
+    shard.ask("FT.ALTER i SCHEMA ADD n NUMERIC")
+    totals = set()
+    while shard.catalog.build_mask():
+        shard.catalog.follower.run_slice(20)
+        totals.add(len(shard.found("i", "word|other")))
+        shard.catalog.find(b"i").check()
+    assert totals == {200, 100}
+    shard.settle()
+    assert len(shard.catalog.find(b"i").live) == 100
+
+
+@pytest.mark.parametrize("are_deleted", [False, True])
+def test_expired_documents_are_masked_until_they_are_removed(shard, are_deleted):
+    for n in range(190):
+        shard.ask(f"PEXPIRE {n} 10")
+    shard.settle()
+    shard.shard.now_ms += 11
+    if are_deleted:
+        shard.shard.call("EXISTS", *range(190))
+    index, query = shard.catalog.find(b"i"), "FT.SEARCH i word WITHSCORES NOCONTENT"
+    masked = shard.ask(query)
+    assert int(masked[0]) == 7
+    assert len(index.live) > 100
+    shard.settle()
+    assert len(index.live) == 10
+    assert shard.ask(query) == masked
+
+
+def test_many_new_indexes_share_their_scans(shard, monkeypatch):
+    walks, walk = [], scan.matching_keys
+    monkeypatch.setattr(scan, "matching_keys", lambda *args: walks.append(1) or walk(*args))
+    for n in range(100, 200):
+        shard.ask(f"FT.CREATE i{n} PREFIX 1 {n} SCHEMA g TAG")
+    shard.settle()
+    assert len(walks) == follower.RUNNING_SCANS_MAX + 1
+    assert all(shard.found(f"i{n}") == {str(n)} for n in range(100, 200))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_deadlines_match_a_dictionary(seed):
+    rng, deadlines, model = Random(seed), Deadlines(), {}
+    for step in range(1, 400):
+        doc_id, now, limit = rng.randrange(step), rng.randrange(50), rng.choice([1, 1000])
+        assert deadlines.get(doc_id) == model.get(doc_id, NEVER)
+        model[doc_id] = rng.choice([NEVER, rng.randrange(50)])
+        deadlines.set(doc_id, model[doc_id])
+        deadlines.check()
+        assert deadlines.earliest == min(model.values())
+        assert deadlines.expired(now, limit) == sorted(d for d in model if model[d] < now)[:limit]
