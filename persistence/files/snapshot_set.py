@@ -234,7 +234,9 @@ def sources(
     found = []
     regrouped = manifest.groups != active_groups()  # any file may have keys of any slot
     for number, ranges in enumerate(manifest.shards):
-        if regrouped or _overlap(ranges, slots[index]):
+        # A shard without slots still needs the functions and search indexes, which every file has.
+        for_definitions = not slots[index] and number == min(index, len(paths) - 1)
+        if regrouped or for_definitions or _overlap(ranges, slots[index]):
             path = paths[number]
             if not path.exists():
                 raise LayoutError(f"{MANIFEST} lists {path}, which is missing")

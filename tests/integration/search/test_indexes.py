@@ -364,3 +364,12 @@ def test_shard_ports_refuse_search_and_keep_indexes_when_flushed():
         assert search(server) == left != set()
         run(server, "DEBUG LOADAOF")
         assert search(server) == left
+
+
+def test_a_shard_without_slots_loads_the_definitions():
+    with running(shards=2) as server:
+        run(server, CREATE)
+        keys = add_documents(server, range(10))
+        move(server, "0-16383", 0)
+        run(server, "DEBUG RELOAD")
+        assert search(server) == keys
