@@ -449,8 +449,9 @@ cdef bytes next_labelled(const char **data, const char *end, uint32_t *number):
     return key
 
 
-cdef inline int keep_aside(ctx, const Key *native, bytes key, dict aside) except -1:
-    if unlikely(store_find((<Keyspace>ctx.keyspace).store, native) != NULL):
+cdef inline int keep_aside(ctx, Keyspace keyspace, const Key *native, bytes key,
+                           dict aside) except -1:
+    if unlikely(store_find(keyspace.store, native) != NULL):
         aside[key] = pack(ctx, key)
     return 0
 
@@ -465,7 +466,7 @@ def set_aside(ctx, keys) -> dict:
     cdef dict aside = {}
     for key in keys:
         native = keyspace.key(key, ctx.database)
-        keep_aside(ctx, &native, key, aside)
+        keep_aside(ctx, keyspace, &native, key, aside)
     return aside
 
 
@@ -475,6 +476,7 @@ def unpack_small(ctx, bytes parcels not None, list large not None, dict aside no
     aside: gets what `set_aside` would have found.
     """
     cdef Keyspace keyspace = ctx.keyspace
+    cdef int database = ctx.database
     cdef const char *data = PyBytes_AS_STRING(parcels)
     cdef const char *end = data + PyBytes_GET_SIZE(parcels)
     cdef uint32_t length = 0
@@ -487,8 +489,8 @@ def unpack_small(ctx, bytes parcels not None, list large not None, dict aside no
             large.append(key)
             continue
         assert length <= <size_t>(end - data)
-        native = keyspace.key(key, ctx.database)
-        keep_aside(ctx, &native, key, aside)
+        native = keyspace.key(key, database)
+        keep_aside(ctx, keyspace, &native, key, aside)
         parcel_put(keyspace.store, &native, <const uint8_t *>data, length)
         keys.append(key)
         data += length
@@ -498,6 +500,7 @@ def unpack_small(ctx, bytes parcels not None, list large not None, dict aside no
 def end_small(ctx, bytes parcels not None) -> bytes:
     """Delete what `unpack_small` has made; what `set_usages` needs of those used since. O(keys)"""
     cdef Keyspace keyspace = ctx.keyspace
+    cdef int database = ctx.database
     cdef const char *data = PyBytes_AS_STRING(parcels)
     cdef const char *end = data + PyBytes_GET_SIZE(parcels)
     cdef uint32_t length = 0
@@ -511,7 +514,7 @@ def end_small(ctx, bytes parcels not None) -> bytes:
         key = next_labelled(&data, end, &length)
         if length == LARGE:
             continue
-        native = keyspace.key(key, ctx.database)
+        native = keyspace.key(key, database)
         entry = keyspace.live_entry(&native)
         if length and entry != NULL and entry_lru(entry) != (<const Label *>data).lru:
             labelled.key_length = <uint32_t>native.length
@@ -532,8 +535,15 @@ def set_usages(ctx, bytes used not None) -> None:
     cdef const char *data = PyBytes_AS_STRING(used)
     cdef const char *end = data + PyBytes_GET_SIZE(used)
     cdef uint32_t lru = 0
+    cdef int database = ctx.database
+    cdef Entry *entry
+    cdef Key native
     while data < end:
-        set_usage(ctx, next_labelled(&data, end, &lru), lru)
+        key = next_labelled(&data, end, &lru)
+        native = keyspace.key(key, database)
+        entry = keyspace.live_entry(&native)
+        if entry != NULL:
+            entry_set_lru(entry, lru)
 
 
 cdef void parcel_write(Buffer *out, const Entry *entry) noexcept nogil:

@@ -103,14 +103,22 @@ cdef list send_to_watches(Batch batch, list members, bytes name, uint16_t flags)
 
 cdef dict by_shard(Batch batch, list more, list members):
     """These keys and those of these members, each once."""
-    cdef dict keys = {key: None for member in members for key in (<Member>member).keys}, groups = {}
-    for key in more:
-        keys[key] = None
-    for key in keys:
-        shard = shard_of(batch.dispatcher, key)
-        if shard not in groups:
-            groups[shard] = []
-        (<list>groups[shard]).append(key)
+    cdef list lists = [(<Member>member).keys for member in members]
+    cdef list by_index = [None] * batch.dispatcher.shard_count
+    cdef dict groups = {}
+    cdef set seen = set()
+    cdef Py_ssize_t count = 0
+    cdef int32_t shard
+    lists.append(more)
+    for keys in lists:
+        for key in <list>keys:
+            seen.add(key)
+            if len(seen) > count:
+                count += 1
+                shard = shard_of(batch.dispatcher, key)
+                if by_index[shard] is None:
+                    by_index[shard] = groups[shard] = []
+                (<list>by_index[shard]).append(key)
     return groups
 
 

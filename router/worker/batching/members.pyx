@@ -5,6 +5,7 @@ from protocol.probes import ENDS_EXEC, IN_EXEC, MAY_BLOCK, STANDALONE
 
 cimport cython
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memcmp
 
 from protocol.cross cimport CROSS_LOCAL
 from protocol.envelope cimport CommandHeader
@@ -27,6 +28,7 @@ cdef enum:
     KEYS_MAX = 4096                 # of one command
     COMMANDS_MAX = 64               # of a pipeline
     PLAIN_COMMANDS_MAX = 8          # in a row, between two of a pipeline that need a batch
+    SHARD_SWITCHES_MIN = 3          # in a pipeline; their round trips cost as much as a batch
     RECENT_KEYS_MAX = 16            # that `repeats_keys` compares with
 
 # Of a command or EXEC, which then fills a batch by itself.
@@ -53,14 +55,27 @@ cdef inline bytes argument(const char *raw, Span span):
     return raw[span.offset:span.offset + span.length]
 
 
+cdef bytes script_of(Member member, const char *raw, Span span):
+    """The scanned command's script. Calls of the same one share an object, and thus its hash."""
+    if (member.name is not None and <size_t>len(member.name) == span.length
+            and memcmp(<const char *>member.name, raw + span.offset, span.length) == 0):
+        return member.name
+    return argument(raw, span)
+
+
 cdef Command add(Member member, int32_t id, bytes raw):
     """Add a command that has been validated. O(its bytes)
 
     Returns None if it exceeds a limit, or one of its shards is down.
     """
+    if not member.dispatcher.scan_command(&member.dispatcher.no_limits, raw, len(raw)):
+        return None
+    return add_scanned(member, id, raw)
+
+
+cdef Command add_scanned(Member member, int32_t id, bytes raw):
     cdef Batches dispatcher = member.dispatcher
-    if exceeds(member.size + len(raw), REQUEST_BYTES_MAX) or not dispatcher.scan_command(
-            &dispatcher.no_limits, raw, len(raw)):
+    if exceeds(member.size + len(raw), REQUEST_BYTES_MAX):
         return None
     cdef const Span *spans = dispatcher.scan.spans
     cdef uint32_t indexes[KEYS_MAX]
@@ -97,7 +112,7 @@ cdef Command add(Member member, int32_t id, bytes raw):
     if dispatcher.table.specs[id].incomplete and dispatcher.scan.argc > 2:      # a pattern?
         command.spans_shards |= raw.find(b"*", spans[2].offset) >= 0
     if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
-        command.script = argument(raw, spans[1])
+        command.script = script_of(member, raw, spans[1])
         member.has_scripts = True
         if member.is_exec or not member.commands:
             member.name = command.script
@@ -131,11 +146,25 @@ cdef Command add_pipelined(Member member, size_t at, skips):
             or spec.flags & FLAGS_NOT_PIPELINED or not takes(spec, found.argc)
             or not is_permitted(member.session, spec, raw)
             or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())
-            or (spec.flags & FLAG_SCRIPT and skips and skips(argument(raw, found.spans[1])))):
+            or (spec.flags & FLAG_SCRIPT and skips is not None
+                and skips(script_of(member, raw, found.spans[1])))):
         return None
     if uses_move_target(<WorkerState>dispatcher, spec, raw):
         return None     # it needs a fence first
-    return add(member, id, raw[:found.length])
+    return add_scanned(member, id, raw[:found.length])
+
+
+cdef bint alternates_shards(Member member) except -1:
+    cdef Command command = member.commands[0]
+    cdef int32_t shard = member.dispatcher.owner[command.header.slot]
+    cdef int switches = 0
+    for command in member.commands:
+        if command.header.key_offset and member.dispatcher.owner[command.header.slot] != shard:
+            shard = member.dispatcher.owner[command.header.slot]
+            switches += 1
+            if switches == SHARD_SWITCHES_MIN:
+                return True
+    return False
 
 
 cdef bint repeats_keys(Member member, Py_ssize_t start) except -1:
@@ -272,6 +301,9 @@ cdef class Member:
             if self.watches:
                 self.session.end_watches()      # the batch has told the shards
         self.put_back(len(replies))
+        if self.has_shard and alternates_shards(self):
+            # Its next pipeline probably will too, so do not send its first scripts ahead.
+            self.session.gathers_scripts = True
         self.session.complete_barrier(reply)
         return 0
 
@@ -288,6 +320,11 @@ cdef set unread_keys(list members):
     cdef list read = []
     cdef Member member
     cdef Py_ssize_t at, start
+    for member in members:
+        if member.unread:
+            break
+    else:
+        return unread
     for member in members:
         start = len(read)
         read += member.keys

@@ -39,7 +39,8 @@ cdef class ScriptStats:
         if self.call_count or self.failures:
             memset(self.calls, 0, self.runner.table.count * sizeof(uint32_t))
             self.call_count = self.slow_count = 0
-            self.failures.clear()
+            if self.failures:
+                self.failures.clear()
         return 0
 
     cdef int rollback(self) except -1:

@@ -19,6 +19,7 @@ from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport CommandQueue
 from sessions.stats.feed cimport Feed
 from shards.execution.batch.answers cimport Answers
+from shards.execution.call.prefetching cimport prefetch_commands
 from shards.execution.call.runner cimport Call, Runner, parse_command
 from shards.execution.call.script_stats cimport ScriptStats, error_code
 from shards.execution.speculation.attempt cimport Attempt, spent_ns
@@ -69,6 +70,7 @@ cdef class Speculator:
         runner.move_to(attempt.ticket.position, False)
         runner.freeze_time(store.now_ms)
         counts = runner.counts()
+        prefetch_commands(store, database, <const CommandHeader *><char *>headers, count, raw)
         try:
             for some in copies:
                 copied += unpack_small(context, some, [], importing)
