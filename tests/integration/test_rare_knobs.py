@@ -22,6 +22,7 @@ SHRUNK = {
     "replica-read-ahead-bytes": 256,
     "replica-round-bytes": 1024,
     "replica-round-waves": 2,
+    "search-bitmap-documents": 4,
     "search-block-pairs": 8,
     "search-block-strings": 4,
     "snapshot-handoff-bytes": 256,
@@ -63,6 +64,16 @@ def test_a_numeric_range_across_blocks(server):
             client.call("HSET", f"number:{number}", "n", number)
             found = client.call("FT.SEARCH", "numbers", "@n:[1 100]", "LIMIT", 0, 0)
             assert found == b"*1\r\n:%d\r\n" % number
+
+
+def test_a_word_that_becomes_frequent_and_rare_again(server):
+    with server.client(60) as client:
+        assert client.call("FT.CREATE", "words", "SCHEMA", "t", "TEXT") == OK
+        for word, totals in ("red", range(1, 21)), ("blue", range(19, -1, -1)):
+            for number, total in enumerate(totals):
+                client.call("HSET", f"word:{number}", "t", word)
+                found = client.call("FT.SEARCH", "words", "red", "LIMIT", 0, 0)
+                assert found == b"*1\r\n:%d\r\n" % total
 
 
 def test_invalidations_redirected_to_another_worker(server):

@@ -212,16 +212,21 @@ def start_counting():
 def test_a_discarded_index_is_freed_in_steps(command, monkeypatch, start_counting):
     shard = new_shard()
     monkeypatch.setattr(catalog, "monotonic", count().__next__)  # a slice is a step or two
-    for number in range(5000):
+    for number in range(7000):
         shard.call("HSET", f"a:{number}", "t", f"w{number}")
     count_blocks = start_counting()
-    shard.call("FT.CREATE", "words", "SCHEMA", "t", "TEXT", "t", "AS", "g", "TAG")
-    open_index(shard.context, b"words")
-    blocks = [count_blocks()]
+    shard.call(
+        "FT.CREATE", "words", "SCHEMA", "t", "TEXT", "SORTABLE", "t", "AS", "g", "TAG", "SORTABLE"
+    )
+    native = open_index(shard.context, b"words").index.fields[b"t"].vocabulary
+    blocks, sizes = [count_blocks()], [native.memory()]
     shard.call(*command.split())
     blocks.append(count_blocks())
     while shard.context.search.run_slice(3):
         blocks.append(count_blocks())
+        sizes.append(native.memory())
+    assert native.memory() < sizes[0] / 2
+    assert max(before - after for before, after in pairwise(sizes)) < sizes[0] / 3
     assert blocks[0] - count_blocks() > 25_000
     assert max(before - after for before, after in pairwise(blocks)) < 8000
 

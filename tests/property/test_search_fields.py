@@ -1,19 +1,16 @@
 """The TAG, NUMERIC, GEO and TEXT indexes against dictionaries, under random writes."""
 
 import random
-from collections import Counter
 
 import pytest
 from pyroaring import BitMap
 
 from shards.kernels import geohash
 from shards.modules.search.fields import sorted_pairs
-from shards.modules.search.fields.columns import to_array
 from shards.modules.search.fields.geo import GeoIndex
 from shards.modules.search.fields.numeric import NumericIndex
 from shards.modules.search.fields.tag import TagIndex
 from shards.modules.search.fields.text import TextIndex
-from shards.modules.search.fields.vocabulary import documents, levenshtein_within
 from shards.modules.search.fields.words import stem, tokenize
 from shards.modules.search.schema.definition import Definition, Field
 
@@ -87,6 +84,8 @@ def test_geo_radii_match_the_model(seed):
 def test_tags_match_the_model(seed):
     rng, index = random.Random(seed), create(TagIndex, "TAG", separator=b",", sortable=True)
 
+    documents = index.vocabulary.documents
+
     def tags(text):
         return [tag.strip().lower() for tag in text.split(",")]
 
@@ -97,13 +96,13 @@ def test_tags_match_the_model(seed):
         for tag in ("a", "ab", "é", "u7"):
             expected = having(model, among, lambda text, tag=tag: tag in tags(text))
             assert documents(index.vocabulary.exact(tag.encode()), among) == expected
-        prefixed = index.vocabulary.matching([[b"u1"], [b""]], lambda: None)
+        prefixed = index.vocabulary.matching([[b"u1"], [b""]], 999, lambda: None)
         expected = having(model, among, lambda text: any(t.startswith("u1") for t in tags(text)))
         assert documents(prefixed, among) == expected
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_word_frequencies_match_the_model(seed):
+def test_words_match_the_model(seed):
     rng, index = random.Random(seed), create(TextIndex, "TEXT", sortable=True)
 
     def value():
@@ -111,9 +110,8 @@ def test_word_frequencies_match_the_model(seed):
         return " ".join(rng.choices(words, k=rng.choice((0, 1, 4, 30))))
 
     for model, among in churn(index, rng, value):
-        counts = [Counter(" ".join(model.get(doc_id, ())).split()) for doc_id in among]
-        found = index.frequencies(index.by_stem.get(b"run", []), among, to_array(among))
-        assert found.tolist() == [count["runs"] + count["running"] for count in counts]
+        found = index.vocabulary.documents(index.vocabulary.inflections(b"run"), among)
+        assert found == having(model, among, lambda text: "run" in text)
         assert not index.vocabulary.exact(b"the")
 
 
@@ -135,15 +133,3 @@ def test_punctuation_separates_words_unless_it_is_escaped():
     assert tokenize(b"Foo-bar.baz...a_b\tc\nd") == b"foo bar baz a_b c d".split()
     assert tokenize("One\\-two one-ÉTÉ \\".encode()) == [b"one-two", b"one", "été".encode()]
     assert stem(b"\xff\xfeings", "english") == b"\xff\xfeings"
-
-
-def test_the_bounded_edit_distance_matches_the_textbook_one():
-    rng = random.Random(0)
-    for _ in range(500):
-        word, other = ("".join(rng.choices("abé", k=rng.randrange(7))) for _ in range(2))
-        row = list(range(len(other) + 1))
-        for letter in word:
-            before, row = row, [row[0] + 1]
-            for at, theirs in enumerate(other):
-                row.append(min(row[at] + 1, before[at + 1] + 1, before[at] + (letter != theirs)))
-        assert all(levenshtein_within(word, other, n) == (row[-1] <= n) for n in (1, 2, 3))

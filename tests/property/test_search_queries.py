@@ -8,9 +8,11 @@ import pytest
 
 from protocol.errors import CommandError
 from shards.modules.search.index.index import Index
-from shards.modules.search.query import evaluate, excerpts, limits, positions, relevance
+from shards.modules.search.query import contenders, evaluate, excerpts, limits, measures
 from shards.modules.search.query.merge import merge
-from shards.modules.search.query.scoring import SCORERS
+from shards.modules.search.query.options import QueryOptions
+from shards.modules.search.query.run import Matches
+from shards.modules.search.query.scoring import SCORERS, Scorer
 from shards.modules.search.query.search import Search, survey
 from shards.modules.search.schema.parser import parse_create
 from tests.support.resp_client import parse
@@ -64,8 +66,8 @@ def corpus(rng, size=150):
 @pytest.fixture(params=range(2))
 def rng(request, monkeypatch):
     if request.param:
-        monkeypatch.setattr(relevance, "CHUNK_CELLS", 600)
-        monkeypatch.setattr(positions, "CHUNK_WORDS", 100)
+        monkeypatch.setattr(measures, "CHUNK_HITS_MAX", 60)
+        monkeypatch.setattr(contenders, "BATCH_GROUPS_MAX", 8)
     return random.Random(request.param)
 
 
@@ -120,10 +122,12 @@ def test_sorting_puts_missing_values_last_and_breaks_ties_by_key(rng, neighbours
         expected = sorted(filter(values.get, keys), key=values.get, reverse=descending)
         expected += [key for key in keys if values[key] is None]
         start, count = rng.randrange(4), rng.choice((1, 5, 40))
-        assert shards.search(
-            *(text, "NOCONTENT", "SORTBY", name, "DESC" if descending else "ASC"),
-            *("LIMIT", start, count, "PARAMS", 2, "v", bytes(4), "DIALECT", 2),
-        ) == (len(keys), expected[start : start + count]), text
+        for surveyed in False, True:
+            assert shards.search(
+                *(text, "NOCONTENT", "SORTBY", name, "DESC" if descending else "ASC"),
+                *("LIMIT", start, count, "PARAMS", 2, "v", bytes(4), "DIALECT", 2),
+                surveyed=surveyed,
+            ) == (len(keys), expected[start : start + count]), text
 
 
 PIECES = [
@@ -186,6 +190,52 @@ def test_exact_forms_and_boosted_tags_rank_first():
         ]:
             options = "NOCONTENT", "LIMIT", 0, 1, "DIALECT", 2
             assert Shards(count, documents).search(query, *options)[1] == [first], query
+
+
+def test_a_shard_computes_the_same_scores_as_the_merge(rng):
+    parts = Shards(2, corpus(rng, 40)).parts
+    for name in SCORERS * 4:
+        query, options = random_query(rng).text.encode(), QueryOptions(dialect=2, scorer=name)
+        found, other = (Matches(part, query, options) for part in parts)
+        statistics = [found.statistics(), other.statistics()]
+        expected = map(Scorer(name, statistics), found.features(found.ids).values())
+        assert list(found.scores(found.ids, statistics)) == list(expected), query
+
+
+def test_frequencies_are_exact_in_long_postings_and_long_documents():
+    counts = {b"%d" % at: at % 3 for at in range(1700)} | {b"a": 254, b"b": 255, b"c": 70_000}
+    shards = Shards(1, {key: {"body": "runs " * n + "cat"} for key, n in counts.items()})
+    options = "VERBATIM", "NOCONTENT", "WITHSCORES", "SCORER", "DISMAX", "LIMIT", 0, 9999
+    for keys in list(counts), list(counts)[::37], [b"1", b"c"]:
+        _, rows = shards.search("runs", *options, "INKEYS", len(keys), *keys)
+        scores = dict(zip(rows[::2], map(float, rows[1::2]), strict=True))
+        assert scores == {key: counts[key] for key in keys if counts[key]}
+
+
+def test_a_repeated_query_uses_its_own_parameters_and_dialect():
+    near, far = bytes(4), struct.pack("f", 9)
+    shards = Shards(2, {b"a": {"body": "red", "v": near}, b"PARAMS": {"body": "p", "v": far}})
+
+    def keys(query, *options):
+        return shards.search(query, "NOCONTENT", "DIALECT", 2, *options)[1]
+
+    for _ in range(2):
+        assert keys('"$p"') == [b"PARAMS"]
+        for query, one, other in (
+            ("$p", "red", "p"),
+            ('"$p"', "red", "p"),
+            ("*=>[KNN 1 @v $p]", near, far),
+            ("@v:[VECTOR_RANGE 1 $p]", near, far),
+        ):
+            assert keys(query, "PARAMS", 2, "p", one) == [b"a"]
+            assert keys(query, "PARAMS", 2, "p", other) == [b"PARAMS"]
+        for query in "$p", "*=>[KNN 1 @v $p]":
+            with pytest.raises(CommandError, match="No such parameter"):
+                keys(query, "PARAMS", 2, "other", near)
+        assert keys("-red p") == [b"PARAMS"]
+        assert keys("-red p", "DIALECT", 1) == [b"PARAMS", b"a"]
+        assert keys("red", "INKEYS", 4, "PARAMS", 2, "p", "a") == [b"a"]
+        assert keys("red", "INKEYS", 4, "PARAMS", 2, "p", "b") == []
 
 
 def test_filters_beyond_the_limit_match_without_a_score(monkeypatch):

@@ -27,7 +27,7 @@ def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
 
 
 def needs_survey(args: list[bytes]) -> bool:
-    """Whether to collect the statistics first."""
+    """Whether to take two rounds."""
     from shards.modules.search.query import survey
 
     return survey.needs_survey(args)
@@ -56,7 +56,7 @@ def search(ctx: Context, args: list[bytes], reply: Reply) -> None:
     from shards.modules.search.query.merge import merge
 
     started = start(ctx, args, reply.resp)
-    reply.raw(merge([started.part([started.found.statistics()])]))  # this is the only shard
+    reply.raw(merge([started.part([started.survey()])]))  # this is the only shard
 
 
 @command("SHARDIS.FT.SEARCH", arity=-3, flags=PARTIAL, place=Place.FANOUT)
@@ -67,7 +67,7 @@ def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's statistics for the terms of an FT.SEARCH."""
+    """Return this shard's statistics or first sort values for an FT.SEARCH."""
     from shards.modules.search.query.search import survey
 
     view = open_query(ctx, args)

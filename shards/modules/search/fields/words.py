@@ -9,6 +9,7 @@ from typing import Any
 WORD = re.compile(rb"(?:[0-9A-Za-z_\x80-\xff]++|\\.)++", re.DOTALL)
 ESCAPE = re.compile(rb"\\([^0-9A-Za-z\x80-\xff])")
 BLANKS = bytes(byte if WORD.match(bytes([byte])) else ord(" ") for byte in range(256))
+BACKSLASH = ord("\\")  # `in` is several times faster with a number
 STEMMED_LENGTHS = range(4, 128)
 """In bytes. RediSearch does not stem shorter words either."""
 INDEXED_BYTES_MAX = 16 << 20
@@ -31,12 +32,12 @@ def fold(text: bytes) -> bytes:
 
 def unescape(text: bytes) -> bytes:
     """Remove the backslashes that precede punctuation or whitespace."""
-    return ESCAPE.sub(rb"\1", text) if b"\\" in text else text
+    return ESCAPE.sub(rb"\1", text) if BACKSLASH in text else text
 
 
 def tokenize(text: bytes) -> list[bytes]:
     """The words in lower case. Unescaped ASCII punctuation separates them, except `_`."""
-    if b"\\" in text:
+    if BACKSLASH in text:
         return [unescape(word) for word in WORD.findall(fold(text))]
     return fold(text).translate(BLANKS).split()
 

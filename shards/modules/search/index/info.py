@@ -55,7 +55,7 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
             "definition": create_command(index.definition),
             "counts": dict(counts),
             "terms": sum(
-                len(index.fields[field.name].by_number)
+                len(index.fields[field.name].vocabulary)
                 for field in index.definition.fields
                 if field.type == "TEXT"
             ),

@@ -53,7 +53,8 @@ class Excerpts:
         matched = found.root.all_words()
         self.fields: dict[bytes, tuple[bytes, set[bytes]]] = {}
         for text_field in found.evaluator.text_fields:
-            name, words = text_field.field.name, {word.text for word in matched.get(text_field, ())}
+            name = text_field.field.name
+            words = set(map(text_field.text, matched.get(text_field, ())))
             self.fields[text_field.field.identifier] = self.fields[name] = name, words
 
     def rewrite(self, source: bytes, text: bytes) -> bytes:

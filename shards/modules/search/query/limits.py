@@ -9,6 +9,7 @@ from time import monotonic
 from typing import TypeVar
 
 from protocol.errors import CommandError
+from shards.modules.search.expressions.literals import exceeded as exceeded
 
 QUERY_BYTES_MAX = 1 << 20
 SUBSTITUTED_BYTES_MAX = 16 << 20
@@ -33,11 +34,6 @@ ITEMS_PER_CHECK = 1024
 T = TypeVar("T")
 
 TIMED_OUT = b"ERR Timeout limit was reached"
-
-
-def exceeded(what: str, limit: int) -> CommandError:
-    """The error for a query that is over a limit."""
-    return CommandError(f"ERR query exceeds the limit of {limit} {what}".encode())
 
 
 class Deadline:

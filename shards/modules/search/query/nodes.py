@@ -1,4 +1,4 @@
-"""The syntax tree of a query. Parameters are already substituted and escapes removed."""
+"""The syntax tree of a query. Escapes are removed, and all parameters but vectors substituted."""
 
 from __future__ import annotations
 
@@ -119,7 +119,8 @@ class Similarity(Node):
     """What both kinds of vector query have."""
 
     field: bytes
-    vector: bytes
+    parameter: bytes
+    """The name of the one with the vector."""
     attributes: dict[str, bytes]
     distance_name: bytes | None = None
 

@@ -76,6 +76,8 @@ class QueryOptions:
     """What decides which documents match, and their scores."""
 
     params: dict[bytes, bytes] = field(default_factory=dict)
+    params_at: list[int] = field(default_factory=list)
+    """Where the pairs of each PARAMS start in the arguments."""
     dialect: int = 1
     verbatim: bool = False
     no_stop_words: bool = False
@@ -126,6 +128,7 @@ class QueryOptions:
         return True
 
     def _take_params(self, cursor: Arguments) -> None:
+        self.params_at.append(cursor.at + 1)
         values = cursor.values()
         if len(values) % 2:
             raise cursor.error("expected pairs of a name and a value")

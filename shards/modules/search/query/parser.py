@@ -22,11 +22,6 @@ from shards.modules.search.query.scanner import (
 
 Fields = tuple[bytes, ...] | None
 
-# Punctuation without a meaning separates words, as it does in documents. The group is not
-# possessive, because early Python 3.11 releases mishandle lookarounds in such a group.
-SEPARATORS = re.compile(
-    rb"(?:[\x00-\x20!#&+,./;<>?^`\x7f]++|=(?!>)|(?<=[\w\x80-\xff])'|'(?![^']*+'))*"
-)
 AFFIXED = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD_SOURCE, re.DOTALL)
 PLAIN_WORD = re.compile(rb"%b(?![*(])" % WORD_SOURCE, re.DOTALL)
 NEGATIVE_NUMBER = re.compile(rb"-\d++(?:\.\d++)?(?![\w\x80-\xff\\*])")
@@ -41,8 +36,6 @@ OPERAND_ENDS = (b"", b")", b"|", b"=")
 
 def parse(text: bytes, params: dict[bytes, bytes], dialect: int) -> nodes.Node:
     """The syntax tree of a query. Raises CommandError. O(length)"""
-    if len(text) > limits.QUERY_BYTES_MAX:
-        raise exceeded("bytes", limits.QUERY_BYTES_MAX)
     return Parser(text, params, dialect).query()
 
 
@@ -65,13 +58,15 @@ class Parser(Scanner):
 
     def query(self) -> nodes.Node:
         """The whole text."""
-        if not self.skip(SEPARATORS):
+        if len(self.text) > limits.QUERY_BYTES_MAX:
+            raise exceeded("bytes", limits.QUERY_BYTES_MAX)
+        if not self.skip_separators():
             return nodes.Union([])
         node = self.expression(None)
         if self.take(b"=>"):
             self.expect(b"[")
             node = self.with_attributes(predicates.nearest(self, node))
-        if self.skip(SEPARATORS):
+        if self.skip_separators():
             raise self.error("expected the end of the query")
         return node
 
@@ -85,7 +80,7 @@ class Parser(Scanner):
         """Operands, up to a closing parenthesis or the end."""
         alternatives = [[self.operand(fields)]]
         while True:
-            if self.skip(SEPARATORS) not in OPERAND_ENDS:
+            if self.skip_separators() not in OPERAND_ENDS:
                 alternatives[-1].append(self.operand(fields))
             elif self.take(b"|"):
                 alternatives.append([self.operand(fields)])
@@ -95,14 +90,14 @@ class Parser(Scanner):
     def operand(self, fields: Fields) -> nodes.Node:
         """One operand of an intersection."""
         choices = [self.with_attributes(self.clause(fields))]
-        while self.dialect == 1 and self.skip(SEPARATORS) == b"|":
+        while self.dialect == 1 and self.skip_separators() == b"|":
             self.at += 1
             choices.append(self.with_attributes(self.clause(fields)))
         return union(choices)
 
     def with_attributes(self, node: nodes.Node) -> nodes.Node:
         """Apply `=>{...}` if it comes next."""
-        if not self.match(ATTRIBUTES):
+        if not self.match(ATTRIBUTES, b"="):
             return node
         for name, value in predicates.attributes(self):
             predicates.set_attribute(node, name, value)
@@ -114,7 +109,7 @@ class Parser(Scanner):
         self.depth += 1
         if self.depth > limits.QUERY_DEPTH_MAX:
             raise exceeded("levels of nesting", limits.QUERY_DEPTH_MAX)
-        first = self.skip(SEPARATORS)
+        first = self.skip_separators()
         node: nodes.Node
         if first == b"@":
             node = self.field_clause(fields)
@@ -124,13 +119,13 @@ class Parser(Scanner):
             if self.skip() == b"=":
                 raise self.error("KNN must come last, outside any parentheses")
             self.expect(b")")
-        elif found := self.match(NEGATIVE_NUMBER):
+        elif found := self.match(NEGATIVE_NUMBER, b"-"):
             node = self.term(found[0], fields)
         elif first in (b"-", b"~"):
             self.at += 1
             child = self.with_attributes(self.clause(fields))
             node = nodes.Negation(child) if first == b"-" else nodes.Optional(child)
-        elif self.match(IS_MISSING):
+        elif self.match(IS_MISSING, b"iI"):
             self.needs_dialect_2("ismissing")
             self.expect(b"@")
             node = nodes.Missing(self.word("a field name"))
@@ -146,7 +141,7 @@ class Parser(Scanner):
             raise self.error("field modifiers cannot be nested")
         self.at += 1
         names = [self.word("a field name (give a JSON path a name with AS)")]
-        if found := self.match(COMPARISON):
+        if found := self.match(COMPARISON, b"=!<>"):
             return predicates.comparison(self, names[0], found[0])
         while self.take(b"|"):
             self.count_term()
@@ -175,11 +170,11 @@ class Parser(Scanner):
 
     def text_clause(self, fields: Fields) -> nodes.Node:
         """A word, a pattern, a phrase or `*`."""
-        if found := self.match(WILDCARD):
+        if found := self.match(WILDCARD, b'w"'):
             return self.term(predicates.wildcard(self, found[2]), fields, verbatim=True)
-        if found := self.match(QUOTED):
+        if found := self.match(QUOTED, b"'\""):
             return self.phrase(found[0][1:-1], fields)
-        if found := self.match(FUZZY):
+        if found := self.match(FUZZY, b"%"):
             word = unescape(self.lookup(found[3]) if found[2] else found[3])
             if len(word) > limits.PATTERN_BYTES_MAX:
                 raise exceeded("bytes in a pattern", limits.PATTERN_BYTES_MAX)
@@ -188,7 +183,7 @@ class Parser(Scanner):
             text = escaped(self.lookup(found[3])) if found[2] else found[3]
             words = [self.term(pattern(found[1] + text + found[4], b"*"), fields)]
             if self.dialect == 1 and not (found[1] or found[4]):
-                while self.skip(SEPARATORS) and (found := self.match(PLAIN_WORD)):
+                while self.skip_separators() and (found := self.match(PLAIN_WORD)):
                     words.append(self.term(unescape(found[0]), fields))
             return intersection(words)
         if self.skip() == b"*":
@@ -204,6 +199,7 @@ class Parser(Scanner):
 
     def phrase(self, text: bytes, fields: Fields) -> nodes.Node:
         """The text between quotes."""
+        self.has_values |= text.startswith(b"$")
         if self.dialect > 1 and text.startswith(b"$") and text[1:] in self.params:
             return self.term(unescape(self.lookup(text[1:])), fields, verbatim=True)
         if not text:

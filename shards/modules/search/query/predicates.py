@@ -42,12 +42,12 @@ def wildcard(scanner: Scanner, quoted: bytes) -> bytes | nodes.Pattern:
 
 def tag(scanner: Scanner) -> bytes | nodes.Pattern:
     """One alternative between braces."""
-    if found := scanner.match(QUOTED_TAG):
+    if found := scanner.match(QUOTED_TAG, b"w*'\""):
         before, text, after = found[1], found[2][1:-1], found[3]
         if before == b"w":
             return wildcard(scanner, text + after)
         return pattern(before + escaped(text) + after, b"*")
-    if found := scanner.match(PARAMETER_TAG):
+    if found := scanner.match(PARAMETER_TAG, b"*$"):
         return pattern(found[1] + escaped(scanner.lookup(found[2])) + found[3], b"*")
     words = []
     while found := scanner.match(TAG_WORD):
@@ -73,12 +73,12 @@ def comparison(scanner: Scanner, field: bytes, operator: bytes) -> nodes.Node:
 
 def bracketed(scanner: Scanner, field: bytes) -> nodes.Node:
     """What follows `@field:[`, without the closing bracket."""
-    if scanner.match(VECTOR_RANGE):
+    if scanner.match(VECTOR_RANGE, b"vV"):
         scanner.needs_dialect_2("VECTOR_RANGE")
         distance = scanner.number()
         if distance < 0:
             raise scanner.error("the radius must not be negative")
-        return nodes.VectorRange(field, vector(scanner), {}, radius=distance)
+        return nodes.VectorRange(field, scanner.vector(), {}, radius=distance)
     if found := scanner.match(SHAPE_QUERY):
         raise CommandError(b"ERR the GEOSHAPE query %b is not supported" % found[0].upper())
     low_is_open, low = scanner.take(b"("), scanner.number()
@@ -106,13 +106,6 @@ def radius(field: bytes, longitude: float, latitude: float, size: float, unit: b
     return nodes.Radius(field, longitude, latitude, size * METRES[unit.lower()])
 
 
-def vector(scanner: Scanner) -> bytes:
-    """The query vector, which is always a parameter."""
-    if (blob := scanner.parameter()) is None:
-        raise scanner.error("expected a $parameter with the vector")
-    return blob
-
-
 def nearest(scanner: Scanner, condition: nodes.Node) -> nodes.Nearest:
     """What follows `=>[`."""
     scanner.needs_dialect_2("KNN")
@@ -125,7 +118,7 @@ def nearest(scanner: Scanner, condition: nodes.Node) -> nodes.Nearest:
         raise exceeded("neighbours", RESULTS_MAX)
     scanner.expect(b"@")
     field = scanner.word("a field name")
-    node = nodes.Nearest(field, vector(scanner), {}, count=int(count), filter=condition)
+    node = nodes.Nearest(field, scanner.vector(), {}, count=int(count), filter=condition)
     while not scanner.take(b"]"):
         name = scanner.word("an attribute or ']'").upper()
         name = b"YIELD_DISTANCE_AS" if name == b"AS" else name

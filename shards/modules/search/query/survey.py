@@ -1,7 +1,7 @@
-"""Decides in the worker whether an FT.SEARCH should collect the corpus statistics first.
+"""Decides in the worker whether an FT.SEARCH should take two rounds.
 
-Without them, a shard returns every match that could rank highest. The more terms a query has, the
-more of those there are: tens for one term, but thousands for a union of ten.
+Without the corpus statistics, a shard returns every match that could rank highest: tens for one
+term, but thousands for a union of ten. Without the others' sort values, it loads all earlier pages.
 """
 
 from __future__ import annotations
@@ -10,24 +10,25 @@ import re
 
 from protocol.errors import CommandError
 from shards.modules.search.query import nodes
-from shards.modules.search.query.options import SearchOptions
-from shards.modules.search.query.parser import parse
+from shards.modules.search.query.cache import search_options, syntax_tree
 
+SURVEYED_OFFSET_MIN = 100
 SURVEYED_TERMS_MIN = 4
 ALTERNATIVES = re.compile(rb"[|~]|[^\s(:]\*|\*[^\s)=]|w'")
 """Rules out most queries without parsing them."""
 
 
 def needs_survey(args: list[bytes]) -> bool:
-    """Whether the results are ranked by many terms, of which a match may lack some."""
-    query = args[2]
-    if not ALTERNATIVES.search(query):
-        return False
+    """Whether the page is deep, or is ranked by many terms, of which a match may lack some."""
     try:
-        options = SearchOptions.parse(args)
-        if options.sort_by is not None or not options.count:
+        options = search_options(args)
+        if not options.count:
             return False
-        return scored_terms(parse(query, options.params, options.dialect)) >= SURVEYED_TERMS_MIN
+        if options.offset >= SURVEYED_OFFSET_MIN:
+            return not isinstance(syntax_tree(args[2], options), nodes.Nearest)
+        if options.sort_by is not None or not ALTERNATIVES.search(args[2]):
+            return False
+        return scored_terms(syntax_tree(args[2], options)) >= SURVEYED_TERMS_MIN
     except CommandError:  # the shards report it
         return False
 

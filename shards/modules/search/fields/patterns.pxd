@@ -1,0 +1,95 @@
+"""Wildcard and fuzzy matching of one term. Both count UTF-8 characters, not bytes."""
+
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+
+cdef enum:                      # the elements of a pattern, besides literal bytes
+    ANY_CHARACTER = 256
+    ANY_BYTES = 257
+
+cdef struct Text:
+    const uint8_t *start
+    const uint8_t *end
+
+
+cdef inline bint is_continuation(uint8_t byte) noexcept:
+    return byte & 0xc0 == 0x80
+
+
+cdef inline uint32_t take_character(Text *text) noexcept:
+    """Consume a character, and return its bytes as a number. An invalid byte is a character."""
+    cdef uint32_t character = text.start[0]
+    cdef int at, size = 1
+    if 0xc2 <= character <= 0xf4:
+        size = 2 + (character >= 0xe0) + (character >= 0xf0)
+        for at in range(1, size):
+            if text.start + at == text.end or not is_continuation(text.start[at]):
+                character, size = text.start[0], 1
+                break
+            character = character << 8 | text.start[at]
+    text.start += size
+    return character
+
+
+cdef inline bint matches_pattern(const uint16_t *pattern, size_t size, Text text) noexcept:
+    """Only the latest asterisk is ever retried. O(pattern * text)"""
+    cdef size_t at = 0, after_star = 0
+    cdef const uint8_t *retry = NULL
+    while text.start < text.end:
+        if at < size and pattern[at] == text.start[0]:
+            text.start += 1
+        elif at < size and pattern[at] == ANY_BYTES:
+            after_star, retry = at + 1, text.start
+            if after_star == size:
+                return True
+        elif at < size and pattern[at] == ANY_CHARACTER and not is_continuation(text.start[0]):
+            text.start += 1
+            while text.start < text.end and is_continuation(text.start[0]):
+                text.start += 1
+        elif retry == NULL:
+            return False
+        else:
+            retry += 1
+            at, text.start = after_star, retry
+            continue
+        at += 1
+    while at < size and pattern[at] == ANY_BYTES:
+        at += 1
+    return at == size
+
+
+cdef inline bint within_distance(Text one, Text other, int limit) noexcept:
+    """Whether at most `limit` edits turn one text into the other. O(3^limit * length)"""
+    cdef Text rest = one, other_rest = other
+    while one.start < one.end and other.start < other.end:
+        if take_character(&rest) != take_character(&other_rest):
+            return limit > 0 and (within_distance(rest, other_rest, limit - 1)
+                                  or within_distance(rest, other, limit - 1)
+                                  or within_distance(one, other_rest, limit - 1))
+        one, other = rest, other_rest
+    rest = one if one.start < one.end else other
+    while limit and rest.start < rest.end:
+        take_character(&rest)
+        limit -= 1
+    return rest.start == rest.end
+
+
+cdef inline uint64_t signature_of(Text text) noexcept:
+    """Two 32-bit Bloom filters: of the characters, and above it, of the adjacent pairs."""
+    cdef uint64_t signature = 0
+    cdef uint32_t pair, character, previous = 0
+    while text.start < text.end:
+        character = take_character(&text)
+        pair = (previous * 0x01000193U + character) * 0x9e3779b1U
+        signature |= 1ULL << (character & 31) | 1ULL << (32 + (pair >> 27))
+        previous = character
+    return signature
+
+
+cdef inline bint may_lose(uint64_t bits, int edits) noexcept:
+    """Whether so many edits can clear these bits. Each removes one character and two pairs."""
+    cdef uint32_t characters = <uint32_t>bits, pairs = bits >> 32
+    for _ in range(edits):
+        characters &= characters - 1U
+        pairs &= pairs - 1U
+        pairs &= pairs - 1U
+    return characters | pairs == 0

@@ -1,0 +1,20 @@
+from shards.modules.search.fields.vocabulary import Vocabulary
+from shards.modules.search.index.index import Index
+from shards.modules.search.query.limits import Deadline
+from shards.modules.search.query.options import QueryOptions
+from shards.modules.search.schema.definition import Field
+
+class Match:
+    """An evaluated clause."""
+
+    def terms(self) -> list[Match]: ...
+    def all_words(self) -> dict[Vocabulary, list[int]]: ...
+
+class Evaluator:
+    """Evaluates one query."""
+
+    index: Index
+    text_fields: list[Vocabulary]
+
+    def __init__(self, index: Index, options: QueryOptions, deadline: Deadline) -> None: ...
+    def declared(self, name: bytes, kind: str | None = None) -> Field: ...

@@ -1,0 +1,31 @@
+from array import array
+from collections.abc import Iterable
+
+from pyroaring import BitMap
+
+from shards.modules.search.index.access import View
+from shards.modules.search.query.evaluate import Evaluator, Match
+from shards.modules.search.query.limits import Deadline
+from shards.modules.search.query.options import QueryOptions
+from shards.modules.search.query.relevance import Relevance
+from shards.modules.search.query.scoring import Features, Statistics
+
+class Matches:
+    """The documents of this shard that match a query."""
+
+    ids: BitMap
+    """Must not be changed. With KNN, these are the shard's k nearest by (distance, key)."""
+    distances: dict[bytes, dict[int, float]]
+    """By yielded name and id."""
+    knn: tuple[int, bytes] | None
+    """k, and the name of the distance. The merge must cut to k again."""
+    deadline: Deadline
+    evaluator: Evaluator
+    root: Match
+
+    def __init__(self, view: View, query: bytes, options: QueryOptions) -> None: ...
+    @property
+    def relevance(self) -> Relevance: ...
+    def statistics(self) -> Statistics: ...
+    def features(self, ids: BitMap) -> dict[int, Features]: ...
+    def scores(self, ids: BitMap, statistics: Iterable[Statistics]) -> array[float]: ...

@@ -1,0 +1,189 @@
+"""One shard's part of FT.SEARCH: its total, and the matches that could be on the requested page."""
+
+from copy import copy
+from itertools import islice
+from marshal import dumps
+
+from pyroaring import BitMap
+
+from protocol.errors import CommandError
+from shards.modules.search.fields.ordering import (
+    first_by_field, first_by_values, leaders, page_keys,
+)
+from shards.modules.search.query.cache import search_options
+from shards.modules.search.query.content import all_fields, distance_text, field_text, field_value
+from shards.modules.search.query.excerpts import Excerpts
+from shards.modules.search.query.limits import RESULT_BYTES_MAX, exceeded
+from shards.modules.search.query.run import Matches
+from shards.modules.search.query.scanner import shown
+from shards.modules.search.query.scoring import Scorer
+
+cimport cython
+from libc.stdint cimport int64_t
+
+from protocol.buffer cimport Buffer, buffer_free
+from protocol.reply cimport insert_header, reply_bulk, reply_null
+from shards.modules.search.query.merge cimport Page
+
+
+def survey(view, list args not None):
+    """Like `Search.survey`, but it finds the matches only if it needs them."""
+    options = search_options(args)
+    if options.sort_by is not None:
+        return Search(view, args, 2).survey()
+    options = copy(options)
+    options.in_keys = []
+    return Matches(view, args[2], options).statistics()
+
+
+@cython.final
+cdef class Search:
+    """Runs one FT.SEARCH on a shard."""
+
+    cdef object view
+    cdef object options
+    cdef object found
+    cdef object check           # raises at the deadline
+    cdef dict distances
+    cdef bytes sort_by
+    cdef object sort_field      # its index, if that has the values
+    cdef object excerpts
+    cdef Page page
+    cdef Buffer content         # of the current document
+    cdef size_t room            # for the content of this and all later documents
+
+    def __cinit__(self, view, list args not None, int resp):
+        self.view = view
+        self.options = options = search_options(args)
+        self.found = found = Matches(view, args[2], options)
+        self.check, self.distances = found.deadline.check, found.distances
+        self.sort_by = options.sort_by
+        self.room = RESULT_BYTES_MAX
+        cdef int64_t start = options.offset, count = options.count
+        self.page = Page(
+            start=start, end=start + count if count else 0,
+            neighbours=found.knn[0] if found.knn else -1, tanh_factor=options.tanh_factor,
+            resp=resp, by_value=self.sort_by is not None, descending=options.descending,
+            by_score=self.sort_by is None and (found.knn is None or len(found.root.terms()) > 0),
+            with_content=not options.no_content, with_scores=options.with_scores,
+            with_payloads=options.with_payloads, with_sort_keys=options.with_sort_keys)
+        if self.page.by_value and self.sort_by not in self.distances:
+            declared = view.index.definition.field(self.sort_by)
+            if declared is None or declared.type == "VECTOR":
+                raise CommandError(b"Property `%b` not loaded nor in schema" % shown(self.sort_by))
+            if declared.type == "NUMERIC" or (declared.sortable and declared.type != "GEO"):
+                self.sort_field = view.index.fields[self.sort_by]
+        if options.highlight or options.summarize:
+            self.excerpts = Excerpts(found, options)
+
+    def __dealloc__(self):
+        buffer_free(&self.content)
+
+    def survey(self):
+        """What lets the shards return fewer rows: statistics, the first sort values, or None."""
+        if self.page.end == 0 or self.found.knn:
+            return None
+        if self.page.by_score:
+            return self.found.statistics()
+        if self.sort_field is None or self.page.start == 0:
+            return None
+        return leaders(self.sort_field, self.view.index.keys, self.found.ids, self.page.end,
+                       self.page.descending)
+
+    def part(self, list surveys=None):
+        """The input of the merge. It is smaller given the `surveys` of all shards."""
+        found, keys = self.found, self.view.index.keys
+        cdef list rows = []
+        cdef dict features = {}, distances = self.distances[found.knn[1]] if found.knn else {}
+        statistics = None
+        if self.page.end:
+            ids = self.candidates(surveys if surveys and surveys[0] is not None else None)
+            if self.page.by_score or self.page.with_scores:
+                features, statistics = found.features(ids), found.statistics()
+            for doc_id in ids:
+                self.check()
+                rows.append((
+                    <double>distances.get(doc_id, 0.0), keys[doc_id], self.sort_value(doc_id),
+                    features.get(doc_id), self.load(doc_id) if self.page.with_content else b""))
+        self.check()
+        header = (<char *>&self.page)[:sizeof(Page)]
+        # Version 2 does not search for repeated objects.
+        return dumps((header, self.options.scorer, len(found.ids), statistics, rows), 2)
+
+    cdef sort_value(self, doc_id):
+        if not self.page.by_value:
+            return None
+        if self.sort_field is not None:
+            value = self.sort_field.sort_value(doc_id)
+        elif self.sort_by in self.distances:
+            value = self.distances[self.sort_by].get(doc_id)
+        else:
+            value = next(iter(field_value(self.view, doc_id, self.sort_by)), None)
+        return value if value is None or type(value) is bytes else float(value)
+
+    cdef candidates(self, list surveys):
+        found, index, count = self.found, self.view.index, self.page.end
+        if found.knn:
+            if self.page.by_score or self.page.by_value and (
+                    self.sort_by != found.knn[1] or self.page.descending):
+                return found.ids    # the merge needs all k to know which are the nearest overall
+            return BitMap(islice(self.distances[found.knn[1]], count))
+        if surveys and self.page.by_value:
+            keys = page_keys(surveys, self.page.start, count, self.page.descending)
+            self.page.start = 0     # the shards return exactly the page
+            return BitMap([index.ids[key] for key in keys if key in index.ids]) & found.ids
+        if len(found.ids) <= count:
+            return found.ids
+        if self.page.by_score:
+            scorer = Scorer(self.options.scorer, surveys) if surveys else None
+            return found.relevance.contenders(found.ids, count, scorer)
+        if self.sort_field is not None:
+            return BitMap(first_by_field(
+                self.sort_field, index.keys, found.ids, count, self.page.descending))
+        values = [self.sort_value(doc_id) for doc_id in found.deadline.checked(found.ids)]
+        return BitMap(first_by_values(values, index.keys, found.ids, count, self.page.descending))
+
+    cdef bytes load(self, doc_id):
+        """A document's returned fields, as a RESP map."""
+        cdef dict fields, distances = {name: distance_text(by_id[doc_id])
+                                       for name, by_id in self.distances.items() if doc_id in by_id}
+        cdef size_t count = 0
+        returned, dialect = self.options.returned, self.options.dialect
+        self.content.used = 0
+        if returned is None:
+            fields = all_fields(self.view, doc_id, dialect)
+            if self.page.by_value:
+                for value in field_text(self.view, doc_id, self.sort_by, dialect):
+                    fields = {self.sort_by: value} | fields
+            if distances:           # they come first, and hide fields of the same name
+                fields = distances | fields | distances
+            for name, value in fields.items():
+                self.write_field(name, name, value)
+            return self.as_map(len(fields))
+        if self.sort_by in returned:    # as in Redis, it comes first
+            returned = {self.sort_by: None} | returned
+        for name, source in returned.items():
+            for value in ([distances[source]] if source in distances
+                          else field_text(self.view, doc_id, source, dialect)):
+                self.write_field(name, source, value)
+                count += 1
+        return self.as_map(count)
+
+    cdef int write_field(self, bytes name, bytes source, bytes value) except -1:
+        reply_bulk(&self.content, name, len(name))
+        if value and self.excerpts is not None:
+            value = self.excerpts.rewrite(source, value)
+        if value is None:
+            reply_null(&self.content, self.page.resp)
+        else:
+            reply_bulk(&self.content, value, len(value))
+        if self.content.used > self.room:
+            raise exceeded("bytes in a result", RESULT_BYTES_MAX)
+        return 0
+
+    cdef bytes as_map(self, size_t count):
+        self.room -= self.content.used
+        insert_header(&self.content, 0, count if self.page.resp == 3 else 2 * count)
+        if self.page.resp == 3:
+            self.content.data[0] = b"%"
+        return self.content.data[:self.content.used]

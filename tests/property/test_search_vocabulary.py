@@ -1,0 +1,118 @@
+"""The native inverted index against dictionaries, under random writes."""
+
+import random
+import re
+from collections import defaultdict
+
+import pytest
+from pyroaring import BitMap
+
+from shards.modules.search.fields.vocabulary import Vocabulary
+from shards.modules.search.fields.words import stem
+from shards.modules.search.schema.definition import Field
+
+NO_LIMIT = 1 << 30
+
+
+def create(kind="TEXT", counts_repeats=True):
+    return Vocabulary(Field(b"f", b"f", kind), frozenset([b"the"]), counts_repeats)
+
+
+def random_word(rng):
+    """Around the length that is stored inline, with long characters and invalid UTF-8."""
+    letters = [b"a", b"a", b"b", b"\0", b"\xff", b"\xe2", *map(str.encode, "é€😀")]
+    return b"".join(rng.choices(letters, k=rng.randrange(7)))
+
+
+def characters(word):
+    return word.decode(errors="surrogateescape")
+
+
+def edit_distance(word, other):
+    row = list(range(len(other) + 1))
+    for letter in word:
+        before, row = row, [row[0] + 1]
+        for at, theirs in enumerate(other):
+            row.append(min(row[at] + 1, before[at + 1] + 1, before[at] + (letter != theirs)))
+    return row[-1]
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_postings_and_stems_match_the_model(seed):
+    """Frequent words split their blocks, get a bitmap, and lose both again."""
+    rng, vocabulary, model = random.Random(seed), create(counts_repeats=bool(seed)), {}
+    common = [b"running", b"runs", b"run", b"the", b"kinder"]
+    for chance in (0.95, 0.2, 0.6, 0):
+        for doc_id in rng.sample(range(1400), 1400):
+            if model.pop(doc_id, None):
+                vocabulary.remove(doc_id)
+            if rng.random() < chance:
+                repeats = 1 if doc_id % 100 else rng.randrange(254, 257)
+                values = [[b"often"] * repeats, [], [random_word(rng), *rng.choices(common, k=2)]]
+                model[doc_id] = values[: rng.randint(1, 5)], "english" if doc_id % 9 else "german"
+                vocabulary.add(doc_id, *model[doc_id])
+        vocabulary.check()
+        by_word, by_stem = defaultdict(BitMap), defaultdict(BitMap)
+        for doc_id, (values, language) in model.items():
+            for word in set().union(*values) - {b"the"}:
+                by_word[word].add(doc_id)
+                if (root := stem(word, language)) != word:
+                    by_stem[root].add(doc_id)
+        among = BitMap(rng.sample(range(1500), 300))
+        assert set(vocabulary.texts()) == set(by_word)
+        assert set(vocabulary.texts(among)) == {word for word in by_word if by_word[word] & among}
+        for word, ids in by_word.items():
+            assert vocabulary.documents(vocabulary.exact(word)) == ids
+        for root in b"run", b"kind":
+            found = vocabulary.documents(vocabulary.inflections(root), among)
+            assert found == by_stem[root] & among
+    assert len(vocabulary) == 0
+
+
+@pytest.fixture(scope="module")
+def thinned():
+    """A vocabulary with free numbers and merged pages, and its non-empty words."""
+    rng, vocabulary = random.Random(0), create()
+    words = [random_word(rng) for _ in range(1500)]
+    for doc_id, word in enumerate(words):
+        vocabulary.add(doc_id, [[word]], "english")
+    for doc_id in range(400, len(words)):
+        vocabulary.remove(doc_id)
+    vocabulary.check()
+    return vocabulary, sorted(set(words[:400]) - {b""})
+
+
+def test_fuzzy_matches_are_those_of_the_textbook_distance(thinned):
+    rng, (vocabulary, words) = random.Random(1), thinned
+    for word in (random_word(rng) for _ in range(30)):
+        distances = {other: edit_distance(characters(word), characters(other)) for other in words}
+        for limit in 1, 2, 3:
+            found = vocabulary.similar(word, limit, NO_LIMIT, lambda: None)
+            expected = [other for other in words if distances[other] <= limit]
+            assert sorted(map(vocabulary.text, found)) == expected
+            assert vocabulary.similar(word, limit, 2, lambda: None) == found[:2]
+
+
+def test_pattern_matches_are_those_of_a_regular_expression(thinned):
+    rng, (vocabulary, words) = random.Random(2), thinned
+    for _ in range(200):
+        pieces = b"a", b"b", b"\xff", "€".encode(), b"*", b"*", b"?"
+        pattern = b"".join(rng.choices(pieces, k=rng.randint(1, 5)))
+        regex = re.compile(characters(pattern).replace("?", ".").replace("*", ".*"))
+        segments = [segment.split(b"?") for segment in pattern.split(b"*")]
+        expected = [word for word in words if regex.fullmatch(characters(word))]
+        for limit in 2, NO_LIMIT:
+            found = vocabulary.matching(segments, limit, lambda: None)
+            assert list(map(vocabulary.text, found)) == expected[:limit], pattern
+
+
+def test_a_large_vocabulary_is_scanned_and_freed_in_steps():
+    vocabulary, checks = create("TAG"), []
+    for doc_id in range(700):
+        vocabulary.add(doc_id, [[b"%012d" % (100 * doc_id + at) for at in range(100)]])
+    vocabulary.remove(699)  # its numbers need three bytes
+    found = vocabulary.matching([[b""], [b""]], NO_LIMIT, lambda: checks.append(None))
+    assert len(found) == len(vocabulary) == 69_900
+    assert len(checks) > 10
+    assert vocabulary.documents(found) == BitMap(range(699))
+    assert sum(iter(vocabulary.dispose_step, False)) > 100
