@@ -114,6 +114,16 @@ cdef class Scripts:
         self.evicted += 1
         return self.interpreter.forget(oldest.function)
 
+    def export(self, int64_t bytes_max):
+        """Up to `bytes_max` of (text, is evictable), starting with those of SCRIPT LOAD."""
+        found = []
+        for script in sorted(self.by_digest.values(), key=self.evictable.__contains__):
+            bytes_max -= len(script.text) + DIGEST_BYTES
+            if bytes_max < 0:
+                break
+            found.append((script.text, script in self.evictable))
+        return found
+
     def text_of(self, bytes digest not None):
         """The text of a known script, by its digest in any case; else None."""
         cdef Script script = self.by_digest.get(digest.lower())

@@ -317,7 +317,7 @@ async def _run_until(
         with contextlib.suppress(MoveError):  # the first slot move retries
             await admin.moves.ownership.keep_map()  # for the AOF that is about to be created
     supervisor.plan.directory.set_loading(config["port"])
-    starting = asyncio.ensure_future(supervisor.start())
+    starting = asyncio.ensure_future(supervisor.start(admin.upgrade.resumption()))
     stopping = asyncio.ensure_future(shutdown.begun.wait())
     await asyncio.wait(
         [starting, stopping], timeout=LONG_START_SECONDS, return_when=asyncio.FIRST_COMPLETED

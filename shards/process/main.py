@@ -359,6 +359,12 @@ class ShardProcess:
                 return self.surveying.answer(slots=message["slots"])
             case "libraries":
                 return current_definitions(self.runner.context)
+            case "cached-scripts":
+                return self.runner.context.scripts.scripts.export(message["bytes"])
+            case "cache-scripts":
+                for text, is_evictable in message["scripts"]:
+                    self.runner.context.scripts.scripts.add(text, is_evictable)
+                return True
             case "purge":
                 trim_memory()
             case operation if operation in slowlog.OPERATIONS:

@@ -6,7 +6,9 @@ Both run the same program here: what counts is that everything of the old one en
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -165,7 +167,11 @@ def test_the_old_version_goes_on_when_the_new_one_cannot_load(start, extra) -> N
     if extra:  # the server stores its initial map just after the start
         until((server.directory / "shards.slots").exists)
     (server.directory / "shards.slots").write_text("nonsense\n")
+    with server.client() as client:
+        digest = client.call("SCRIPT", "LOAD", "return 7").split()[1]
     found = upgrade(server, code=1)
+    with server.client() as client:
+        assert client.call("EVALSHA", digest, 0) == b":7\r\n"
     assert found["pid"] == server.pid
     assert "exited before it was ready" in found["error"]
     check(server)
@@ -186,3 +192,27 @@ def test_a_server_can_be_ended_while_the_new_one_loads(start) -> None:
     server.process.send_signal(signal.SIGTERM)
     assert server.process.wait(PATIENCE_SECONDS) == 0
     assert processes.wait_gone(server.pids(), PATIENCE_SECONDS) == []
+
+
+def test_clients_wait_for_a_long_load_and_find_their_scripts(start) -> None:
+    server = start("--key-load-delay", "3000")
+    fill(server)
+    with server.client() as client:
+        client.call("SCRIPT", "LOAD", "return 1")
+        client.call("EVAL", "return 2", 1, "a")
+        client.call("SHUTDOWN", "UPGRADE", 0)
+    until(lambda: server.log(1000).count("Server initialized") == 2)
+    with server.client(timeout=PATIENCE_SECONDS) as client:
+        assert client.call("DBSIZE") == b":%d\r\n" % KEYS
+        for number in (1, 2):
+            digest = hashlib.sha1(b"return %d" % number).hexdigest()
+            for key in "ab":
+                assert client.call("EVALSHA", digest, 1, key) == b":%d\r\n" % number
+
+
+@pytest.mark.skipif(not shutil.which("tini"), reason="tini is not installed")
+def test_an_upgrade_is_refused_under_tini(start, monkeypatch) -> None:
+    monkeypatch.setenv("SHARDIS_TEST_WRAPPER", "tini -s --")
+    with start(shards=1, workers=1).client() as client:
+        assert b"can't upgrade under tini" in client.call("SHARDIS", "UPGRADE", 0)
+        assert client.call("PING") == b"+PONG\r\n"

@@ -9,7 +9,8 @@ pair that the new process has inherited:
     old  {"state": true}                with a memory file that holds its RuntimeState
     new  {"error"}                      it can't take over, and exits; or else:
     new  {"pid", "version", "data"}     its configuration is good, and it has imported everything
-    old  {"since": monotonic time}      nobody is served since then; all data are on disk
+    old  {"since": monotonic time}      nobody is served since then; all data are on disk;
+                                        with a memory file of the cached scripts, after 0.2.0
     new  {"serves": true}
     old  {"relieved": true}             the supervisor knows the new process, and the old one ends
 
@@ -65,6 +66,7 @@ class Predecessor:
         self._channel = channel
         self.sockets: list[Listener] = []
         self.since = 0.0
+        self.scripts = None if channel is None else b""
         self.pause_seconds = 0.0  # for so long nobody was served; 0: there was no predecessor
         self._has_state = False
         while channel is not None:
@@ -124,7 +126,11 @@ class Predecessor:
         data = {name: config.show(name) for name in DATA}
         with contextlib.suppress(OSError):
             self._channel.send(pack(pid=os.getpid(), version=SHARDIS_VERSION, data=data))
-        answer = unpack(self._channel.recv(PACKET_BYTES_MAX))
+        packet, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
+        for descriptor in descriptors:
+            with open(descriptor, "rb") as file:
+                self.scripts = file.read(STATE_BYTES_MAX)
+        answer = unpack(packet)
         if "since" not in answer:
             logger.warning("The running server aborted the upgrade")
             raise ListenError("none")

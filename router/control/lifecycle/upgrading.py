@@ -20,7 +20,8 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
@@ -36,6 +37,7 @@ from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.runtime_state import RuntimeState
+from router.control.lifecycle.script_cache import collect_scripts, restore_scripts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.succession import (
     DATA,
@@ -49,6 +51,7 @@ from router.control.lifecycle.succession import (
     pack,
     unpack,
 )
+from router.control.process.container import waiting_init
 from router.control.process.supervision import Supervision
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.members import Members
@@ -90,13 +93,13 @@ class Successor:
             self.pid = message["pid"]
         return message
 
-    def send_state(self, state: RuntimeState) -> None:
-        """Pass it in a memory file: it holds passwords, and may not fit in a packet."""
+    def send_file(self, content: bytes, **message: Any) -> None:
+        """Attach a memory file: the content may hold passwords, and not fit in a packet."""
         with open(memory_file("runtime-state"), "wb") as file:
-            file.write(state.encode())
+            file.write(content)
             file.flush()
             file.seek(0)
-            socket.send_fds(self._channel, [pack(state=True)], [file.fileno()])
+            socket.send_fds(self._channel, [pack(**message)], [file.fileno()])
 
     def tell(self, **message: Any) -> None:
         with contextlib.suppress(OSError):  # it has gone, which `hear` says
@@ -162,6 +165,7 @@ class Upgrade:
         self._successor: Successor | None = None
         self._task: asyncio.Task[None] | None = None
         self._since = 0.0
+        self._scripts = predecessor.scripts  # None unless the next start ends an upgrade
         self.state = "none"  # "preparing", "ending", "failed"
         self.error = ""
 
@@ -176,6 +180,11 @@ class Upgrade:
             "pause_ms": round(pause * 1000, 1),
         }
 
+    def resumption(self) -> Callable[[], Awaitable[None]] | None:
+        """What the start after an upgrade or its rollback must do before it serves clients."""
+        scripts, self._scripts, self.predecessor.scripts = self._scripts, None, None
+        return None if scripts is None else partial(restore_scripts, self._supervisor, scripts)
+
     def begin(self, grace_seconds: float) -> None:
         """Start it; `figures` tell how it goes. Raises UpgradeError."""
         if self.state in ("preparing", "ending"):
@@ -185,6 +194,11 @@ class Upgrade:
         if os.getpid() == 1:
             raise UpgradeError(
                 "can't upgrade a server running as PID 1; start a new container instead"
+            )
+        if init := waiting_init():
+            raise UpgradeError(
+                f"can't upgrade under {init}, which would exit with the old process; start a new "
+                "container instead"
             )
         if "-" in sys.argv:
             raise UpgradeError("can't upgrade a server that read its configuration from stdin")
@@ -207,6 +221,7 @@ class Upgrade:
                 await self._shutdown.continuity.wait_for_replicas(
                     REPLICAS_SECONDS_MAX, asyncio.Event()
                 )
+                scripts = await collect_scripts(self._supervisor)
                 await self._save()
         except Exception as error:
             self._shutdown.continuity.cancel()
@@ -216,7 +231,7 @@ class Upgrade:
                 logger.exception("The upgrade failed")
             self._fail(str(error) or "internal error, see the log")
             return
-        self._successor = successor
+        self._successor, self._scripts = successor, scripts
         self._shutdown.begun.set()
 
     def _settings(self) -> object:
@@ -240,7 +255,7 @@ class Upgrade:
             async with asyncio.timeout(PREPARE_SECONDS_MAX):
                 message = await successor.hear()
                 if "wants_state" in message:
-                    successor.send_state(state)
+                    successor.send_file(state.encode(), state=True)
                     message = await successor.hear()
                 elif "pid" in message and state != RuntimeState():
                     raise UpgradeError(
@@ -309,7 +324,10 @@ class Upgrade:
         if self._members.file is not None:
             self._members.file.close()
         self._rewriter.place.let_go()
-        successor.tell(since=self._since)
+        try:
+            successor.send_file(self._scripts or b"", since=self._since)
+        except OSError:  # the upgrade can do without the scripts
+            successor.tell(since=self._since)
         serves = asyncio.ensure_future(successor.hear())
         told_to_end = asyncio.ensure_future(self._shutdown.begun.wait())
         await asyncio.wait([serves, told_to_end], return_when=asyncio.FIRST_COMPLETED)

@@ -103,15 +103,22 @@ class Supervisor:
 
     # Life
 
-    async def start(self) -> None:
-        """Fork everything and wait until it serves. Raises StartError (after killing all)."""
+    async def start(self, before_clients: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Fork everything and wait until it serves. Raises StartError (after killing all).
+
+        With `before_clients`, connections wait for the load and that step, and get no LOADING.
+        """
         gc.collect()
         gc.freeze()  # what was imported is shared with the children and never looked at again
         self.plan.accept_board.expect(len(self.workers))
         try:
             # Shards first: a worker that accepts a client can serve it, or say what is being done.
             await self._begin_all(self.shards)
-            await self._short_load()
+            if before_clients is None:
+                await self._short_load()
+            else:
+                await self._load()
+                await before_clients()
             self.had_long_load = self._is_long_load = self.is_loading
             await self._begin_all(self.coordinators)
             await self._load()

@@ -1,0 +1,38 @@
+"""Carry the cached Lua scripts through an upgrade. No data file holds them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgpack
+
+from router.common.log import logger
+from router.control.supervisor.supervisor import Supervisor
+
+SCRIPT_BYTES_MAX: Final = 48 << 20
+"""Of all scripts together, so that they fit in one control message."""
+SCRIPT_OVERHEAD_BYTES: Final = 8
+ASK_SECONDS_MAX: Final = 30.0
+
+
+async def collect_scripts(supervisor: Supervisor) -> bytes:
+    """The scripts of all shards, encoded for `restore_scripts`."""
+    request = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
+    evictable: dict[bytes, bool] = {}
+    for answer in await supervisor.ask(supervisor.shards, request, ASK_SECONDS_MAX):
+        for text, is_evictable in answer or ():
+            evictable[text] = is_evictable and evictable.get(text, True)
+    kept, room = [], SCRIPT_BYTES_MAX
+    for text in sorted(evictable, key=evictable.__getitem__):
+        room -= len(text) + SCRIPT_OVERHEAD_BYTES
+        if room < 0:
+            break
+        kept.append((text, evictable[text]))
+    return bytes(msgpack.packb(kept))
+
+
+async def restore_scripts(supervisor: Supervisor, encoded: bytes) -> None:
+    if encoded and (scripts := msgpack.unpackb(encoded)):
+        request = {"op": "cache-scripts", "scripts": scripts}
+        if not all(await supervisor.ask(supervisor.shards, request, ASK_SECONDS_MAX)):
+            logger.warning("Some cached scripts were not restored; clients will get NOSCRIPT")
