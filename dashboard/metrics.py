@@ -165,7 +165,9 @@ OF_SHARDS: Final = (
     ("evicted_keys_total", "evicted", "Keys evicted because of maxmemory."),
 )
 """Names after `shardis_shard_`, and the fields in INFO."""
-LIMITS: Final = ("client-output-buffer-limit", "io-threads")
+LIMITS: Final = ("client-output-buffer-limit", "io-threads", "databases")
+EMPTY_DATABASES_MAX: Final = 16
+"""Later databases have no series while they are empty."""
 """Directives that are asked for."""
 CLUSTER_COUNTERS: Final = {
     "cluster_stats_messages_sent": "cluster_messages_sent_total",
@@ -236,6 +238,11 @@ class Scrape(Collector):
         yield from replication_metrics(
             look.status.replication, look.info.get("slave_read_only", "")
         )
+        yield gauge(
+            "shardis_lost_replicas",
+            "Replicas that have disconnected, and have neither returned nor been replaced.",
+            len(look.info.get("lost_replicas", "").split()),
+        )
         yield from self._databases()
         yield from self._commands()
         yield self._command_durations()
@@ -301,6 +308,11 @@ class Scrape(Collector):
                 fields["avg_ttl"] /= 1000
                 for field, family in families.items():
                     family.add_metric([name], fields[field])
+        count = 1 if self._extras.cluster else int(self._extras.limits.get("databases", 1))
+        for number in range(min(count, EMPTY_DATABASES_MAX)):
+            if f"db{number}" not in self._look.info:
+                for field in ("keys", "expires"):
+                    families[field].add_metric([f"db{number}"], 0)
         yield from families.values()
 
     def _commands(self) -> Iterator[Metric]:

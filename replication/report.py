@@ -29,6 +29,8 @@ class RoleState(NamedTuple):
     has_replicator: bool
     replicator: int  # its epoch; 0 unless it is ready
     is_replicator_stuck: bool
+    lost_replicas: str  # their addresses
+    serves_stale_data: bool
     status: Status  # the last that it has reported
 
     def encode(self) -> list[Any]:
@@ -91,6 +93,10 @@ def replication_fields(state: RoleState, status: Status, health: Health) -> Fiel
         ("repl_backlog_first_byte_offset", first_byte),
         ("repl_backlog_histlen", status.backlog_bytes),
     ]
+    if state.lost_replicas:
+        fields.append(("lost_replicas", _one_line(state.lost_replicas)))
+    if state.primary and status.link.state != "connected" and not state.serves_stale_data:
+        fields.append(("refuses_stale_reads", 1))
     if state.damage:
         fields += [("damaged", 1), ("damaged_reason", state.damage)]
     return fields + _health_fields(health, status)

@@ -223,6 +223,11 @@ def replicas(facts: Facts) -> Iterator[Finding]:
             f"Writes fail with NOREPLICAS: {good} of {needed} required replicas are up to date.",
             "Bring the replicas back, or lower min-replicas-to-write.",
         )
+    for lost in facts.info.get("lost_replicas", "").split():
+        yield risk(
+            f"Replica {lost} has disconnected and is not back online.",
+            "Restart or replace it. If you removed it on purpose, run CONFIG RESETSTAT.",
+        )
     for one in replication.replicas:
         behind, silent = one.lag_bytes or 0, one.lag_seconds or 0
         if one.state != "online":

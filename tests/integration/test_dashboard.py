@@ -535,3 +535,30 @@ def test_it_has_the_server_s_certificate(own_server: Start) -> None:
     answer = browser.request("/")
     assert answer.status == 200
     assert "secure" in answer.headers["set-cookie"].lower()
+
+
+def test_a_lost_replica_and_a_lost_primary_are_reported(own_server: Start, oracle) -> None:
+    port = free_port()
+    server = own_server(extra=("--dashboard-port", str(port), "--repl-diskless-sync-delay", "0"))
+    browser = Browser(port).wait()
+
+    def has_metric(line: bytes) -> bool:
+        return line in browser.request("/metrics").body.splitlines()
+
+    assert has_metric(b'redis_db_keys{db="db0"} 0.0')
+    with server.client() as client, oracle.client() as replica:
+        for _ in range(2):
+            replica.call("REPLICAOF", "127.0.0.1", server.port)
+            until(lambda: b"state=online" in client.call("INFO"))
+            until(lambda: has_metric(b"shardis_lost_replicas 0.0"))
+            replica.call("REPLICAOF", "NO", "ONE")
+            until(lambda: has_metric(b"shardis_lost_replicas 1.0"))
+        assert b"lost_replicas:127.0.0.1:%d\r\n" % oracle.port in client.call("INFO")
+        client.call("CONFIG", "RESETSTAT")
+        assert has_metric(b"shardis_lost_replicas 0.0")
+
+        client.call("REPLICAOF", "127.0.0.1", free_port())
+        for serves, status in (("no", 503), ("yes", 200)):
+            client.call("CONFIG", "SET", "replica-serve-stale-data", serves)
+            assert client.call("GET", "a").startswith(b"-MASTERDOWN") == (status == 503)
+            until(lambda status=status: browser.request("/healthz").status == status)

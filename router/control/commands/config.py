@@ -89,6 +89,7 @@ async def config_set(admin: Admin, caller: Caller, args: list[bytes], reply: Rep
 async def config_resetstat(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Begin to count calls, errors and hits anew."""
     admin.reset_stats()
+    admin.replication.lost_replicas.addresses.clear()
     await admin.broadcast({"op": "resetstat"})
     reply.ok()
 

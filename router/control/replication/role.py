@@ -28,6 +28,7 @@ from router.config import Config
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals, Restrictions
 from router.control.replication.handle import ReplicatorHandle
+from router.control.replication.lost_replicas import LostReplicas
 from router.control.replication.markers import Damage, Replicated
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
@@ -71,6 +72,7 @@ class Replication:
         self._has_complete_aof = has_complete_aof
         self.replicator = ReplicatorHandle(supervisor, self._status_changed)
         self.damage = Damage(config)
+        self.lost_replicas = LostReplicas()
         host, _, port = config["replicaof"].rpartition(" ")
         self.primary: Address | None = (host, int(port)) if port else None
         self.on_role: Callable[[bool], None] = lambda is_replica: None
@@ -141,6 +143,8 @@ class Replication:
             has_replicator=child is not None,
             replicator=child.epoch if child is not None and child.ready else 0,
             is_replicator_stuck=child is not None and child.is_stuck,
+            lost_replicas=" ".join(self.lost_replicas.addresses),
+            serves_stale_data=bool(config["replica-serve-stale-data"]),
             status=self.replicator.status,
         )
 
@@ -399,6 +403,10 @@ class Replication:
         status = self.replicator.status
         self._has_served |= any(replica.acknowledges for replica in status.replicas)
         self.is_blank &= not self.is_link_up
+        if self.primary is None:
+            self.lost_replicas.observe(status.replicas)
+        else:
+            self.lost_replicas.clear()
         if self.primary is None or status.link.state == "connected":
             self._link_has_stopped = False
         elif status.link.stopped:

@@ -55,6 +55,7 @@ def test_status(fields: str, shown: str, capsys: pytest.CaptureFixture[str]) -> 
         (primary(7, lag=30), {}, False, "30s ago"),
         (primary(7), {"save": ""}, False, "empties its replicas"),
         ("min_slaves_good_slaves:1", {"min_replicas_to_write": "2"}, True, "1 of 2"),
+        ("lost_replicas:h:7", {}, False, "h:7 has disconnected"),
         ("damaged:1 damaged_reason:shard-1", {}, True, "shard-1"),
         ("stuck:1 stuck_reason:shard-1", {}, True, "PING and writes: shard-1"),
         ("stalled_seconds:7 stalled_reason:why", {}, True, "not advanced for 7s: why"),

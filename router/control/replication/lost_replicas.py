@@ -1,0 +1,31 @@
+"""The replicas that were online and have neither returned nor been replaced."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from replication.status import ReplicaStatus
+
+LOST_MAX: Final = 16
+
+
+class LostReplicas:
+    def __init__(self) -> None:
+        self.addresses: list[str] = []  # oldest first
+        self._online: set[str] = set()
+
+    def observe(self, replicas: Sequence[ReplicaStatus]) -> None:
+        """A new address replaces the oldest lost one, because a restarted container gets one."""
+        online = {
+            f"{one.ip}:{one.port}"
+            for one in replicas
+            if one.state == "online" and one.port  # tools announce no port
+        }
+        replacements = len(online - self._online - set(self.addresses))
+        lost = [address for address in self.addresses if address not in online]
+        self.addresses = [*lost, *sorted(self._online - online)][replacements:][-LOST_MAX:]
+        self._online = online
+
+    def clear(self) -> None:
+        self.addresses, self._online = [], set()
