@@ -11,6 +11,7 @@ python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
 python -m bench.macro --scenario types       hot commands of every data type, depth by depth
 python -m bench.macro --scenario commands    CPU time of every command beside Redis 8
+python -m bench.macro --scenario large       the same with large values and many keys
 python -m bench.macro --scenario several     commands over several keys, on two shards
 python -m bench.macro --scenario scripts     EVAL and EVALSHA
 python -m bench.macro --scenario bigzset     a sorted set of a million members
@@ -50,6 +51,7 @@ from typing import Any, TypeVar
 
 from bench.macro import (
     full_memory,
+    large_sweep,
     machine,
     overview,
     persistence,
@@ -70,6 +72,7 @@ from bench.macro import (
 )
 from bench.macro.cases import Case
 from bench.macro.every_command import COMMANDS
+from bench.macro.large_cases import LARGE_CASES, LargeCase
 from bench.macro.servers import (
     DEFAULT,
     NEWEST,
@@ -87,7 +90,7 @@ from bench.macro.type_cases import BIG_ZSET, LOGGED, SCRIPTS, SEVERAL_KEYS, TYPE
 from bench.macro.workloads import WORKLOADS, Workload
 from scripts import oracles
 
-Measured = TypeVar("Measured", Case, transactions.Rate, Workload)
+Measured = TypeVar("Measured", Case, LargeCase, transactions.Rate, Workload)
 CASES = {
     "types": TYPES,
     "commands": COMMANDS,
@@ -129,6 +132,7 @@ SCENARIOS: dict[str, tuple[int, float, str]] = {
     "startup": (1, 0.0, ""),
     "types": (5, 0.7, "1,16,50"),
     "commands": (3, 0.015, "50"),
+    "large": (3, 0.0, ""),
     "bigzset": (5, 1.0, "16"),
     "several": (5, 1.0, "1,16"),
     "scripts": (5, 0.5, "1,16,50"),
@@ -196,6 +200,9 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     baseline = NEWEST if chosen.scenario in ("overview", "commands", "snapshots") else BASELINE
     if chosen.scenario in ("commands", "snapshots"):
         names = [baseline, DEFAULT]
+    elif chosen.scenario == "large":
+        baseline = NEWEST
+        names = [baseline, THREE_SHARDS]
     elif chosen.scenario == "overview":
         names = [variant.name for variant in OVERVIEW]
         for release in (NEWEST, "valkey9"):
@@ -282,6 +289,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         cases = select_cases(chosen, scaling.CASES if chosen.cases else scaling.DEFAULT_CASES)
         swept = scaling.sweep(options, cases)
         return {**result, "scaling": swept, "failed": result.get("failed", {}) | swept["failed"]}
+    if chosen.scenario == "large":
+        return result | large_sweep.sweep(variants, options, select_cases(chosen, LARGE_CASES))
     if chosen.scenario in CASES:
         survey = SURVEYS.get(chosen.scenario, types.rounds_of_all)
         return {**result, **survey(variants, options, select_cases(chosen, CASES[chosen.scenario]))}

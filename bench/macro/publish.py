@@ -6,13 +6,13 @@ import json
 from pathlib import Path
 from typing import Any
 
-from bench.macro import overview, precision, report, report_scaling, snapshots, sweep
+from bench.macro import large_sweep, overview, precision, report, report_scaling, snapshots, sweep
 from bench.macro.report_overview import Overview
 
 RESULT = Path("bench/results/overview.json")
 PLOT = Path("docs/scaling.svg")
 # Scenario -> its key in the result.
-PARTS = {"scaling": "scaling", "commands": "sweep", "snapshots": "snapshots"}
+PARTS = {"scaling": "scaling", "commands": "sweep", "large": "large", "snapshots": "snapshots"}
 BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
 HEADLINE = "<!-- headline:begin -->\n", "\n<!-- headline:end -->"
 
@@ -32,6 +32,8 @@ def pages(root: Path) -> dict[Path, str]:
             details += f"\n\n### Saving and restarting\n\n{snapshots.markdown(result['snapshots'])}"
         if "sweep" in result:
             details += f"\n\n### Slowest commands\n\n{sweep.slowest(result['sweep'])}"
+        if "large" in result:
+            details += f"\n\n### Slowest large requests\n\n{large_sweep.slowest(result['large'])}"
     for path, block in ((root / "README.md", summary), (root / "docs/benchmarks.md", details)):
         texts[path] = _replaced(path.read_text(), BEGIN, END, block)
         if HEADLINE[0] in texts[path]:

@@ -7,6 +7,7 @@ from typing import Any
 
 from bench.macro import (
     full_memory,
+    large_sweep,
     persistence,
     report_scaling,
     report_types,
@@ -23,7 +24,7 @@ from bench.macro.throughput import TESTS, Throughput, table
 
 
 def _head(result: dict[str, Any]) -> str:
-    if result["scenario"] in ("commands", "snapshots"):
+    if result["scenario"] in ("commands", "large", "snapshots"):
         return ""
     machine = result["machine"]
     options = result["options"]
@@ -109,6 +110,7 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "overview": lambda result: Overview(result).details(),
     "types": report_types.types,
     "commands": sweep.render,
+    "large": lambda result: large_sweep.slowest(result["large"], None),
     "snapshots": lambda result: snapshots.markdown(result["snapshots"]),
     "bigzset": report_types.big_zset,
     "several": report_types.several_keys,
