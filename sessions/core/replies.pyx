@@ -1,8 +1,6 @@
 """A session's output: replies in request order, and client-output-buffer-limit."""
 
-import logging
-
-from sessions.stats.disconnections import DISCONNECTIONS
+from sessions.stats.disconnections import close_for_output
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -23,8 +21,6 @@ cdef enum:
     # Beyond it, so much is for a client that has never said AUTH: as Redis since April 2025.
     OUTPUT_UNAUTHENTICATED_BYTES_MAX = 1024
     OUTPUT_UNCHECKED_BYTES_MAX = 65536  # of replies made here between two looks at the limits
-
-logger = logging.getLogger("shardis")
 
 
 @cython.no_gc_clear
@@ -130,12 +126,7 @@ cdef class ClientOutput(ClientListEntry):
         """Close the connection if it exceeds client-output-buffer-limit; whether it did."""
         if likely(not self.exceeds_output_limit()):
             return False
-        logger.warning(
-            "Client %s scheduled to be closed ASAP for overcoming of output buffer limits.",
-            self.description(),
-        )
-        DISCONNECTIONS["output_limit_disconnections"] += 1
-        self.abort()
+        close_for_output(self)
         return True
 
     cdef bint exceeds_output_limit(self) noexcept:

@@ -15,12 +15,15 @@ from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport likely, out_of_memory, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.numbers cimport format_long_double, parse_int64, parse_long_double
+from protocol.oversize cimport OVERSIZE_BYTES_MIN
 from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
 from shards.commands.arguments_native cimport (
     EXPIRY_EX, EXPIRY_EXAT, EXPIRY_NONE, EXPIRY_PX, EXPIRY_PXAT, ExpiryKind, expiry_kind,
     expiry_to_ms, fail, fail_arity, fail_expire_time, fail_syntax, read_integer,
 )
 from shards.commands.common_native cimport is_word, reply_wrong_type
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
 from shards.lane.effects cimport log_argument, log_raw
 from shards.lane.events cimport (
@@ -654,7 +657,16 @@ cdef uint32_t look_ahead(Shard *shard, const Argv *argv, uint32_t first, uint32_
     return count
 
 
-cdef int mget(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef size_t reply_limit(Context ctx) except 0:
+    """The size beyond which nobody will read the running command's reply: see protocol/oversize."""
+    cdef size_t limit = ctx.settings.reply_bytes_max
+    if limit == 0 or ctx.transaction is not None or (ctx.scripts is not None and ctx.scripts.runs):
+        return <size_t>INT64_MAX
+    return max(limit, <size_t>OVERSIZE_BYTES_MIN)
+
+
+cdef int mget(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef size_t start = out.used, limit = OVERSIZE_BYTES_MIN
     cdef uint32_t i, ahead = 0, at = 0
     cdef Key keys[WINDOW]
     cdef Entry *entry
@@ -672,6 +684,12 @@ cdef int mget(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             reply_null(out, shard.resp)
         else:
             data = entry_string(entry, scratch, &n)
+            if unlikely(out.used - start + n > limit):
+                limit = reply_limit(ctx)
+                if out.used - start + n > limit:
+                    reply_header(out, c"$", n)
+                    buffer_append(out, data, min(n, limit))
+                    break
             reply_bulk(out, data, n)
     return NATIVE_DONE
 
@@ -762,7 +780,7 @@ def register(NativeLane lane):
     lane.add("GETRANGE", getrange)
     lane.add("SUBSTR", getrange)
     lane.add("SETRANGE", setrange)
-    lane.add("MGET", mget)
+    add_with_context(lane, "MGET", mget)
     lane.add("MSET", mset)
     lane.add("MSETNX", msetnx)
     lane.add("MSETEX", msetex)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import ssl
 import threading
 import time
@@ -68,6 +69,27 @@ def test_no_process_grows_by_a_pipeline_of_replies_that_nobody_reads(
     growth_until_closed(server, seen, encode("GET", "big") * COPIED_GETS)
     for pid, size in before.items():
         assert processes.peak_bytes(pid) - size < GROWN_BYTES_MAX
+
+
+def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
+    server = own_server(shards=2, workers=1)
+    with server.client() as admin:
+        admin.call("MSET", "a", b"x" * MIB, "b", b"x" * MIB)
+        admin.call("CONFIG", "SET", "client-output-buffer-limit", f"normal {LIMIT_BYTES} 0 0")
+        pids = [*server.shard_pids().values(), server.worker_pids()[0]]
+        before = {pid: processes.reset_peak(pid) for pid in pids}
+        gets = {key: encode("MGET", *key * 100) for key in ("a", "b", "ab")}
+        for request in (*gets.values(), encode("MULTI") + gets["a"] + gets["b"] + encode("EXEC")):
+            with socket.create_connection(("127.0.0.1", server.port), 60) as client:
+                client.sendall(request)
+                with client.makefile("rb") as replies:
+                    assert b"x" not in replies.read()
+        for pid, size in before.items():
+            assert processes.peak_bytes(pid) - size < GROWN_BYTES_MAX
+        assert admin.call("MGET", *"abababa").count(b"x") == 7 * MIB
+        script = "return #table.concat(redis.call('MGET', unpack(KEYS)))"
+        for keys in ("a" * 9, "a" * 9 + "b"):  # a script has no output limit
+            assert admin.call("EVAL", script, len(keys), *keys) == b":%d\r\n" % (len(keys) * MIB)
 
 
 def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(

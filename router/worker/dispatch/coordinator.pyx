@@ -7,6 +7,7 @@ from protocol.commands import F, Response
 from protocol.strategies import PerKey
 from protocol.errors import LOADING
 from protocol.instants import time_reply
+from sessions.stats.disconnections import close_for_output
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -17,7 +18,7 @@ from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
-from protocol.cross cimport CROSS_FAN_OUT
+from protocol.cross cimport CROSS_FAN_OUT, CROSS_PER_STREAM
 from protocol.envelope cimport (
     BULK_BYTES_MIN, PART_BULK, PART_DONE, RUN_AT_ONCE, RUN_COMMIT, RUN_INTERNAL, RUN_KEYS,
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT,
@@ -28,6 +29,7 @@ from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
+from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE
 from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
 from protocol.resp cimport Scan, Span
@@ -38,6 +40,9 @@ from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
 )
 from router.worker.dispatch.short_ttls cimport sets_short_ttl, ttl_syntaxes
+from router.worker.dispatch.stream_reads cimport (
+    add_stream_read, count_streams, list_streams, match_streams,
+)
 from sessions.buffers.output cimport output_bytes, output_free, output_pop_block, output_seal
 from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
@@ -66,6 +71,7 @@ cdef Knob BATCHED_REPLY_BYTES_MAX = knob("batched-reply-bytes", 16 << 10, lowest
 cdef enum Policy:               # how the participants' replies are merged
     POLICY_NONE                 # the command is not split here
     POLICY_INTERLEAVE           # array elements in the order of the keys
+    POLICY_STREAMS              # the same, but some keys have none: see stream_reads.pxd
     POLICY_SUM
     POLICY_SUCCEEDED            # the first reply, as all are alike
     POLICY_EXEC                 # replies in the order of the commands
@@ -118,7 +124,7 @@ cdef inline bint has_commands(uint8_t policy) noexcept:
 
 cdef inline bint reads_values(uint8_t policy) noexcept:
     """Whether the reply has an element for each item, and so can be large."""
-    return policy == POLICY_INTERLEAVE or has_commands(policy)
+    return policy in (POLICY_INTERLEAVE, POLICY_STREAMS) or has_commands(policy)
 
 
 cdef inline void prefetch_bytes(const void *data, size_t size) noexcept nogil:
@@ -182,6 +188,7 @@ cdef class Transaction:
     cdef uint8_t is_open            # counted in the coordinator's `open`
     cdef uint8_t was_used           # since the coordinator's last `trim`
     cdef uint8_t journaled, watch_failed
+    cdef uint8_t is_oversize        # a shard has dropped a reply: see protocol/oversize
     cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
@@ -190,7 +197,7 @@ cdef class Transaction:
     cdef uint32_t client, sequence  # the session's slot, and the reply's place in its ring
     cdef int64_t started_ns
     cdef int64_t watched_until_ms   # the earliest deadline of a watched key
-    cdef uint64_t total             # POLICY_SUM
+    cdef uint64_t total             # POLICY_SUM; with POLICY_STREAMS, those that have entries
     cdef RunHeader run              # what all its runs have in common
     cdef TransactionHeader label
     cdef Participant *participants  # owned, in shard order
@@ -201,7 +208,7 @@ cdef class Transaction:
     cdef Buffer request             # as the client sent it
     cdef Span name                  # of a multi-key command, in `request`
     cdef uint32_t key_step
-    cdef Span shared                # the arguments after its last key, which every shard gets
+    cdef Span shared                # what all shards get after the last key, or before streams
     cdef uint32_t shared_count
 
     def __dealloc__(self):
@@ -239,7 +246,7 @@ cdef class Transaction:
         self.writes = flags & FLAG_WRITE != 0
         self.client = session.slot
         self.count = self.total = self.request.used = 0
-        self.journaled = self.watch_failed = self.is_planned = False
+        self.journaled = self.watch_failed = self.is_planned = self.is_oversize = False
         self.watched_until_ms = INT64_MAX
         self.error = None
         describe_client(&self.run, session)
@@ -324,6 +331,12 @@ cdef class Transaction:
             while item != NULL:
                 queue.add(&item.header, self.request.data + item.offset, 0, 0)
                 item = item.next
+            return queue
+        if self.policy == POLICY_STREAMS:
+            add_stream_read(
+                queue, item, participant.item_count, self.request.data,
+                Slice(self.request.data + self.shared.offset, self.shared.length),
+                self.shared_count)
             return queue
         reply_header(
             &queue.raw, c"*", 1 + participant.item_count * self.key_step + self.shared_count)
@@ -559,7 +572,7 @@ cdef class Transaction:
         """Validate a reply while its sender is known, and locate its elements. O(elements)"""
         cdef Slice rest = flatten(&participant.output)
         cdef Item *item = participant.first
-        cdef int64_t time_ms
+        cdef int64_t time_ms, found
         cdef uint16_t database = self.run.database
         if (
             self.phase != PHASE_ONLY and rest.size == <size_t>len(REFUSED)
@@ -590,6 +603,11 @@ cdef class Transaction:
             read_reply(&rest)
         elif self.policy == POLICY_SUM:
             self.total += read_number(&rest, c":")
+        elif self.policy == POLICY_STREAMS:
+            found = match_streams(item, self.request.data, read_reply(&rest))
+            if found < 0:
+                raise EnvelopeError("reply does not match the streams")
+            self.total += found
         else:
             if read_number(&rest, c"*") != participant.item_count:
                 raise EnvelopeError("reply length does not match the key count")
@@ -771,6 +789,11 @@ cdef class Transaction:
                                     item.reply.data, item.reply.size, elapsed)
         if ring_at(&session.ring, self.sequence).muted:
             return 0
+        if unlikely(self.is_oversize or (
+                size > OVERSIZE_BYTES_MIN and self.policy != POLICY_FAN_OUT and not self.is_planned
+                and 0 < session.rules.output_hard[session.output_class] < size)):
+            close_for_output(session)
+            return 0
         cdef Output *output = session.output_for(self.sequence)
         if unlikely(self.error is not None):
             reply_error(&output.tail, self.error, len(self.error))
@@ -780,8 +803,13 @@ cdef class Transaction:
             buffer_append(&output.tail, reply.data, reply.size)
         elif self.policy == POLICY_SUM:
             reply_integer(&output.tail, <int64_t>self.total)
+        elif self.policy == POLICY_STREAMS and self.total == 0:
+            reply_null_array(&output.tail, self.run.resp)
         else:
-            reply_header(&output.tail, c"*", self.item_count)
+            if self.policy == POLICY_STREAMS:
+                reply_header(&output.tail, c"%" if self.run.resp == 3 else c"*", self.total)
+            else:
+                reply_header(&output.tail, c"*", self.item_count)
             buffer_reserve(&output.tail, size)
             for item in self.items[:self.item_count]:
                 buffer_append(&output.tail, item.reply.data, item.reply.size)
@@ -877,6 +905,26 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
     return transaction.start(session, raw, length, transaction.split(0, None))
 
 
+cdef int begin_stream_read(Coordinator coordinator, Session session, const CommandSpec *spec,
+                           const char *raw) except -1:
+    cdef Batches batches = coordinator.batches
+    cdef const Scan *scan = &batches.scan
+    cdef uint32_t count = count_streams(batches.table, spec.id, scan, raw)
+    if count == 0 or batches.open_slots is not None or batches.may_block(spec, raw):
+        return HOLD
+    cdef Transaction transaction = admit(coordinator, session, POLICY_STREAMS, False)
+    if transaction is None:
+        return WAIT
+    cdef size_t length = scan.spans[scan.argc - 1].offset + scan.spans[scan.argc - 1].length + 2
+    transaction.reset(session, POLICY_STREAMS, spec.id, spec.flags, count)
+    list_streams(transaction.items, count, spec.id, scan, raw)
+    transaction.shared.offset = <const char *>memchr(raw, c"\r", length) + 2 - raw
+    transaction.shared.length = transaction.items[0].offset - transaction.shared.offset
+    transaction.shared_count = scan.argc - 2 * count
+    transaction.split(0, None)
+    return transaction.start(session, raw, length, length)
+
+
 @cython.final
 cdef class Coordinator:
     """The coordinator of one worker's Batches."""
@@ -940,6 +988,8 @@ cdef class Coordinator:
         cdef Item *item
         if spec.strategy == CROSS_FAN_OUT and not spec.flags & FLAG_WRITE:
             return begin_fan_out(self, session, spec, raw)
+        if spec.strategy == CROSS_PER_STREAM and not spec.flags & FLAG_WRITE:
+            return begin_stream_read(self, session, spec, raw)
         if (
             policy == POLICY_NONE or arguments % step or self.batches.open_slots is not None
             or (self.orders_events and spec.flags & FLAG_WRITE
@@ -1019,6 +1069,7 @@ cdef class Coordinator:
             raise EnvelopeError("unsolicited transaction reply")
         if phase != PHASE_RELEASE:
             buffer_append(&participant.output.tail, data, chunk.bytes)
+        transaction.is_oversize |= chunk.flags & PART_OVERSIZE
         if unlikely(chunk.flags & PART_BULK):
             if chunk.status == PART_DONE or phase == PHASE_RELEASE:
                 raise EnvelopeError("unexpected bulk reply")

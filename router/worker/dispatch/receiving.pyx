@@ -3,6 +3,7 @@
 import logging
 
 from router.worker.dispatch.coordinator import EnvelopeError
+from sessions.stats.disconnections import close_for_output
 
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uintptr_t
 from libc.string cimport memcpy
@@ -17,6 +18,7 @@ from protocol.envelope cimport (
 )
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
+from protocol.oversize cimport PART_OVERSIZE
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.cancellation cimport resolve_unblocks
 from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
@@ -249,6 +251,8 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     if unlikely(part.flags):
         if part.flags & PART_SLOW and session.pinned < 0:
             worker.host.note_slow_client(session)
+        if part.flags & PART_OVERSIZE and not session.state & STATE_CLOSED:
+            close_for_output(session)
         if part.flags & PART_UNBLOCKED:
             resolve_unblocks(worker, session, True)
         if part.flags & PART_BULK:

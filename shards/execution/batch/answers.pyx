@@ -1,6 +1,6 @@
 """Execute runs and send their replies; the contract is in answers.pxd."""
 
-from protocol.commands import Place
+from protocol.commands import F, Place
 
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -10,6 +10,7 @@ from libc.string cimport memcpy, memset
 from actors.ipc.mailbox cimport Link, release_function, release_memory
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
+from protocol.cross cimport CROSS_PER_KEY
 from protocol.envelope cimport (
     FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_REPLIES,
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_PARKED, PART_SLOW, PART_UNBLOCKED,
@@ -20,7 +21,9 @@ from protocol.envelope cimport (
 from protocol.native cimport out_of_memory, unlikely
 from protocol.native_knobs cimport Knob, knob, observed
 from protocol.numbers cimport parse_int64
+from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE
 from protocol.reply cimport reply_error, reply_header, reply_null_array
+from protocol.table cimport CommandSpec
 from sessions.cluster.gate cimport Gate
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
 from shards.execution.batch.script_blocks cimport run_tentatively, tentative_count
@@ -48,6 +51,8 @@ cdef Knob OUT_BYTES_MAX = knob("reply-message-bytes", 256 << 10, lowest=128)
 cdef Knob INLINE_BYTES_MAX = knob("bulk-reply-bytes", 512 << 10, lowest=128)
 
 cdef uint8_t PLACE_SESSION = Place.SESSION.value
+cdef uint32_t FLAG_READONLY = F.READONLY
+cdef bytes OVERSIZE = b"ERR reply exceeds client-output-buffer-limit"
 
 
 @cython.final
@@ -222,12 +227,32 @@ cdef void continue_after_bulk(Answers answers, Peer peer, size_t n) noexcept:
     answers.open_part(&answers.run)
 
 
+cdef bint is_oversize(Answers answers, size_t n) except -1:
+    """Whether the last reply is on its way to a client that cannot take it."""
+    cdef const CommandSpec *spec = &answers.runner.table.specs[answers.call.id]
+    if (n <= OVERSIZE_BYTES_MIN or not spec.flags & FLAG_READONLY
+            or answers.runner.context.transaction is not None):
+        return False
+    if answers.run.flags & RUN_INTERNAL and not (
+            spec.strategy == CROSS_PER_KEY
+            or (answers.run.flags & RUN_MULTI and answers.call.keyed)):
+        return False    # the worker may make something smaller of it
+    return 0 < answers.runner.context.settings.reply_bytes_max <= n
+
+
 cdef int send_large_reply(Answers answers, size_t start) except -1:
     """Move the last reply, which begins at `start`, to the bulk link."""
     cdef Peer peer = peer_of(answers, answers.out_link)
     cdef size_t n = answers.out.used - start
     answers.out.used = start
-    if not answers.run.flags & RUN_REPLY_OFF:
+    if answers.run.flags & RUN_REPLY_OFF:
+        return 0
+    if is_oversize(answers, n):
+        reply_error(&answers.out, OVERSIZE, len(OVERSIZE))
+        answers.close_part(PART_PARKED, False)
+        (<PartHeader *>(answers.out.data + answers.part_at)).flags |= PART_OVERSIZE
+        answers.open_part(&answers.run)
+    else:
         send_bulk_copy(answers, peer, answers.out.data + start, n)
         continue_after_bulk(answers, peer, n)
     return 0
@@ -579,8 +604,10 @@ cdef class Answers(Answerer):
         cdef Transaction transaction = self.runner.context.transaction
         if transaction is None:
             self.serving.serve(self.running)
+        elif transaction.notes is None:
+            transaction.notes = list(self.serving.take_notes())
         else:
-            transaction.notes = (transaction.notes or []) + self.serving.take_notes()
+            transaction.notes += self.serving.take_notes()
         return 0
 
     cdef int answer(self, uint32_t link, const RunHeader *run, const Buffer *reply,
