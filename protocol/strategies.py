@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
 
+from protocol.reductions import Reduction
+
 Args = list[bytes]
 Predicate = Callable[[Args], bool]
 
@@ -142,6 +144,8 @@ class Compute:
     """Whether it may use a key of another database."""
     converts: Callable[[bytes], Args] | None = None
     """If it turns its first key into a skiplist: a read that does the same to the original."""
+    reduce: Callable[[Args, int], Reduction | None] | None = None
+    """Given the position of the first source: how each shard can combine its own sources."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from protocol import reductions
 from protocol.commands import F, Keys, command
 from protocol.strategies import Compute
 from shards.lane.native_only import native_only
@@ -67,7 +68,7 @@ def bitpos() -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(2, flags="OW update"), Keys(3, -1, flags="RO access")),
-    cross=Compute(),
+    cross=Compute(reduce=reductions.bitmaps),
 )
 @native_only
 def bitop() -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
+from protocol import reductions
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, quoted
 from protocol.strategies import Compute
@@ -42,7 +44,7 @@ def pfadd() -> None:
         notes="RW because it may change the internal representation of the key,"
         " and propagate to replicas",
     ),
-    cross=Compute(),
+    cross=Compute(reduce=partial(reductions.sketches, store=b"SHARDIS.PFUNION")),
 )
 @native_only
 def pfcount() -> None:
@@ -59,7 +61,7 @@ def pfcount() -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(1, flags="RW access insert"), Keys(2, -1, flags="RO access")),
-    cross=Compute(),
+    cross=Compute(reduce=partial(reductions.sketches, store=b"PFMERGE")),
 )
 @native_only
 def pfmerge() -> None:

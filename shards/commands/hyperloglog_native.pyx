@@ -197,9 +197,23 @@ cdef int pfcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef void pack_registers(uint8_t *packed, const uint8_t *maxima) noexcept nogil:
+    """Write all registers of a dense sketch, eight at a time. It spills into the padding."""
+    cdef uint64_t word
+    cdef int i
+    for i in range(REGISTER_COUNT // 8):
+        word = load64(maxima + 8 * i)
+        word = word & 0x003F003F003F003FULL | (word & 0x3F003F003F003F00ULL) >> 2
+        word = word & 0x00000FFF00000FFFULL | (word & 0x0FFF00000FFF0000ULL) >> 4
+        store64(packed + 6 * i, word & 0xFFFFFFULL | (word >> 32) << 24)
+
+
 cdef bint merge(Sketch *sketch, const uint8_t *maxima) noexcept nogil:
-    """False: the sketch is corrupted."""
+    """`maxima` includes the sketch's own registers. False: the sketch is corrupted."""
     cdef int first, index
+    if is_dense(sketch):
+        pack_registers(sketch.data + HEADER_BYTES, maxima)
+        return True
     for first in range(0, REGISTER_COUNT, 8):
         if load64(maxima + first):
             for index in range(first, first + 8):
@@ -208,7 +222,7 @@ cdef bint merge(Sketch *sketch, const uint8_t *maxima) noexcept nogil:
     return True
 
 
-cdef int pfmerge(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int merge_keys(Shard *shard, const Argv *argv, bint densely, Buffer *out) noexcept:
     cdef uint8_t maxima[REGISTER_COUNT]
     cdef Sketch sketch
     cdef bint any_dense
@@ -216,7 +230,7 @@ cdef int pfmerge(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             and borrow(shard, store_write(shard.store, &argv.key), &sketch, out)):
         return NATIVE_DONE
     own(&sketch)
-    if (not any_dense or sketch_to_dense(&sketch)) and merge(&sketch, maxima):
+    if (not (any_dense or densely) or sketch_to_dense(&sketch)) and merge(&sketch, maxima):
         save(shard, &argv.key, &sketch)
         shard_changed(shard, &argv.key, EVENT_PFADD, 1)
         buffer_append(out, b"+OK\r\n", 5)
@@ -226,8 +240,17 @@ cdef int pfmerge(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef int pfmerge(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return merge_keys(shard, argv, False, out)
+
+
+cdef int pfunion(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return merge_keys(shard, argv, True, out)
+
+
 def register(NativeLane lane):
     """Add this family's native handlers to a shard's lane."""
     lane.add("PFADD", pfadd)
     lane.add("PFCOUNT", pfcount)
     lane.add("PFMERGE", pfmerge)
+    lane.add("SHARDIS.PFUNION", pfunion)

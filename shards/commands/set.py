@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+
+from protocol import reductions
 from protocol.commands import F, Keys, command
 from protocol.replies import elements
 from protocol.strategies import Compute, InPlace, Move, Nondeterministic, Selection
@@ -143,8 +147,17 @@ def smove() -> None:
 
 # Several sets
 
-INTERSECTS = Compute(selective=Selection.INTERSECTION, type=b"set")
-SUBTRACTS = Compute(selective=Selection.DIFFERENCE, type=b"set")
+UNITES = Compute(reduce=partial(reductions.sets, store=b"SUNIONSTORE"))
+INTERSECTS = Compute(
+    selective=Selection.INTERSECTION,
+    type=b"set",
+    reduce=partial(reductions.sets, store=b"SINTERSTORE"),
+)
+SUBTRACTS = Compute(
+    selective=Selection.DIFFERENCE,
+    type=b"set",
+    reduce=partial(reductions.sets, store=b"SUNIONSTORE", keeps_first=True),
+)
 
 
 @command(
@@ -165,7 +178,7 @@ def sinter() -> None:
     arity=-3,
     flags=F.READONLY,
     keys=Keys(2, count_at=1, flags="RO access"),
-    cross=INTERSECTS,
+    cross=replace(INTERSECTS, reduce=partial(reductions.common_count, type=b"set")),
 )
 @native_only
 def sintercard() -> None:
@@ -191,7 +204,7 @@ def sinterstore() -> None:
     flags=F.READONLY,
     keys=SOURCES,
     tips=("nondeterministic_output_order",),
-    cross=Compute(),
+    cross=UNITES,
 )
 @native_only
 def sunion() -> None:
@@ -204,7 +217,7 @@ def sunion() -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(REPLACED, STORED_SOURCES),
-    cross=Compute(),
+    cross=UNITES,
 )
 @native_only
 def sunionstore() -> None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+
+from protocol import reductions
 from protocol.commands import F, Keys, command
 from protocol.strategies import Compute, FirstNonEmpty, InPlace, Selection
 from shards.lane.native_only import native_only
@@ -363,8 +367,15 @@ def zscan() -> None:
 # Several sorted sets
 
 
-INTERSECTS = Compute(selective=Selection.INTERSECTION, type=b"zset")
-SUBTRACTS = Compute(selective=Selection.DIFFERENCE, type=b"zset")
+UNITES = Compute(reduce=partial(reductions.scored, store=b"ZUNIONSTORE"))
+INTERSECTS = Compute(
+    selective=Selection.INTERSECTION,
+    type=b"zset",
+    reduce=partial(reductions.scored, store=b"ZINTERSTORE"),
+)
+SUBTRACTS = Compute(
+    selective=Selection.DIFFERENCE, type=b"zset", reduce=reductions.scored_difference
+)
 
 
 @command(
@@ -372,7 +383,7 @@ SUBTRACTS = Compute(selective=Selection.DIFFERENCE, type=b"zset")
     arity=-3,
     flags=F.READONLY,
     keys=READ_MANY,
-    cross=Compute(),
+    cross=UNITES,
 )
 @native_only
 def zunion() -> None:
@@ -385,7 +396,7 @@ def zunion() -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=STORE_MANY,
-    cross=Compute(),
+    cross=UNITES,
 )
 @native_only
 def zunionstore() -> None:
@@ -422,7 +433,7 @@ def zinterstore() -> None:
     arity=-3,
     flags=F.READONLY,
     keys=READ_MANY,
-    cross=INTERSECTS,
+    cross=replace(INTERSECTS, reduce=partial(reductions.common_count, type=b"zset")),
 )
 @native_only
 def zintercard() -> None:

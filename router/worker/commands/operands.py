@@ -2,29 +2,27 @@
 
 The ordinary handler runs on one shard, *home*, with copies of the other shards' keys. Home has the
 destination, unless the command may read only part of a large source, as SINTER does. Copying that
-would cost more than the command does in Redis, so its shard is home. Other large sets are first
-reduced to the members that can matter, and the result is sent to the destination afterwards.
+would cost more than the command does in Redis, so its shard is home. The result is then sent to
+the destination. Sources are reduced before they are copied (reduction.py).
 """
 
 from __future__ import annotations
 
-from typing import Final
+from functools import cache
 
 from protocol.commands import Command, F
 from protocol.errors import CommandError
 from protocol.key_specs import key_positions
-from protocol.knobs import knob
 from protocol.probes import LARGE
-from protocol.run_flags import QUIET
-from protocol.strategies import Compute, Selection
+from protocol.reductions import Reduction
+from protocol.strategies import Compute
+from router.worker.commands.reduction import LARGE_BYTES, Operand, Sources, measure
 from router.worker.commands.replicated import write_as
 from router.worker.transactions.async_transaction import ABSENT, Step
-from router.worker.transactions.merge import bulk, integer, is_error, is_null, items
+from router.worker.transactions.merge import bulk, integer, is_error, items
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
 from shards.commands.sorting import NOT_A_NUMBER, split_pattern
-
-LARGE_BYTES: Final = knob("large-operand-bytes", 64 << 10, lowest=32)
 
 
 async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
@@ -41,15 +39,23 @@ async def run_with_copies(
     sources, target = operands(shards, command, args)
     is_simple = len(keys) - len(sources) <= 1 and shards.dispatcher.open_slots is None
     is_selective = strategy.selective and (not strategy.only_if or strategy.only_if(args))
-    if is_simple and (is_selective or (strategy.keeps_target and strategy.keeps_target(args))):
-        sizes = await measure(shards, keys)
-        if max(sizes[key] for key in sources) >= LARGE_BYTES:
-            if is_selective:
-                return await run_beside_largest(shards, command, args, strategy, sizes)
-            if target is not None and sizes[target]:
-                shards.touch(b"TOUCH", sources)
-                return b":0\r\n"
+    keeps_target = strategy.keeps_target and strategy.keeps_target(args)
     home = shards.of(keys[0] if target is None else target)
+    if is_simple and (is_selective or keeps_target or (strategy.reduce and len(sources) > 2)):
+        sizes = await measure(shards, keys)
+        largest = max((sizes[key] for key in sources), key=lambda one: one.size)
+        is_large = largest.size >= LARGE_BYTES
+        if is_large and keeps_target and target is not None and sizes[target].size:
+            shards.touch(b"TOUCH", sources)
+            return b":0\r\n"
+        reduction = reduction_of(command, args, strategy, sizes, target)
+        if reduction or (is_large and is_selective):
+            if is_large and (is_selective or target is None):
+                home = largest.shard
+            reduced = Sources(shards, strategy, sources, sizes, reduction)
+            if reduction and await reduced.reaches_limit():
+                return b":%d\r\n" % reduction.limit
+            return await run_reduced(shards, command, args, reduced, home, target)
     # An earlier attempt may have found the keys that the patterns of a SORT refer to.
     found = set() if shards.transaction.is_block else shards.needs.keys.keys() - {*keys}
     while isinstance(reply := await run_at(shards, command, args, home, sources, found), list):
@@ -68,9 +74,11 @@ def operands(
 ) -> tuple[list[bytes], bytes | None]:
     """The sources, and the destination. Of two destinations the last one counts (GEORADIUS)."""
     positions = shards.positions(command, args)
+    if F.WRITE not in command.flags:
+        return [args[at] for at in positions], None
     specs = key_positions(command, args) or ()
-    reads = {at for at, spec in specs if "RO" in spec.flags.upper().split()}
-    writes = [at for at in positions if F.WRITE in command.flags and at not in reads]
+    is_read = cache(lambda flags: "RO" in flags.upper().split())
+    writes = {*positions} - {at for at, spec in specs if is_read(spec.flags)}
     return [args[at] for at in positions if at not in writes], args[max(writes)] if writes else None
 
 
@@ -148,43 +156,44 @@ def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
     shards.transaction.tell([(shards.of(pair[0]), [b"SHARDIS.USED", b"", *pair]) for pair in pairs])
 
 
-async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, int]:
-    """The memory of each key; 0 if it is absent or has expired."""
-    asks = (b"EXISTS",), (b"MEMORY", b"USAGE")
-    found = await shards.transaction.look(
-        [(shards.of(key), [*ask, key]) for key in keys for ask in asks]
-    )
-    return {
-        key: 0 if is_null(size) else integer(exists) * integer(size)
-        for key, exists, size in zip(keys, found[::2], found[1::2], strict=True)
-    }
+def reduction_of(
+    command: Command,
+    args: list[bytes],
+    strategy: Compute,
+    sizes: dict[bytes, Operand],
+    target: bytes | None,
+) -> Reduction | None:
+    """None if the call may fail, since only the handler can tell which error comes first."""
+    reduction = strategy.reduce(args, command.keys[-1].first) if strategy.reduce else None
+    if reduction is None:
+        return None
+    kinds = {sizes[key].kind for key in reduction.sources}
+    if target is not None and "ACCESS" in command.keys[0].flags.upper():
+        kinds.add(sizes[target].kind)
+    return reduction if kinds <= reduction.kinds else None
 
 
-async def run_beside_largest(
-    shards: Shards, command: Command, args: list[bytes], strategy: Compute, sizes: dict[bytes, int]
+async def run_reduced(
+    shards: Shards,
+    command: Command,
+    args: list[bytes],
+    sources: Sources,
+    home: int,
+    target: bytes | None,
 ) -> bytes:
-    sources, target = operands(shards, command, args)
-    transaction = shards.transaction
-    largest = max(sources, key=sizes.__getitem__)
-    home = shards.of(largest)
-    # Only members of this source can be in the result.
-    is_difference = strategy.selective is Selection.DIFFERENCE
-    bound = sources[0] if is_difference else min(sources, key=sizes.__getitem__)
-    for key in dict.fromkeys(sources):
-        if shards.of(key) == home:
-            continue
-        is_larger = sizes[key] >= max(LARGE_BYTES, 2 * sizes[bound])
-        # The largest key's name is a scratch name on every other shard.
-        if is_larger and (common := await intersect(shards, strategy.type, key, bound, largest)):
-            await transaction.borrow(key, home, common, shards.of(key), largest)
-        else:
-            await copy(shards, key, home)
+    transaction, strategy = shards.transaction, sources.strategy
+    call = await sources.gather(home, args)
     if target is None or shards.of(target) == home:
-        answer = await execute(shards, command, args, (home, [b"SHARDIS.WITH", b"0", *args]))
-        pass_usage(shards, items(answer)[1])
-        return bulk(items(answer)[0])
-    result, reply, usage = await compute(shards, home, target, args)
+        answer = await execute(shards, command, args, (home, [b"SHARDIS.WITH", b"0", *call]))
+        reply, usage, misses = items(answer)
+        pass_usage(shards, usage)
+        sources.settle(home, integer(misses))
+        return bulk(reply)
+    result, answer = items(*await transaction.run([(home, [b"SHARDIS.INTO", target, *call])]))
+    reply, usage, misses = items(answer)
+    reply = bulk(reply)
     pass_usage(shards, usage, but=target)
+    sources.settle(home, integer(misses))
     if reply == b":0\r\n":
         await execute(shards, command, args, (shards.of(target), [b"DEL", target]))
     elif not is_error(reply):
@@ -192,39 +201,3 @@ async def run_beside_largest(
         event = strategy.event or command.name.lower().encode()
         await execute(shards, command, args, (shards.of(target), [b"SHARDIS.STORE", target, event]))
     return reply
-
-
-async def intersect(
-    shards: Shards, type: bytes, key: bytes, bound: bytes, scratch: bytes
-) -> bytes | None:
-    """Lend what a key has in common with `bound` as `scratch`; None after an error.
-
-    Only the command itself can tell which error comes first.
-    """
-    shard = shards.of(key)
-    if shards.of(bound) != shard:
-        await copy(shards, bound, shard)
-    reduce = [b"SINTERSTORE", scratch, bound, key]
-    if type == b"zset":
-        # A step of its own: in an intersection, infinity times 0 would erase the key's score.
-        zero = [b"ZUNIONSTORE", scratch, b"1", bound, b"WEIGHTS", b"0"]
-        members, _, _ = await compute(shards, shard, scratch, zero, QUIET)
-        await shards.transaction.borrow(scratch, shard, members, shard, scratch)
-        reduce = [b"ZINTERSTORE", scratch, b"2", scratch, key]
-    result, reply, _ = await compute(shards, shard, scratch, reduce, QUIET)
-    return None if is_error(reply) else result
-
-
-async def copy(shards: Shards, key: bytes, to: int) -> None:
-    (value,) = await shards.look([b"SHARDIS.LEND", key])
-    await shards.transaction.borrow(key, to, value, shards.of(key), key)
-
-
-async def compute(
-    shards: Shards, shard: int, into: bytes, args: list[bytes], flags: int = 0
-) -> tuple[bytes, bytes, bytes]:
-    """Run a command that stores into another shard's key; the lent result, the reply, the usage."""
-    (answer,) = await shards.transaction.run([(shard, [b"SHARDIS.INTO", into, *args])], flags)
-    result, outcome = items(answer)
-    reply, usage, _ = items(outcome)
-    return result, bulk(reply), usage

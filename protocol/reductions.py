@@ -1,0 +1,148 @@
+"""How a shard combines its own sources of a command into one partial result.
+
+Each function here is the `reduce` of a Compute strategy. It returns None if the arguments are
+invalid, or if regrouping the sources could change the result.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from protocol.numbers import parse_int64
+
+Args = list[bytes]
+
+# What SHARDIS.SIZES reports as a key's kind. A valid HyperLogLog is a SKETCH.
+MISSING, OTHER, STRING, SKETCH, SET, ZSET = range(6)
+KINDS: Final = {b"set": frozenset({MISSING, SET}), b"zset": frozenset({MISSING, SET, ZSET})}
+"""The valid sources for each type of result."""
+
+WEIGHT_SUM_MAX: Final = 1 << 20
+"""With the scores that SHARDIS.INTEGRAL accepts, all sums then stay below 2^53, and are exact."""
+PLAIN_NUMBER: Final = re.compile(rb"[0-9]{1,9}(\.[0-9]{1,20})?")
+
+
+@dataclass(frozen=True, slots=True)
+class Reduction:
+    """One call, split around its sources. It cannot fail if they are all of these `kinds`."""
+
+    kinds: frozenset[int]
+    store: Args
+    """The command that stores a partial result, up to its destination."""
+    head: Args
+    sources: Args
+    tail: Args = field(default_factory=list)
+    is_counted: bool = False
+    """The number of sources follows `head`."""
+    keeps_first: bool = False
+    """The first source has a role of its own, as in a difference."""
+    weights: Args = field(default_factory=list)
+    options: Args = field(default_factory=list)
+    """For both the partial and the final command."""
+    needs_integers: bool = False
+    """It adds scores, whose rounding would otherwise depend on the order."""
+    limit: int = 0
+    """It counts common members, up to this number."""
+
+    def partial(self, destination: bytes, indexes: Sequence[int]) -> Args:
+        """The command that combines these sources."""
+        count = [b"%d" % len(indexes)] if ZSET in self.kinds else []
+        return [*self.store, destination, *count, *self._operands(indexes, ())]
+
+    def final(self, indexes: Sequence[int], partials: Container[int]) -> Args:
+        """The call with only these sources, some of which now hold partial results."""
+        count = [b"%d" % len(indexes)] if self.is_counted else []
+        return [*self.head, *count, *self._operands(indexes, partials), *self.tail]
+
+    def _operands(self, indexes: Sequence[int], weighted: Container[int]) -> Args:
+        args = [self.sources[at] for at in indexes]
+        if self.weights:
+            args += b"WEIGHTS", *(b"1" if at in weighted else self.weights[at] for at in indexes)
+        return args + self.options
+
+
+def sketches(args: Args, first: int, store: bytes) -> Reduction:
+    """PFCOUNT and PFMERGE."""
+    return Reduction(frozenset({MISSING, SKETCH}), [store], args[:first], args[first:])
+
+
+def bitmaps(args: Args, first: int) -> Reduction | None:
+    operator = args[1].upper()
+    keeps_first = operator in (b"DIFF", b"DIFF1", b"ANDOR") and len(args) > first + 1
+    if not keeps_first and operator not in (b"AND", b"OR", b"XOR"):
+        return None
+    kinds = frozenset({MISSING, STRING, SKETCH})
+    store = [b"BITOP", b"OR" if keeps_first else operator]
+    return Reduction(kinds, store, args[:first], args[first:], keeps_first=keeps_first)
+
+
+def sets(args: Args, first: int, store: bytes, *, keeps_first: bool = False) -> Reduction:
+    return Reduction(KINDS[b"set"], [store], args[:first], args[first:], keeps_first=keeps_first)
+
+
+def common_count(args: Args, first: int, type: bytes) -> Reduction | None:
+    """SINTERCARD and ZINTERCARD."""
+    if (parts := _counted(args, first)) is None:
+        return None
+    limit: int | None = 0
+    if tail := parts[2]:
+        limit = parse_int64(tail[1]) if len(tail) == 2 and tail[0].upper() == b"LIMIT" else None
+    if limit is None or limit < 0:
+        return None
+    store = b"SINTERSTORE" if type == b"set" else b"ZINTERSTORE"
+    return Reduction(KINDS[type], [store], *parts, is_counted=True, limit=limit)
+
+
+def scored_difference(args: Args, first: int) -> Reduction | None:
+    if (parts := _counted(args, first)) is None or not _is_reply_option(parts[2], first):
+        return None
+    return Reduction(KINDS[b"zset"], [b"ZUNIONSTORE"], *parts, is_counted=True, keeps_first=True)
+
+
+def scored(args: Args, first: int, store: bytes) -> Reduction | None:
+    """Unions and intersections of sorted sets."""
+    if (parts := _counted(args, first)) is None:
+        return None
+    head, sources, rest = parts
+    weights: Args = []
+    aggregate = b"SUM"
+    for _ in range(2):  # in either order
+        if len(rest) > len(sources) and rest[0].upper() == b"WEIGHTS" and not weights:
+            weights, rest = rest[1 : 1 + len(sources)], rest[1 + len(sources) :]
+        elif len(rest) > 1 and rest[0].upper() == b"AGGREGATE":
+            aggregate, rest = rest[1].upper(), rest[2:]
+            if aggregate not in (b"SUM", b"MIN", b"MAX"):
+                return None
+    # Other weights can produce NaN or -0, which Redis treats by the order of the sources.
+    factors = [float(weight) if PLAIN_NUMBER.fullmatch(weight) else 0.0 for weight in weights]
+    if not (all(factors) and _is_reply_option(rest, first)):
+        return None
+    adds = aggregate == b"SUM"
+    total = sum(factors) or len(sources)
+    if adds and (total > WEIGHT_SUM_MAX or not all(map(float.is_integer, factors))):
+        return None
+    return Reduction(
+        KINDS[b"zset"],
+        [store],
+        head,
+        sources,
+        rest,
+        is_counted=True,
+        weights=weights,
+        options=[b"AGGREGATE", aggregate],
+        needs_integers=adds,
+    )
+
+
+def _counted(args: Args, first: int) -> tuple[Args, Args, Args] | None:
+    """The arguments before the number of sources, the sources, and the arguments after them."""
+    end = first + (parse_int64(args[first - 1]) or 0)
+    return (args[: first - 1], args[first:end], args[end:]) if first < end <= len(args) else None
+
+
+def _is_reply_option(tail: Args, first: int) -> bool:
+    """Whether `tail` is empty, or the WITHSCORES of a command without a destination."""
+    return not tail or (first == 2 and [arg.upper() for arg in tail] == [b"WITHSCORES"])

@@ -1,0 +1,213 @@
+"""Brings the sources of a Compute command to one shard, *home*, after shrinking them in place.
+
+Each other shard replaces some of its sources with partial results, in one round trip:
+
+- It *trims* a long source of an intersection or a difference to the members of the *bound*, the
+  source that the result is a subset of.
+- It *folds* the rest into one value, if the command has a Reduction. That value takes the name of
+  the first of them, and the others are dropped from the command.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from itertools import compress
+from typing import Final, NamedTuple
+
+from protocol.knobs import knob
+from protocol.reductions import KINDS, SET, Reduction
+from protocol.run_flags import NO_TOUCH, QUIET
+from protocol.strategies import Compute, Selection
+from router.worker.transactions.async_transaction import ABSENT, Step
+from router.worker.transactions.merge import bulk, integer, items
+from router.worker.transactions.scope import Shards
+
+LARGE_BYTES: Final = knob("large-operand-bytes", 64 << 10, lowest=32)
+REDUCED_BYTES_MIN: Final = 32 << 10
+"""Of a shard's sources together. Fewer are cheaper to copy."""
+KEY_COST_BYTES: Final = 2 << 10
+"""What copying a key costs besides its value."""
+LENT_BYTES_MAX: Final = 512 << 10
+"""Of the small values that one round trip fetches."""
+SCANNED_RATIO_MAX: Final = 8
+"""Scores that may be checked for each one that a fold spares from being copied."""
+SAMPLE_MIN: Final = 64
+SAMPLE_MAX: Final = 1 << 15
+SAMPLE_GROWTH: Final = 8
+NOT_A_MEMBER: Final = frozenset({b":0\r\n", b"$-1\r\n", b"_\r\n"})
+
+
+class Operand(NamedTuple):
+    shard: int
+    kind: int
+    size: int  # 0: it is missing
+    members: int
+
+
+async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, Operand]:
+    groups: dict[int, list[bytes]] = {}
+    for key in dict.fromkeys(keys):
+        groups.setdefault(shards.of(key), []).append(key)
+    replies = await shards.transaction.look(
+        [(shard, [b"SHARDIS.SIZES", *some]) for shard, some in groups.items()]
+    )
+    return {
+        key: Operand(shard, *figures)
+        for (shard, some), reply in zip(groups.items(), replies, strict=True)
+        for key, figures in zip(some, struct.iter_unpack("3Q", bulk(reply)), strict=True)
+    }
+
+
+class Sources:
+    """The sources of one call. `reduction` is None unless the call is certain to succeed."""
+
+    def __init__(
+        self,
+        shards: Shards,
+        strategy: Compute,
+        keys: list[bytes],
+        operands: dict[bytes, Operand],
+        reduction: Reduction | None,
+    ) -> None:
+        self.shards = shards
+        self.strategy = strategy
+        self.keys = keys
+        self.operands = operands  # with the destination
+        self.reduction = reduction
+        self.bound = keys[0]
+        if strategy.selective is Selection.INTERSECTION:
+            self.bound = min(keys, key=lambda key: operands[key].members)
+        self.dropped: set[int] = set()  # indexes in `keys`
+        self.folded: set[int] = set()  # those that stand for the dropped ones
+        self.emptied: set[bytes] = set()  # keys whose partial results are empty
+
+    async def reaches_limit(self) -> bool:
+        """Whether samples of the smallest source already have LIMIT members that all share."""
+        limit = self.reduction.limit if self.reduction else 0
+        look, bound = self.shards.look, self.operands[self.bound]
+        others = [key for key in self.operands if key != self.bound]
+        count = max(2 * limit, SAMPLE_MIN)
+        while limit and count <= min(bound.members // SAMPLE_GROWTH, SAMPLE_MAX // len(others)):
+            draw = b"SRANDMEMBER" if bound.kind == SET else b"ZRANDMEMBER"
+            members = list(map(bulk, items(*await look([draw, self.bound, b"%d" % count]))))
+            names = [b"SMISMEMBER" if self.operands[k].kind == SET else b"ZMSCORE" for k in others]
+            replies = await look(*([*call, *members] for call in zip(names, others, strict=True)))
+            if sum(map(NOT_A_MEMBER.isdisjoint, zip(*map(items, replies), strict=True))) >= limit:
+                self._count_lookups(self.keys)
+                return True
+            count *= SAMPLE_GROWTH
+        return False
+
+    async def gather(self, home: int, args: list[bytes]) -> list[bytes]:
+        """Lend home what it needs, and return the command that it has to run."""
+        transaction, operands = self.shards.transaction, self.operands
+        remote: dict[int, list[int]] = {}
+        for at, key in enumerate(self.keys):
+            remote.setdefault(operands[key].shard, []).append(at)
+        remote.pop(home, None)
+        # The name of a key of home is free on all other shards.
+        local = (key for key, one in operands.items() if one.shard == home and key != self.bound)
+        scratch = next(local, self.bound)
+        partials = {shard: self._trims(some, scratch) for shard, some in remote.items()}
+        for shard in compress(partials, partials.values()):
+            await self._copy([self.bound], shard)
+        await self._add_folds(remote, partials, scratch)
+        steps: list[Step] = []
+        for shard in compress(partials, partials.values()):
+            request = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
+            for key, call in partials[shard].items():
+                request += key, b"%d" % len(call), *call
+            steps.append((shard, request))
+        answers = await transaction.run(steps, QUIET | NO_TOUCH) if steps else []
+        for (shard, _), answer in zip(steps, answers, strict=True):
+            results = items(bulk(items(items(answer)[1])[0]))
+            for key, lent in zip(partials[shard], results, strict=True):
+                await transaction.borrow(key, home, lent, shard, key)
+                if lent == ABSENT:
+                    self.emptied.add(key)
+        kept = [at for at in range(len(self.keys)) if at not in self.dropped]
+        replaced = {key for some in partials.values() for key in some}
+        await self._copy((self.keys[at] for at in kept if self.keys[at] not in replaced), home)
+        return self.reduction.final(kept, self.folded) if self.reduction and self.dropped else args
+
+    def settle(self, home: int, misses: int) -> None:
+        """Once the command has run with so many misses, repeat the lookups that it was spared."""
+        spared = [self.keys[at] for at in sorted(self.dropped)]
+        kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]
+        missed = [key for key in kept if key in self.emptied or not self.operands[key].size]
+        del missed[misses:]  # it has failed before it looked these up
+        if found := [key for key in missed if key in self.emptied]:
+            self.shards.transaction.tell([(home, [b"SHARDIS.UNMISS", b"%d" % len(found)])])
+        self._count_lookups(spared + found)
+        self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
+
+    def _trims(self, indexes: list[int], scratch: bytes) -> dict[bytes, list[bytes]]:
+        """The command that trims each of these sources, where that pays."""
+        strategy, operands, bound = self.strategy, self.operands, self.bound
+        kinds = KINDS.get(strategy.type)
+        if not kinds or scratch == bound or any(operands[k].kind not in kinds for k in self.keys):
+            return {}
+        keys = [self.keys[at] for at in indexes]
+        keys = [key for key in keys if operands[key].members > 2 * operands[bound].members]
+        # Scores are added in the order of the sources' lengths, which trimming changes.
+        adds = strategy.type == b"zset" and strategy.selective is Selection.INTERSECTION
+        if adds or sum(operands[key].size for key in keys) < REDUCED_BYTES_MIN:
+            keys = [key for key in keys if operands[key].size >= LARGE_BYTES]
+        if strategy.type == b"set":
+            return {key: [b"SINTERSTORE", scratch, bound, key] for key in keys}
+        # The bound is shorter and so comes first, where infinity times 0 counts as 0.
+        return {k: [b"ZINTERSTORE", scratch, b"2", bound, k, b"WEIGHTS", b"0", b"1"] for k in keys}
+
+    async def _add_folds(
+        self,
+        remote: dict[int, list[int]],
+        partials: dict[int, dict[bytes, list[bytes]]],
+        scratch: bytes,
+    ) -> None:
+        reduction, keys = self.reduction, self.keys
+        if reduction is None:
+            return
+        sizes = [self.operands[key].size for key in keys]
+        first = keys[0] if reduction.keeps_first else None
+        groups: dict[int, list[int]] = {}
+        for shard, indexes in remote.items():
+            free = [at for at in indexes if keys[at] != first and keys[at] not in partials[shard]]
+            if sum(sizes[at] + KEY_COST_BYTES for at in free) >= REDUCED_BYTES_MIN:
+                # One missing source has the same effect as many.
+                self.dropped.update([at for at in free if not sizes[at]][1:])
+                if len(existing := [at for at in free if sizes[at]]) > 1:
+                    groups[shard] = existing
+        if groups and reduction.needs_integers:
+            if sum(sizes) > SCANNED_RATIO_MAX * sum(sizes[at] for g in groups.values() for at in g):
+                return
+            checks = self._per_shard(b"SHARDIS.INTEGRAL", keys)
+            if not all(map(integer, await self.shards.transaction.look(checks))):
+                return
+        for shard, indexes in groups.items():
+            partials[shard][keys[indexes[0]]] = reduction.partial(scratch, indexes)
+            self.folded.add(indexes[0])
+            self.dropped.update(indexes[1:])
+
+    async def _copy(self, keys: Iterable[bytes], to: int) -> None:
+        transaction, operands = self.shards.transaction, self.operands
+        waiting = [key for key in dict.fromkeys(keys) if operands[key].shard != to]
+        while waiting:
+            steps: list[Step] = []
+            size = 0
+            while waiting and size < LENT_BYTES_MAX:
+                key = waiting.pop()
+                steps.append((operands[key].shard, [b"SHARDIS.LEND", key]))
+                size += operands[key].size + KEY_COST_BYTES
+            for (shard, (_, key)), lent in zip(steps, await transaction.look(steps), strict=True):
+                await transaction.borrow(key, to, lent, shard, key)
+
+    def _count_lookups(self, keys: Iterable[bytes]) -> None:
+        name = b"EXISTS" if self.shards.flags & NO_TOUCH else b"TOUCH"
+        self.shards.transaction.tell(self._per_shard(name, keys))
+
+    def _per_shard(self, name: bytes, keys: Iterable[bytes]) -> list[Step]:
+        commands: dict[int, list[bytes]] = {}
+        for key in keys:
+            commands.setdefault(self.operands[key].shard, [name]).append(key)
+        return list(commands.items())
