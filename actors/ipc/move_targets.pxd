@@ -8,6 +8,10 @@ wake-ups matters: a target with several sources, a target that is also a source,
 it is *linked*. A slot is linked by any other blocked list command that names a second slot.
 """
 
+# The exception is a *local* move, with both slots in one shard, which is published as a move too.
+# It completes with its push unless it is in line behind a cross-shard move. Local moves alone
+# therefore need no fences, and do not count in `used_rows`.
+
 from libc.stdint cimport int64_t, uint16_t, uint64_t
 
 from actors.ipc.page cimport WORKERS_MAX, atomic_add, atomic_load
@@ -29,7 +33,7 @@ cdef enum:
     SEVERAL_SOURCES = 0xFFFF
 
 cdef struct TargetRow:          # of one worker
-    int64_t count               # of its entries
+    int64_t count               # of its slots with ROLE_SOURCE
     int64_t has_had_roles
     int64_t fenced              # the `activity` that its last fence on all shards has waited for
     int64_t is_covered          # that fence covers the commands that it is parsing now
@@ -38,7 +42,7 @@ cdef struct TargetRow:          # of one worker
     uint16_t sources[16384]     # by target slot: the source slot + 1, or one of the above
 
 cdef struct MoveTargets:
-    int64_t used_rows           # that have entries. Every command reads it, so it rarely changes
+    int64_t used_rows           # that have a count. Every command reads it, so it rarely changes
     uint64_t row_mask           # the bits of all indexes of rows that have had entries
     char padding[48]
     int64_t pushes              # commands that may have added to a source
@@ -58,6 +62,31 @@ cdef inline MoveTargets *move_targets_in(char *base, size_t size) noexcept nogil
 
 cdef inline bint is_target(const MoveTargets *targets, int slot) noexcept nogil:
     return atomic_load(&targets.rows_with[slot]) != 0
+
+
+cdef inline int64_t source_role(bint is_local) noexcept nogil:
+    """A worker adds each of these at most once to a slot."""
+    return ROLE_SOURCE << 16 if is_local else ROLE_SOURCE
+
+
+cdef inline bint feeds_other_shard(const MoveTargets *targets, int slot) noexcept nogil:
+    return atomic_load(&targets.roles[slot]) % source_role(True) != 0
+
+
+cdef inline bint feeds_own_shard(const MoveTargets *targets, int slot) noexcept nogil:
+    return atomic_load(&targets.roles[slot]) % ROLE_LINK >= source_role(True)
+
+
+cdef inline bint may_fill_late(const MoveTargets *targets, int slot) noexcept nogil:
+    """Whether a move may write this slot after the push that woke it is answered. O(workers)"""
+    cdef uint16_t source
+    cdef uint64_t worker
+    for worker in range(targets.row_mask + 1 if is_target(targets, slot) else 0):
+        source = targets.rows[worker].sources[slot]
+        if source == SEVERAL_SOURCES or (
+                source != NO_SOURCE and feeds_other_shard(targets, source - 1)):
+            return True
+    return False
 
 
 cdef inline int64_t activity(const MoveTargets *targets) noexcept nogil:
@@ -114,7 +143,11 @@ cdef inline bint has_junction(MoveTargets *targets) noexcept nogil:
 cdef inline void add_roles(MoveTargets *targets, int64_t worker, int slot,
                            int64_t change) noexcept nogil:
     cdef TargetRow *row = &targets.rows[worker]
+    cdef bint is_source = change % source_role(True) != 0
     if change > 0:
+        if is_source and row.count == 0:
+            atomic_add(&targets.used_rows, 1)
+        row.count += is_source
         atomic_add(&targets.roles[slot], change)
         row.has_had_roles = True
         row.roles[slot] += change
@@ -122,6 +155,9 @@ cdef inline void add_roles(MoveTargets *targets, int64_t worker, int slot,
     elif change < 0:
         row.roles[slot] += change
         atomic_add(&targets.roles[slot], change)
+        row.count -= is_source
+        if is_source and row.count == 0:
+            atomic_add(&targets.used_rows, -1)
 
 
 cdef inline void set_source(MoveTargets *targets, int64_t worker, int slot,
@@ -129,26 +165,20 @@ cdef inline void set_source(MoveTargets *targets, int64_t worker, int slot,
     cdef TargetRow *row = &targets.rows[worker]
     cdef uint16_t before = row.sources[slot]
     if before == NO_SOURCE and source != NO_SOURCE:
-        if row.count == 0:
+        if worker & ~targets.row_mask:
             set_bits(&targets.row_mask, worker)
-            atomic_add(&targets.used_rows, 1)
-        row.count += 1
         atomic_add(&targets.rows_with[slot], 1)
     row.sources[slot] = source
     if source != NO_SOURCE:
         mark_if_junction(targets, slot)
     elif before != NO_SOURCE:
         atomic_add(&targets.rows_with[slot], -1)
-        row.count -= 1
-        if row.count == 0:
-            atomic_add(&targets.used_rows, -1)
 
 
 cdef inline void clear_row(MoveTargets *targets, int64_t worker) noexcept nogil:
     """Remove what a dead worker has left."""
     cdef int slot
-    for slot in range(16384 if targets.rows[worker].count else 0):
-        set_source(targets, worker, slot, NO_SOURCE)
     for slot in range(16384 if targets.rows[worker].has_had_roles else 0):
+        set_source(targets, worker, slot, NO_SOURCE)
         add_roles(targets, worker, slot, -targets.rows[worker].roles[slot])
     targets.rows[worker].is_covered = False

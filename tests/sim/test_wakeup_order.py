@@ -28,9 +28,10 @@ def compare(world, waits, steps):
         rest(world)
     calls, expected = [], []
     for number, (action, key) in enumerate(steps):
-        if action == "push":
-            calls.append(("RPUSH", key, number))
-            model.lists[key].append(b"%d" % number)
+        if action in ("push", "burst"):
+            elements = [b"%d.%d" % (number, n) for n in range(1 if action == "push" else 3)]
+            calls.append(("RPUSH", key, *elements))
+            model.lists[key].extend(elements)
             expected.append(b":%d\r\n" % len(model.lists[key]))
             model.serve()
         else:
@@ -60,6 +61,10 @@ def compare(world, waits, steps):
     assert cost_of_reads(world, 3) == 3
 
 
+def messages_sent(worker):
+    return sum(shard["messages"] for shard in worker.host.dispatcher.statistics())
+
+
 def pushes(*keys):
     return [("push", key) for key in keys]
 
@@ -74,6 +79,10 @@ CASES = {
     "pop with a later key": ([([A], B), ([B, C], None)], pushes(A, C)),
     "pop with an earlier key": ([([A], B), ([C, B], None)], pushes(A, C)),
     "pop on one shard": ([([A], B), ([E, B], None)], pushes(A, E)),
+    "local move in line": ([([A], B), ([A], D)], [("burst", A), ("read", D)]),
+    "local move in line, undeclared": ([([A], B), ([A], D)], [("burst", A), ("script", D)]),
+    "behind a local move": ([([A], B), ([A], D), ([A], C)], [("burst", A), ("read", C)]),
+    "chain from a local move": ([([A], B), ([A], D), ([D], C)], [("burst", A), ("read", C)]),
     "long chain": ([([A], B), ([B], E), ([E], A)] * 6 + [([A], C)], [("push", A), ("read", C)]),
 }
 
@@ -81,6 +90,25 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_the_outcome_is_that_of_a_single_thread(case):
     each_seed(scaled(24, 200), lambda seed: compare(new_world(seed), *CASES[case]))
+
+
+def test_a_queue_with_local_and_remote_targets_needs_no_fence_for_its_source():
+    world = volatile_world(1)
+    for number, target in enumerate((B, D), 1):
+        Connection(world, number).send(("BLMOVE", A, target, "LEFT", "RIGHT", 0))
+        rest(world)
+    before = messages_sent(world.workers[1])
+    Connection(world, 9, worker=1).send(*[("LLEN", A)] * 20)
+    rest(world)
+    assert messages_sent(world.workers[1]) - before == 1
+
+
+def test_a_local_move_beside_an_unrelated_queue_needs_no_fence():
+    world = volatile_world(1)
+    for number, keys in enumerate([(A, C), (E, B)], 1):
+        Connection(world, number).send(("BLMOVE", *keys, "LEFT", "RIGHT", 0))
+        rest(world)
+    assert cost_of_reads(world, 3) == 3
 
 
 def test_a_pop_at_the_end_that_moves_push_to_gets_the_first_element():

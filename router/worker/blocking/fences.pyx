@@ -16,8 +16,9 @@ from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
 
 from actors.ipc.delegations cimport ShardRow, delegations_in, shared_load
 from actors.ipc.move_targets cimport (
-    NO_SOURCE, ROLE_LINK, ROLE_SOURCE, SEVERAL_SOURCES, MoveTargets, TargetRow, activity, add_roles,
-    follows_other_move, has_junction, is_junction, is_target, set_source,
+    NO_SOURCE, ROLE_LINK, SEVERAL_SOURCES, MoveTargets, TargetRow, activity, add_roles,
+    feeds_own_shard, follows_other_move, has_junction, is_junction, is_target, set_source,
+    source_role,
 )
 from actors.ipc.page cimport atomic_load
 from actors.ipc.rounds cimport Rounds, may_have_round
@@ -34,6 +35,8 @@ from sessions.core.session cimport STATE_SHARD_FULL, Session
 
 cdef enum:
     PASSES_MAX = 256            # of one fence; each covers at least one move of a chain
+    MIXED_LINE_PASSES = 2       # a local move may queue for a locked target, behind the first pass
+    NO_TARGET = -1
 
 cdef uint16_t ONE_SHOT = RUN_LOCKS | RUN_KEYS | RUN_WAIT | RUN_RELEASE
 cdef list FENCE = [b"SHARDIS.FENCE"]
@@ -131,6 +134,7 @@ cdef class Fences:
     cdef WorkerDispatcher dispatcher
     cdef Pool pool
     cdef dict moves             # target slot -> source slot -> count
+    cdef dict sources           # (slot, whether the moves are local) -> count
     cdef set waiting
     cdef list ended             # (source, target) for the next fence; None if none is in flight
     cdef Fence passed           # while its session is being resumed
@@ -138,11 +142,22 @@ cdef class Fences:
     def __init__(self, Pool pool not None):
         self.pool = pool
         self.dispatcher = pool.dispatcher
-        self.moves = {}
+        self.moves, self.sources = {}, {}
         self.waiting = set()
 
-    def count_move(self, int source, int target, int change):
+    cpdef count_move(self, int source, int target, int change, bint is_local=False):
         """A move between these slots has blocked (1), or has ended (-1)."""
+        cdef tuple key = (source, is_local)
+        cdef int before = self.sources.pop(key, 0)
+        if before + change:
+            self.sources[key] = before + change
+        if before == 0 or before + change == 0:
+            add_roles(move_targets(self.dispatcher), self.dispatcher.outbox.worker, source,
+                      change * source_role(is_local))
+        if target != NO_TARGET:
+            self.count_target(source, target, change)
+
+    cdef int count_target(self, int source, int target, int change) except -1:
         cdef dict sources = self.moves.setdefault(target, {})
         cdef uint16_t entry = SEVERAL_SOURCES
         sources[source] = count = sources.get(source, 0) + change
@@ -154,15 +169,17 @@ cdef class Fences:
         elif len(sources) == 1:
             entry = next(iter(sources)) + 1
         set_source(move_targets(self.dispatcher), self.dispatcher.outbox.worker, target, entry)
-        add_roles(move_targets(self.dispatcher), self.dispatcher.outbox.worker, source,
-                  change * ROLE_SOURCE)
+        return 0
 
-    def end_move(self, int source, int target):
+    def end_move(self, int source, int target, bint was_delegated):
         """A move has taken an element. It stays published while it may be waking other clients."""
         cdef const MoveTargets *targets = move_targets(self.dispatcher)
         if not targets.roles[target] and targets.roles[source] < ROLE_LINK:
-            self.count_move(source, target, -1)
-        elif self.ended is not None:
+            if was_delegated or not feeds_own_shard(targets, source):
+                return self.count_move(source, target, -1)
+            self.count_target(source, target, -1)
+            target = NO_TARGET  # local moves may still be waiting for its source to be unlocked
+        if self.ended is not None:
             self.ended.append((source, target))
         else:
             self.ended = [(source, target)]
@@ -226,6 +243,9 @@ cdef class Fences:
             fence.shards = set(range(self.dispatcher.shard_count))
         else:
             fence.shards = {self.dispatcher.owner[slot] for slot in sources}
+            for slot in sources:
+                if feeds_own_shard(move_targets(self.dispatcher), slot):
+                    fence.passes_left = max(fence.passes_left, <int>MIXED_LINE_PASSES)
         if not fence.ask():
             return None
         self.waiting.add(fence)

@@ -64,6 +64,7 @@ cdef class BlockedClients
 cdef class Wait(Request):
     cdef BlockedClients blocked
     cdef list original_args
+    cdef list published         # the slots of a list command's keys, once it has blocked
     cdef object steps           # the attempt in flight; or None
     cdef bint is_parsed
     cdef bint is_blocked        # between attempts
@@ -71,6 +72,7 @@ cdef class Wait(Request):
     cdef bint is_counted        # towards ATTEMPTS_MAX
     cdef bint is_woken          # since its last attempt began
     cdef bint is_answered_early  # its attempt is still releasing locks
+    cdef bint is_served         # by a shard, through its delegation
     cdef bint gives_hint
     cdef readonly bint is_returned      # it was blocked in a shard before
     cdef bytes ending           # its reply, unless the attempt in flight finds something
@@ -256,14 +258,18 @@ cdef class Wait(Request):
 
     cdef int publish(self, int change, bint has_moved) except -1:
         """Tell all workers that it has blocked (1) or ended (-1); see fences.pyx."""
+        if change > 0 and self.wanted == [b"list"]:
+            self.published = [key_slot(key, len(key)) for key in self.keys]
+        if self.published is None:
+            return 0
         if self.strategy == CROSS_MOVE:
-            source, target = [key_slot(key, len(key)) for key in self.keys]
+            source, target = self.published
             if has_moved:
-                self.blocked.fences.end_move(source, target)
+                self.blocked.fences.end_move(source, target, self.is_served)
             else:
                 self.blocked.fences.count_move(source, target, change)
-        elif self.wanted == [b"list"]:
-            count_links(self.dispatcher, self.slots, change)
+        else:
+            count_links(self.dispatcher, self.published, change)
         return 0
 
     cdef int unblock(self) except -1:
@@ -577,7 +583,7 @@ cdef class BlockedClients:
         cdef Wait wait = self.waits[id]
         wait.shards.remove(shard)
         wait.end_delegation(wait.shards)
-        wait.shards = []
+        wait.shards, wait.is_served = [], True
         wait.finish(reply, None)
 
     def _time_out(self, id):

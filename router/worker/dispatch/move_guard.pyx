@@ -5,10 +5,11 @@ from protocol.commands import F, Place
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 
 from actors.ipc.move_targets cimport (
-    ROLE_LINK, MoveTargets, TargetRow, activity, add_roles, has_junction, is_target,
+    ROLE_LINK, MoveTargets, TargetRow, activity, add_roles, feeds_other_shard, has_junction,
+    is_target, may_fill_late,
 )
 from actors.ipc.page cimport atomic_add, atomic_load
-from protocol.cross cimport CROSS_PER_STREAM
+from protocol.cross cimport CROSS_MOVE, CROSS_PER_STREAM
 from protocol.envelope cimport CommandHeader
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
@@ -43,12 +44,12 @@ cdef list with_target(WorkerState worker, list slots, int slot, uint32_t flags=0
     if slot != ALL_SLOTS:
         if not (is_target(targets, slot) or atomic_load(&targets.roles[slot])):
             return slots
-        if flags & FLAGS_WRITES and atomic_load(&targets.roles[slot]) % ROLE_LINK:
+        if flags & FLAGS_WRITES and feeds_other_shard(targets, slot):
             atomic_add(&targets.pushes, 1)
             targets.rows[worker.outbox.worker].is_covered = False
         if has_junction(targets):
             slot = ALL_SLOTS
-        elif not is_target(targets, slot):
+        elif not may_fill_late(targets, slot):
             return slots
     if slots is None:
         return [slot]
@@ -94,17 +95,27 @@ cdef int link_command(WorkerState worker, Session session, const CommandSpec *sp
         spec.id, raw, spans, worker.scan.argc, indexes, KEYS_MAX)
     if count < 2 or worker.table.table.by_id[spec.id].cross.type != b"list":
         return 0
-    cdef set slots = set()
+    cdef dict slots = {}
     for at in indexes[:min(count, <int32_t>KEYS_MAX)]:
-        slots.add(key_slot(raw + spans[at].offset, spans[at].length))
+        slots[key_slot(raw + spans[at].offset, spans[at].length)] = None
     if len(slots) > 1:
-        worker.linked[session.slot] = slots
-        count_links(worker, slots, 1)
+        worker.linked[session.slot] = command = spec.strategy == CROSS_MOVE, slots
+        count_command(worker, command, 1)
+    return 0
+
+
+cdef int count_command(WorkerState worker, tuple command, int change) except -1:
+    is_move, slots = command
+    if not is_move:
+        return count_links(worker, slots, change)
+    source, target = slots
+    worker.host.blocked.fences.count_move(source, target, change, True)
     return 0
 
 
 cdef int unlink_command(WorkerState worker, Session session) except -1:
-    return count_links(worker, worker.linked.pop(session.slot, ()), -1) if worker.linked else 0
+    command = worker.linked.pop(session.slot, None) if worker.linked else None
+    return 0 if command is None else count_command(worker, command, -1)
 
 
 cdef bint guard_command(WorkerState worker, Session session, const CommandSpec *spec,
