@@ -18,7 +18,7 @@ from shards.commands.common_native cimport NEVER_WAITS, is_word, wait_for
 from shards.commands.stream_access cimport (
     find_group, is_highest, is_sign, log_id, open_stream,
 )
-from shards.keyspace.entry cimport Entry, entry_pointer
+from shards.keyspace.entry cimport TYPE_STREAM, Entry, entry_pointer, entry_type
 from shards.keyspace.store cimport Key, store_changing, store_pool
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
@@ -439,6 +439,84 @@ cdef int xreadgroup(Context ctx, Shard *shard, const Argv *argv, Buffer *out) ex
     return read_streams(ctx, shard, argv, out, True)
 
 
+# A shard's part of a blocking read on several shards; see shards/commands/waiting.py
+
+cdef int parse_wrapped(Shard *shard, const Argv *argv, Argv *read, Reading *reading) except -1:
+    cdef uint32_t start = 4 + <uint32_t>integer_from(&argv.args[1], NULL)
+    read[0] = argv[0]
+    read.args += start
+    read.argc -= start
+    return parse_reading(shard, read, is_word(read.args, b"xreadgroup", 10), reading)
+
+
+cdef bint is_caught_up(Context ctx, Shard *shard, const Reading *reading, const Arg *name,
+                       list ids) except -1:
+    """Whether a stream has nothing to read, without side effects. Appends XREAD's resolved ID."""
+    cdef const Arg *position = name + reading.streams
+    cdef const Group *group
+    cdef Id top, after = Id(0, 0)
+    cdef Key key
+    key_at(shard, name, &key)
+    cdef Entry *entry = ctx.keyspace.live_entry(&key)
+    if entry != NULL and entry_type(entry) != TYPE_STREAM:
+        return False
+    cdef const Stream *stream = <Stream *>entry_pointer(entry) if entry != NULL else NULL
+    if reading.group != NULL:
+        group = find_group(stream, reading.group)
+        if group == NULL or not is_sign(position, c">") or (reading.idle_ms >= 0 and idlest(
+                view_of(ctx.keyspace, &key), arg_bytes(reading.group),
+                ctx.now_ms - reading.idle_ms, 1)):
+            return False
+        after = group.last_id
+    elif not is_sign(position, c"$") and not is_sign(position, c"+"):
+        require_id(position.data, position.length, &after)
+    elif is_sign(position, c"$") and stream != NULL:
+        after = stream.last_id
+    if ids is not None and reading.group == NULL:
+        ids.append("+" if is_sign(position, c"+") else f"{after.ms}-{after.sequence}")
+    return stream == NULL or not stream_top(stream, &top) or id_compare(top, after) <= 0
+
+
+cdef bint would_block(Context ctx, Shard *shard, const Argv *read, const Reading *reading,
+                      list ids) except -1:
+    cdef uint32_t i
+    for i in range(reading.streams):
+        if not is_caught_up(ctx, shard, reading, &read.args[reading.keys_at + i], ids):
+            return False
+    return True
+
+
+cdef int xpeek(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef Argv read
+    cdef Reading reading
+    cdef list ids = []
+    cdef bytes reply = b":1\r\n"
+    parse_wrapped(shard, argv, &read, &reading)
+    if would_block(ctx, shard, &read, &reading, ids):
+        reply = f"+{' '.join(ids)}\r\n".encode()
+    buffer_append(out, <const char *>reply, len(reply))
+    return NATIVE_DONE
+
+
+cdef int xblock(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef Argv read
+    cdef Reading reading
+    cdef size_t start = out.used
+    cdef uint32_t i
+    parse_wrapped(shard, argv, &read, &reading)
+    cdef bint blocks = would_block(ctx, shard, &read, &reading, None)
+    if blocks:
+        shard.may_block = False     # the worker manages the wait
+        read_streams(ctx, shard, &read, out, reading.group != NULL)
+        out.used = start
+        ctx.serving.register(
+            ctx.transaction.id, ctx.transaction.link, shard.database, <int>WANTS_STREAM,
+            arg_bytes(reading.group) if reading.group != NULL else None,
+            [arg_bytes(&read.args[reading.keys_at + i]) for i in range(reading.streams)])
+    reply_integer(out, not blocks)
+    return NATIVE_DONE
+
+
 # Pending entries
 
 cdef int xack(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
@@ -548,5 +626,8 @@ def register(NativeLane lane):
     add_with_context(lane, "XREVRANGE", xrevrange)
     add_with_context(lane, "XREAD", xread)
     add_with_context(lane, "XREADGROUP", xreadgroup)
+    add_with_context(lane, "SHARDIS.XPEEK", xpeek)
+    add_with_context(lane, "SHARDIS.XBLOCK", xblock)
+    add_with_context(lane, "SHARDIS.XBLOCKGROUP", xblock)
     add_with_context(lane, "XACK", xack)
     add_with_context(lane, "XPENDING", xpending)

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 from protocol.commands import F, Keys, command
 from protocol.reply import Reply
+from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
 
 FLAGS: Final = F.READONLY | F.INTERNAL | F.NOSCRIPT  # NOSCRIPT: these are not tracked reads
+STREAMS: Final = Keys(4, count_at=1, flags="RO ACCESS")
 WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # shards.lane.handler.Wanted
 
 
@@ -33,6 +35,33 @@ def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
     serving.delegates.add_waiter(transaction.id, ctx.database, args[2], not exists)
     has_line = exists and len(keys) == 1 and serving.is_awaited(ctx.database, keys[0])
     reply.integer(2 if has_line else exists)
+
+
+@command("SHARDIS.XPEEK", arity=-9, flags=FLAGS, keys=STREAMS)
+@native_only
+def xpeek() -> None:
+    """Say whether a read would block: key count, group, consumer, keys, the read. O(keys)
+
+    If so, the reply is a line with XREAD's IDs, in which `$` is resolved. Otherwise it is 1.
+    """
+
+
+@command("SHARDIS.XBLOCK", arity=-9, flags=FLAGS, keys=STREAMS)
+@native_only
+def xblock() -> None:
+    """If an XREAD would block, run it, join the queues and reply 0. Otherwise reply 1. O(keys)
+
+    The arguments are those of SHARDIS.XPEEK.
+    """
+
+
+@command("SHARDIS.XBLOCKGROUP", arity=-9, flags=F.WRITE | F.INTERNAL | F.NOSCRIPT, keys=STREAMS)
+@native_only
+def xblockgroup() -> None:
+    """The same for XREADGROUP, which creates its consumer. O(keys)
+
+    A slot migration finds the group and the consumer at the same positions as in XCLAIM.
+    """
 
 
 @command("SHARDIS.EXPECT", arity=4, flags=FLAGS)

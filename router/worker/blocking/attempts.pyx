@@ -13,7 +13,7 @@ from router.worker.commands.plans import LOOKED_AT, merge_streams
 from router.worker.transactions.merge import bulk, first_error, is_error, is_null
 from shards.views.stream import read_id
 
-from libc.stdint cimport int32_t, uint16_t
+from libc.stdint cimport int32_t, int64_t, uint16_t
 
 from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
 from protocol.envelope cimport RUN_KEYS, RUN_LOCKS, RUN_RELEASE, RUN_WAIT
@@ -22,6 +22,7 @@ from router.worker.blocking.request cimport Request
 from router.worker.dispatch.batches cimport share_time
 from router.worker.transactions.transaction cimport queue_of
 from sessions.buffers.queue cimport add_command
+from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 
 cdef uint16_t ONE_SHOT = RUN_LOCKS | RUN_KEYS | RUN_RELEASE     # locks its keys only while it runs
 cdef bytes NO_TYPE = b"+none\r\n"
@@ -38,7 +39,7 @@ def attempt(Request request not None, bint is_replicated, dict recording not Non
         return pop(request)
     if request.strategy == CROSS_MOVE:
         return move(request, is_replicated, recording)
-    return read_group(request) if request.takes else read_streams(request)
+    return read(request)
 
 
 cdef dict end_one_shots(Request request):
@@ -69,6 +70,33 @@ cdef int expire(Request request, list keys) except -1:
     return 0
 
 
+cdef int send_one_shots(Request request, int key_at, dict commands) except -1:
+    for shard, command in commands.items():
+        request.send(shard, ONE_SHOT | RUN_WAIT,
+                     add_command(None, request.dispatcher.table, command, key_at))
+    return 0
+
+
+cdef int64_t begin_registration(Request request, int key_at, dict commands) except -1:
+    """Send each shard a command that may add the request to its wait queues. Returns the time."""
+    request.shards = list(commands)
+    request.is_registering = request.is_undisturbed = True
+    send_one_shots(request, key_at, commands)
+    return clock_ns(CLOCK_MONOTONIC)
+
+
+cdef dict end_registration(Request request, int64_t queued_ns):
+    """None if the request is in all queues. Otherwise leave them, and return the replies."""
+    request.is_registering = False
+    cdef dict found = end_one_shots(request)
+    request.shards = ending_with(found, NO_KEY)
+    if len(request.shards) == len(found) and request.is_undisturbed:
+        request.queued_ns = queued_ns
+        return None
+    request.leave()
+    return found
+
+
 def block_if_empty(Request request, int yields=0):
     """Join the wait queues in one round trip, holding no locks. False if a key exists.
 
@@ -76,22 +104,14 @@ def block_if_empty(Request request, int yields=0):
     """
     cdef dict keys = request.by_shard(request.awaited)
     request.require(request.by_shard(request.keys))
-    request.shards = list(keys)
-    request.is_registering = request.is_undisturbed = True
-    queued_ns = clock_ns(CLOCK_MONOTONIC)
     terms = request.delegate(keys)
-    for shard, some in keys.items():
-        request.send(shard, ONE_SHOT | RUN_WAIT, add_command(
-            None, request.dispatcher.table, [b"SHARDIS.BLOCK", *request.wanted, terms, *some], 3))
+    queued_ns = begin_registration(request, 3, {
+        shard: [b"SHARDIS.BLOCK", *request.wanted, terms, *some] for shard, some in keys.items()})
     yield
-    request.is_registering = False
-    found = end_one_shots(request)
-    request.shards = ending_with(found, NO_KEY)
-    if len(request.shards) == len(keys) and request.is_undisturbed:
-        request.queued_ns = queued_ns
+    found = end_registration(request, queued_ns)
+    if found is None:
         request.open_delegation()
         return True
-    request.leave()
     if yields and ending_with(found, HAS_LINE):
         return (yield from block_if_empty(request, yields - 1))
     return False
@@ -264,6 +284,70 @@ cdef bytes merged(Request request, list replies):
     """The reply for all streams; None if they have nothing."""
     reply = first_error(replies) or merge_streams(replies, request.caller.resp)
     return None if is_null(reply) else reply
+
+
+cdef bytes consumer_of(Request request):
+    cdef Py_ssize_t at = 1
+    consumer = b""
+    while at + 2 < request.keys_at:
+        option = request.args[at].upper()
+        if option == b"GROUP":
+            consumer = request.args[at + 2]
+        at += 3 if option == b"GROUP" else 1 if option == b"NOACK" else 2
+    return consumer
+
+
+def block_if_caught_up(Request request):
+    """Join the wait queues without holding locks, so that readers do not wait for each other.
+
+    False if a stream has something to read, or an error. The first round trip has no side effects,
+    because no consumer may be created unless every stream has the group.
+    """
+    cdef list args = request.args[:], head = args[:request.keys_at], indexes, command, keys, ids
+    cdef dict by_shard = {}, commands = {}
+    cdef Py_ssize_t at, count = len(request.keys)
+    cdef bytes reply
+    for at in range(request.keys_at, request.keys_at + count):
+        (<list>by_shard.setdefault(request.shard_of(args[at]), [])).append(at)
+    request.require(by_shard)
+    group, consumer = request.group or b"", consumer_of(request)
+    for shard, indexes in by_shard.items():
+        keys, ids = [args[at] for at in indexes], [args[at + count] for at in indexes]
+        commands[shard] = [
+            b"SHARDIS.XPEEK", b"%d" % len(keys), group, consumer, *keys, *head, *keys, *ids]
+    send_one_shots(request, 4, commands)
+    yield
+    for shard, reply in end_one_shots(request).items():
+        at = reply.find(b"\r\n+")
+        if at < 0:
+            return False
+        command = commands[shard]
+        command[0] = b"SHARDIS.XBLOCKGROUP" if request.takes else b"SHARDIS.XBLOCK"
+        if not request.takes:
+            ids = reply[at + 3:].split()
+            command[len(command) - len(ids):] = ids
+            for at, id in zip(by_shard[shard], ids):
+                args[at + count] = id
+    request.args = args
+    request.require(by_shard)
+    queued_ns = begin_registration(request, 4, commands)
+    yield
+    return end_registration(request, queued_ns) is None
+
+
+cdef bint may_block_unlocked(Request request) except -1:
+    """Tracked reads, and keyspace events in the order of the streams, need a transaction."""
+    return not (request.queued_ns or request.caller.tracks or (
+        request.dispatcher.coordinator.orders_events
+        and is_observed(request.dispatcher, OBSERVES_EVENTS)
+    )) and len(request.args) == request.keys_at + 2 * len(request.keys)
+
+
+def read(Request request):
+    if may_block_unlocked(request):
+        if (yield from block_if_caught_up(request)):
+            return None
+    return (yield from (read_group(request) if request.takes else read_streams(request)))
 
 
 def read_woken(Request request, list steps):
