@@ -12,7 +12,6 @@ from dataclasses import astuple, dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, DENIED_KEY
-from sessions.stats.description import describe
 
 if TYPE_CHECKING:
     from sessions.stats.client_info import ClientInfo
@@ -100,7 +99,7 @@ class Denials:
         if isinstance(client, int):  # the router asks for the rest
             shown = b"id=%d cmd=%b user=%b" % (client, (command or "NULL").encode(), user)
         else:
-            shown = describe(client, command)
+            shown = client.describe(command)
         now = time.time_ns()
         new = Denial(REASONS[reason], context, subject, user, shown, now, now)
         if self.held is None:

@@ -8,7 +8,6 @@ from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
 from protocol.strategies import Local
 from sessions.commands.connection import BAD_NAME, is_printable
-from sessions.stats.description import describe
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -104,7 +103,7 @@ def client_id(session: Session, args: list[bytes], reply: Reply) -> None:
 )
 def client_info(session: Session, args: list[bytes], reply: Reply) -> None:
     """Describe this connection, as CLIENT LIST does. O(1)."""
-    reply.verbatim(describe(session) + b"\n", b"txt")
+    reply.verbatim(session.describe() + b"\n", b"txt")
 
 
 @command("CLIENT|GETNAME", arity=2, cross=Local(), flags=OWN, **CONNECTION)

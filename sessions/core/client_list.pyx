@@ -3,21 +3,28 @@
 import logging
 import sys
 
-from sessions.stats.description import describe
+from protocol.version import REPORTED
 
 cimport cython
 from libc.stdint cimport int64_t
+from libc.string cimport strlen
 
 from actors.ipc.page cimport PROCESS_CLIENT_BYTES, page_largest_client, page_sum
-from protocol.buffer cimport Buffer, buffer_free
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.envelope cimport RUN_NO_TOUCH, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL
+from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns
+from protocol.numbers cimport format_int64
 from sessions.buffers.input cimport input_free, input_size
 from sessions.buffers.output cimport Block, output_bytes, output_empty
 from sessions.buffers.ring cimport Pending, ring_free, ring_is_empty, ring_unsent
 from sessions.core.rules cimport CLASS_PUBSUB, CLASS_REPLICA, ClientRules
-from sessions.core.state cimport STATE_CLOSED, STATE_CLOSING, STATE_PAUSED, ClientState
+from sessions.core.state cimport (
+    ATTENTION_MULTI, ATTENTION_SUBSCRIBED, STATE_CLOSED, STATE_CLOSING, STATE_PAUSED,
+    TRACKING_BCAST, TRACKING_BROKEN, TRACKING_ON, ClientState,
+)
 
 cdef enum:
+    LINE_BYTES = 512                # enough for most lines of CLIENT LIST
     WATCHED_BYTES = 128             # approximate size of a watched key or a subscription
     UNTOUCHED_BYTES_MIN = 16384     # of a buffer's end: less may be no pages of its own
 
@@ -27,6 +34,88 @@ logger = logging.getLogger("shardis")
 cdef inline size_t touched(const Buffer *buffer) noexcept nogil:
     """Resident size of a buffer. A large one grows by doubling, and its end is not mapped yet."""
     return min(buffer.size, buffer.used + <size_t>UNTOUCHED_BYTES_MIN)
+
+
+cdef void add_field(Buffer *line, const char *name, const char *value, size_t n) noexcept:
+    if line.used:
+        buffer_append(line, b" ", 1)
+    buffer_append(line, name, strlen(name))
+    buffer_append(line, b"=", 1)
+    buffer_append(line, value, n)
+
+
+cdef void add_number(Buffer *line, const char *name, int64_t value) noexcept:
+    cdef char digits[32]
+    add_field(line, name, digits, format_int64(digits, value))
+
+
+cdef int add_text(Buffer *line, const char *name, text) except -1:
+    cdef bytes value = (<str>text).encode("utf-8", "surrogateescape") if type(text) is str else text
+    add_field(line, name, value, len(value))
+    return 0
+
+
+cdef inline void add_flag(Buffer *line, char letter, bint is_set) noexcept:
+    if is_set:
+        buffer_append(line, &letter, 1)
+
+
+cdef int add_flags(Buffer *line, ClientListEntry client) except -1:
+    cdef bint is_link = client.output_class == CLASS_REPLICA
+    cdef int tracking = 0 if client.tracker is None else client.tracking
+    add_field(line, b"flags", b"", 0)
+    cdef size_t start = line.used
+    add_flag(line, c"O", client.monitoring is not None)
+    add_flag(line, c"S", is_link and client.kind == "replica")
+    add_flag(line, c"M", is_link and client.kind == "master")
+    add_flag(line, c"P", client.attention & ATTENTION_SUBSCRIBED)
+    add_flag(line, c"x", client.attention & ATTENTION_MULTI)
+    add_flag(line, c"b", client.state & STATE_PAUSED or client.blocked or client.waits_for_keys)
+    add_flag(line, c"t", tracking & TRACKING_ON)
+    add_flag(line, c"R", tracking & TRACKING_BROKEN)
+    add_flag(line, c"B", tracking & TRACKING_BCAST)
+    add_flag(line, c"d", client.watched_changed)
+    add_flag(line, c"c", client.state & STATE_CLOSING)
+    add_flag(line, c"U", client.transport == "unix")
+    add_flag(line, c"r", client.reads_replica)
+    add_flag(line, c"e", client.no_evict and not is_link)
+    add_flag(line, c"T", client.run_flags & RUN_NO_TOUCH)
+    add_flag(line, c"N", line.used == start)
+    return 0
+
+
+cdef Py_ssize_t subscription_count(ClientListEntry client, int kind) except -1:
+    return 0 if client.subscribed is None else len(client.subscribed.by_kind[kind])
+
+
+cdef int add_fields(Buffer *line, ClientListEntry client, str command) except -1:
+    cdef bint tracks = client.tracker is not None and client.tracking & TRACKING_ON
+    cdef int64_t age_ms = clock_ns(CLOCK_REALTIME) // 1_000_000 - client.created_ms
+    add_number(line, b"id", client.id)
+    add_text(line, b"addr", client.address)
+    add_text(line, b"laddr", client.local_address)
+    add_number(line, b"fd", client.fd)
+    add_text(line, b"name", client.name)
+    add_number(line, b"age", max(age_ms, 0) // 1000)
+    add_number(line, b"idle", client.idle_seconds)
+    add_flags(line, client)
+    add_number(line, b"db", client.database)
+    add_number(line, b"sub", subscription_count(client, TO_CHANNEL))
+    add_number(line, b"psub", subscription_count(client, TO_PATTERN))
+    add_number(line, b"ssub", subscription_count(client, TO_SHARD_CHANNEL))
+    add_number(line, b"multi", client.queued)
+    if REPORTED.has_74:
+        add_number(line, b"watch", len(client.watched or ()))
+    for field, size in (<dict>client.buffer_figures()).items():
+        name = (<str>field).encode()
+        add_number(line, name, size)
+    add_text(line, b"events", client.events)
+    add_text(line, b"cmd", command or client.last_command_name)
+    add_text(line, b"user", client.user)
+    add_number(line, b"redir", client.tracker.redirect if tracks else -1)
+    add_number(line, b"resp", client.resp)
+    add_text(line, b"lib-name", client.library_name)
+    return add_text(line, b"lib-ver", client.library_version)
 
 
 @cython.no_gc_clear
@@ -107,9 +196,22 @@ cdef class ClientListEntry(ClientState):
             "tot-mem": self.memory(),
         }
 
+    def describe(self, str command=None):
+        """Its line in CLIENT LIST, without the newline. O(blocks of output)
+
+        command: what it is running, if the session has yet to record that.
+        """
+        cdef Buffer line = Buffer(NULL, 0, 0)
+        buffer_reserve(&line, LINE_BYTES)
+        try:
+            add_fields(&line, self, command)
+            return line.data[:line.used]
+        finally:
+            buffer_free(&line)
+
     def description(self):
         """As CLIENT LIST shows it."""
-        return describe(self).decode(errors="replace")
+        return self.describe().decode(errors="replace")
 
     # -- memory
 

@@ -35,7 +35,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sessions.core.dispatcher import WRITES_HELD
 from sessions.push.redirects import Entry, RedirectListener
-from sessions.stats.description import describe
 
 if TYPE_CHECKING:
     from sessions.core.dispatcher import Dispatcher
@@ -97,7 +96,7 @@ async def describe_clients(
     until = time.monotonic() + DESCRIBING_SECONDS
     for session in found:
         if not session.closed:
-            lines.append([session.id, describe(session)])
+            lines.append([session.id, session.describe()])
         if time.monotonic() > until:
             await asyncio.sleep(0)
             until = time.monotonic() + DESCRIBING_SECONDS

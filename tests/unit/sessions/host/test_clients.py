@@ -16,7 +16,6 @@ from protocol.reply import Reply
 from router.control.clients.client_pause import ClientPause
 from router.control.commands.client import _filters
 from sessions.host.clients import ClientControl, describe_clients, kill_clients
-from sessions.stats.description import describe
 from tests.support.resp_client import encode
 from tests.support.rig import Client, Rig, reply_to
 
@@ -41,14 +40,14 @@ def fields(line: bytes) -> dict[str, str]:
 def test_a_client_is_described_by_the_fields_of_redis_in_their_order(rig: Rig) -> None:
     client = rig.client()
     rig.send(client, ["CLIENT", "SETNAME", "me"], ["SELECT", 3], ["HELLO", 3], ["CLIENT", "ID"])
-    shown = fields(describe(client.session))
+    shown = fields(client.session.describe())
     assert " ".join(shown).encode() == LINE
     assert (shown["name"], shown["db"], shown["resp"]) == ("me", "3", "3")
     assert (shown["cmd"], shown["flags"], shown["user"]) == ("client|id", "N", "default")
     rig.send(client, ["GET", rig.key(0)])
-    assert fields(describe(client.session))["cmd"] == "get"
+    assert fields(client.session.describe())["cmd"] == "get"
     rig.send(client, ["NOSUCH"])
-    assert fields(describe(client.session))["cmd"] == "NULL"
+    assert fields(client.session.describe())["cmd"] == "NULL"
 
 
 def test_a_command_that_is_too_large_beside_all_clients_does_not_run(rig: Rig) -> None:
@@ -68,7 +67,7 @@ def test_the_largest_clients_go_until_the_others_fit(rig: Rig) -> None:
     everybody = clients(rig, 20)
     for number, client in enumerate(everybody):
         client.session.push(b"*2\r\n$3\r\nGET\r\n$100000\r\n" + b"x" * 2_000 * number)
-    sizes = [int(fields(describe(client.session))["tot-mem"]) for client in everybody]
+    sizes = [int(fields(client.session.describe())["tot-mem"]) for client in everybody]
     rig.dispatcher.set_client_limit(SharedPage(1, 1), False, 0, sum(sizes[:12]))
     assert [client.closed for client in everybody] == [False] * 12 + [True] * 8
     assert rig.dispatcher.client_figures()["evicted_clients"] == 8
@@ -78,7 +77,7 @@ def test_waiting_input_and_output_are_shown(rig: Rig) -> None:
     client = rig.client()
     client.session.push(b"*2\r\n$3\r\nGET\r\n$100\r\n" + b"x" * 50)
     client.session.push(b"")
-    shown = fields(describe(client.session))
+    shown = fields(client.session.describe())
     assert shown["qbuf"] == "50"  # as in Redis, without what has been taken from it
     assert int(shown["tot-mem"]) > int(shown["qbuf"]) + int(shown["qbuf-free"])
 
@@ -149,7 +148,7 @@ def test_a_pause_holds_writes_in_their_place(rig: Rig) -> None:
     assert client.take() == b"$-1\r\n"
     assert other.take().startswith(b"+PONG\r\n-ERR wrong number")
     assert rig.dispatcher.client_figures()["paused_clients"] == 2
-    assert fields(describe(client.session))["flags"] == "b"
+    assert fields(client.session.describe())["flags"] == "b"
     rig.dispatcher.set_pause(False, False)
     rig.tick()
     assert rig.dispatcher.client_figures()["paused_clients"] == 0
@@ -397,7 +396,7 @@ def test_a_slow_reader_is_closed_at_the_hard_limit_and_later_at_the_soft_one(rig
     rig.send(hard, *[["ECHO", b"x" * 10_000]] * 11)
     rig.send(soft, *[["ECHO", b"x" * 10_000]] * 6)
     rig.send(fine, *[["ECHO", b"x" * 10_000]] * 4)
-    shown = fields(describe(soft.session))
+    shown = fields(soft.session.describe())
     assert (int(shown["omem"]) > 60_000, shown["oll"], shown["obl"]) == (True, "1", "0")
     rig.dispatcher.sweep(10)
     assert (hard.closed, soft.closed, fine.closed) == (True, False, False)
