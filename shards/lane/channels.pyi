@@ -1,6 +1,7 @@
 from typing import final
 
 from shards.lane.recent import Recent
+from shards.lane.subscriber_counts import SubscriberCounts
 
 @final
 class Channels:
@@ -20,7 +21,9 @@ class Channels:
     def figures(self) -> tuple[int, int, int]:
         """How many channels, patterns and shard channels are wanted."""
     @property
-    def by_kind(self) -> list[dict[bytes, Interest]]: ...
+    def by_kind(self) -> list[SubscriberCounts]: ...
+    @property
+    def memory(self) -> int: ...
     def check(self) -> None: ...
 
 @final

@@ -15,6 +15,8 @@ from protocol.envelope cimport (
 from protocol.glob cimport glob_match
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory, unlikely
 from sessions.push.ordering cimport FORWARD_SERIAL
+from shards.lane.subscriber_counts cimport Share, SubscriberCounts, share_count, shares_of
+from shards.types.dict cimport DictItem, DictIterator, dict_next
 
 # What the channels of keyspace events begin with.
 cdef bytes BY_KEY = b"__keyspace@"
@@ -61,6 +63,16 @@ cdef inline void append_entry(Channels channels, Member *member, const ForwardEn
     channels.due = True
 
 
+cdef int64_t mark_receivers(Channels channels, const DictItem *item) noexcept:
+    """Mark the members that have subscribers for a name. Returns the number of subscribers."""
+    cdef int64_t clients = 0
+    cdef Share share
+    for share in shares_of(item)[:share_count(item)]:
+        channels.members[share.member].receives = True
+        clients += share.clients
+    return clients
+
+
 def forwarded(bytes data not None):
     """(time, (channel, message, sharded)) for each message in a forward message."""
     cdef size_t at = sizeof(ForwardHeader), payload
@@ -86,8 +98,7 @@ cdef class Interest:
 @cython.final
 cdef class Channels:
     def __cinit__(self):
-        self.by_kind = [{}, {}, {}]
-        self.patterns = self.by_kind[<int>TO_PATTERN]
+        self.by_kind = [SubscriberCounts() for _ in range(3)]
         self.version = 1
         self.recent = Recent()
 
@@ -111,31 +122,11 @@ cdef class Channels:
     # -- subscriptions
 
     cdef int change(self, uint32_t member, uint8_t kind, bytes name, int64_t by) except -1:
-        """So many more clients of a process hear it, or fewer. O(members) for a new name"""
-        cdef dict names = self.by_kind[kind]
-        cdef Interest interest = names.get(name)
-        cdef int64_t *by_member
+        """So many more clients of a process hear it, or fewer. O(members)"""
         self._member(member)
-        if interest is None:
-            interest = Interest.__new__(Interest)
-            interest.name = name
-            names[name] = interest
-            self._note_events(kind, name, 1)
-        if member >= interest.size:
-            by_member = <int64_t *>realloc(interest.by_member, (member + 1) * sizeof(int64_t))
-            if by_member == NULL:
-                raise MemoryError
-            memset(by_member + interest.size, 0, (member + 1 - interest.size) * sizeof(int64_t))
-            interest.by_member = by_member
-            interest.size = member + 1
         self.version += 1
-        by = max(by, -interest.by_member[member])
-        interest.by_member[member] += by
-        interest.clients += by
-        if interest.clients == 0:
-            del names[name]
-            self._note_events(kind, name, -1)
-        return 0
+        cdef int added = (<SubscriberCounts>self.by_kind[kind]).add(member, name, len(name), by)
+        return self._note_events(kind, name, added) if added else 0
 
     cdef int _note_events(self, uint8_t kind, bytes name, int by) except -1:
         cdef bint by_key = self.key_names != 0, by_event = self.event_names != 0
@@ -169,12 +160,9 @@ cdef class Channels:
 
     cdef int forget(self, uint32_t member) except -1:
         """A process has gone, and its clients with it. O(names)"""
-        cdef Interest interest
-        cdef uint8_t kind
-        for kind in range(3):
-            for interest in list((<dict>self.by_kind[kind]).values()):
-                if member < interest.size and interest.by_member[member]:
-                    self.change(member, kind, interest.name, -interest.by_member[member])
+        for kind, counts in enumerate(self.by_kind):
+            for name, clients in counts.items(member):
+                self.change(member, kind, name, -clients)
         if member < self.count:
             buffer_free(&self.members[member].out)
             memset(&self.members[member], 0, sizeof(Member))
@@ -244,20 +232,16 @@ cdef class Channels:
                 buffer_append(&member.out, &entry, sizeof(entry))
 
     cdef int64_t find_receivers(self, uint8_t kind, const char *channel, size_t n) except -1:
-        cdef dict names = self.by_kind[kind]
-        cdef Interest interest
+        cdef SubscriberCounts patterns = <SubscriberCounts>self.by_kind[<int>TO_PATTERN]
+        cdef DictIterator iterator = DictIterator(0, 0)
+        cdef DictItem item
         cdef int64_t clients = 0
-        if names:
-            interest = names.get(PyBytes_FromStringAndSize(channel, n))
-            if interest is not None:
-                clients = interest.clients
-                self._mark(interest)
-        if kind == TO_CHANNEL and self.patterns:
-            for interest in self.patterns.values():
-                if glob_match(PyBytes_AS_STRING(interest.name), PyBytes_GET_SIZE(interest.name),
-                              channel, n, False):
-                    clients += interest.clients
-                    self._mark(interest)
+        if (<SubscriberCounts>self.by_kind[kind]).find(channel, n, &item):
+            clients = mark_receivers(self, &item)
+        if kind == TO_CHANNEL and patterns.names != NULL:
+            while dict_next(patterns.names, &iterator, &item):
+                if glob_match(item.data, item.length, channel, n, False):
+                    clients += mark_receivers(self, &item)
         return clients
 
     # -- messages of what may be undone
@@ -329,30 +313,30 @@ cdef class Channels:
 
     def names(self, bint sharded=False):
         """The channels that somebody has subscribed to. O(channels)"""
-        return list(self.by_kind[<int>(TO_SHARD_CHANNEL if sharded else TO_CHANNEL)])
+        counts = self.by_kind[<int>(TO_SHARD_CHANNEL if sharded else TO_CHANNEL)]
+        return [name for name, _ in counts.items()]
 
     def clients(self, bytes channel not None, bint sharded=False):
         """How many clients have subscribed to a channel by its name. O(1)"""
-        cdef Interest interest = (
-            <dict>self.by_kind[<int>(TO_SHARD_CHANNEL if sharded else TO_CHANNEL)]).get(channel)
-        return 0 if interest is None else interest.clients
+        return self.by_kind[<int>(TO_SHARD_CHANNEL if sharded else TO_CHANNEL)].clients(channel)
+
+    @property
+    def memory(self):
+        """The size of the subscriptions in bytes. O(1)"""
+        return sum([counts.memory for counts in self.by_kind])
 
     @property
     def figures(self):
         """How many channels, patterns and shard channels are wanted."""
         return (
-            len(self.by_kind[<int>TO_CHANNEL]), len(self.patterns),
+            len(self.by_kind[<int>TO_CHANNEL]), len(self.by_kind[<int>TO_PATTERN]),
             len(self.by_kind[<int>TO_SHARD_CHANNEL]))
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(all)"""
-        cdef Interest interest
         cdef uint32_t i
-        for names in self.by_kind:
-            for name, interest in names.items():
-                assert interest.name == name and interest.clients > 0
-                by_member = [interest.by_member[i] for i in range(interest.size)]
-                assert interest.clients == sum(by_member)
+        for counts in self.by_kind:
+            counts.check()
         for i in range(self.count):
             assert not self.members[i].receives
             assert self.members[i].due == (

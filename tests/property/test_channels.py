@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 
 from hypothesis import given
@@ -54,3 +55,19 @@ def test_counts_and_members_are_those_of_a_model(steps: list[tuple[str, int, byt
         channels.check()
     kinds = [{key[2] for key, clients in wanted.items() if clients and key[0] == k} for k in (0, 2)]
     assert channels.figures == (len(kinds[0]), len(kinds[1]), 0)
+
+
+def test_many_long_names_and_members_survive_growth_and_shrinking() -> None:
+    draws, channels = random.Random(1), Channels()
+    names = [b"%d" % number + b"x" * draws.choice([0, 110, 300]) for number in range(200)]
+    wanted: Counter[tuple[int, bytes]] = Counter()
+    for _ in range(8000):
+        member, name, by = draws.randrange(40), draws.choice(names), draws.randint(-2, 3)
+        methods.channels_subscribe(channels, member, 0, name, by)
+        wanted[member, name] = max(0, wanted[member, name] + by)
+    for member in range(40):
+        for name in names:
+            assert channels.clients(name) == sum(wanted[one, name] for one in range(member, 40))
+        methods.channels_leave(channels, member)
+        channels.check()
+    assert (channels.names(), channels.memory) == ([], 0)

@@ -138,9 +138,9 @@ def world_of(seed: int, options: Options) -> None:
             for kind, names in enumerate(worker.host.dispatcher.subscriptions.by_kind):
                 wanted.update({(kind, name): len(found) for name, found in names.items()})
         known = {
-            (kind, name): interest.clients
+            (kind, name): clients
             for kind, names in enumerate(channels.by_kind)
-            for name, interest in names.items()
+            for name, clients in names.items()
         }
         assert known == wanted
 
