@@ -28,7 +28,7 @@ cdef extern from *:
         int off = 0;
         setsockopt(fd, IPPROTO_TCP, TCP_QUICKACK, &off, sizeof off);
     }
-    static inline ssize_t shardis_receive_stamped(int fd, void *data, size_t n, int64_t *arrived) {
+    static inline ssize_t shardis_stamped(int fd, void *data, size_t n, int64_t *arrived, int how) {
         union { char data[CMSG_SPACE(sizeof(struct timespec))]; struct cmsghdr align; } control;
         struct iovec part = {data, n};
         struct msghdr message = {0};
@@ -39,7 +39,7 @@ cdef extern from *:
         message.msg_iovlen = 1;
         message.msg_control = &control;
         message.msg_controllen = sizeof control;
-        count = recvmsg(fd, &message, 0);
+        count = recvmsg(fd, &message, how);
         *arrived = 0;
         if (count > 0 && (head = CMSG_FIRSTHDR(&message)) != NULL && head->cmsg_level == SOL_SOCKET
                 && head->cmsg_type == SO_TIMESTAMPNS) {
@@ -47,6 +47,14 @@ cdef extern from *:
             *arrived = (int64_t)time.tv_sec * 1000000000 + time.tv_nsec;
         }
         return count;
+    }
+    static inline ssize_t shardis_receive_stamped(int fd, void *data, size_t n, int64_t *arrived) {
+        return shardis_stamped(fd, data, n, arrived, 0);
+    }
+    static inline int64_t shardis_peek_arrival(int fd, void *data, size_t n) {
+        int64_t arrived;
+        shardis_stamped(fd, data, n, &arrived, MSG_PEEK);
+        return arrived;
     }
     static inline int64_t shardis_monotonic_time(int64_t real) {
         struct timespec before, now, after;
@@ -73,5 +81,7 @@ cdef extern from *:
     # `recv`, and when the last byte came: ns of CLOCK_REALTIME; 0: not known.
     ssize_t receive_stamped "shardis_receive_stamped"(
         int fd, void *data, size_t n, int64_t *arrived) noexcept nogil
+    # Only that time. The bytes stay in the socket.
+    int64_t peek_arrival "shardis_peek_arrival"(int fd, void *data, size_t n) noexcept nogil
     # The same moment by CLOCK_MONOTONIC, mostly to a microsecond; 0 for 0.
     int64_t monotonic_time "shardis_monotonic_time"(int64_t real) noexcept nogil

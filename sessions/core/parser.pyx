@@ -3,7 +3,9 @@
 from protocol.commands import F, Place
 from protocol.errors import quoted, unknown_command, unknown_subcommand, wrong_count
 
+from cpython.buffer cimport PyBUF_READ
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.memoryview cimport PyMemoryView_FromMemory
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint8_t
 from libc.string cimport memset
 
@@ -34,6 +36,7 @@ cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint8_t PLACE_HOST = Place.HOST.value
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
+cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
 
 
@@ -164,6 +167,15 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             session._check_output()
         elif spec.place == PLACE_HOST:
             if host_command(session, spec, raw) == HOLD:
+                break
+            if spec.flags & FLAG_PUBSUB and dispatcher.subscriptions is not None:
+                position += dispatcher.scan.length
+                session._command_ended()
+                position += <size_t>dispatcher.subscriptions.take_pipeline(
+                    session,
+                    PyMemoryView_FromMemory(<char *>data + position, n - position, PyBUF_READ))
+                id = session.last_command
+                session._check_output()
                 break
             session._check_output()
         elif session._barrier(spec, raw) == HOLD:

@@ -149,7 +149,7 @@ class Barriers:
             subscriptions.confirm(session, reply)
             self.schedule_flush()
 
-        subscriptions.announce(session, answer)
+        subscriptions.announce(session, answer, is_pipelined=True)
         self.schedule_flush()
 
     async def subscribe_inside(

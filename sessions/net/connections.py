@@ -156,6 +156,7 @@ class Connections:
             "cycle_us_max": reactor.cycle_ns_max // 1000,
             **dispatcher.accounts.denials.figures,
             **dispatcher.client_figures(),
+            "subscriber_bytes": dispatcher.subscriptions.memory if dispatcher.subscriptions else 0,
             **DISCONNECTIONS,
         }
 

@@ -26,7 +26,9 @@ from actors.ipc.page cimport atomic_load
 from protocol.buffer cimport buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
-from sessions.buffers.arrival cimport keep_arrivals_apart, receive_stamped, stamp_arrivals
+from sessions.buffers.arrival cimport (
+    keep_arrivals_apart, peek_arrival, receive_stamped, stamp_arrivals,
+)
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.buffers.output cimport Output, output_clear_tail, output_pop_block
 from sessions.buffers.ring cimport ring_is_empty
@@ -103,6 +105,18 @@ cdef inline TlsStream tls_of(Reactor reactor, int fd):
     if <size_t>fd < <size_t>len(reactor.tls_streams):
         return <TlsStream>reactor.tls_streams[fd]
     return None
+
+
+cdef size_t burst_length(Session session, char *data, size_t n, int64_t arrived_ns) noexcept:
+    """The length of the first peeked command, and of more if they arrived at this time too."""
+    cdef size_t size = session.first_subscribe(data, n), end = size
+    while end < n:
+        while end < min(4 * size, n):
+            end += session.first_subscribe(data + end, n - end)
+        if peek_arrival(session.fd, data, end) != arrived_ns:
+            break
+        size = end
+    return size
 
 
 cdef class Reactor(Poller):
@@ -372,11 +386,15 @@ cdef class Reactor(Poller):
         cdef ssize_t n, there = c_recv(session.fd, self.buffer, READ_BYTES, MSG_PEEK)
         cdef char *data = self.buffer
         cdef size_t size
+        cdef int64_t last_ns = -1
+        cdef bint is_burst = False
         if there <= 0:
             return self._take(session, data, there, False)
         while there > 0 and session.fd >= 0:
-            size = session.first_subscribe(data, there)
+            size = (burst_length(session, data, there, last_ns) if is_burst
+                    else session.first_subscribe(data, there))
             n = receive_stamped(session.fd, data, size, &session.arrived_ns)
+            is_burst, last_ns = session.arrived_ns == last_ns, session.arrived_ns
             if n > 0:
                 session.note_arrival(n)
             self._take(session, data, n, False)

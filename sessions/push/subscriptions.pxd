@@ -8,9 +8,9 @@
 Contract
 1. A client hears what a shard publishes after the shard has learned of its SUBSCRIBE and before
    it has learned of its UNSUBSCRIBE: exactly what that shard has counted it for.
-2. Only one command at a time changes what a client hears, and nothing of that client is
-   unanswered meanwhile (Place.HOST: a barrier). What it hears before a SUBSCRIBE is answered
-   follows the answer (Subscribed.after_reply).
+2. A client has one change in flight, which covers consecutive commands (subscribers.pxd), and
+   nothing else unanswered (Place.HOST: a barrier). Messages that arrive before a SUBSCRIBE is
+   confirmed follow the confirmation (Subscribed.after_reply).
    The time of arrival makes up for a SUBSCRIBE that was slow on its way: a shard also sends what it
    has published since (shards/lane/recent).
 3. With several shards, what has come from all of them is delivered in the order in which it was
@@ -29,21 +29,12 @@ from protocol.buffer cimport Buffer
 from protocol.envelope cimport ForwardEntry
 from sessions.core.session cimport Session
 from sessions.push.ordering cimport MessageOrder
-
-cdef class Change:              # of what one client hears, which not all shards know of yet
-    cdef Session session
-    cdef bint joins
-    cdef uint8_t kind           # envelope.SubscriptionKind
-    cdef dict names             # {name: None}
-    cdef set missing            # shards that do not know
-    cdef object done
-    cdef uint32_t number        # among `changes`
-    cdef bint hears(self, int32_t shard)
+from sessions.push.subscribers cimport Change, Subscribers
 
 cdef class Subscriptions:
     cdef object dispatcher              # it has `hearing_shards` and `send_subscriptions`
-    cdef readonly list by_kind          # SubscriptionKind -> {name: {Session: Change or None}}
-    cdef set event_names                # (kind, name) of those that may match keyspace events
+    cdef Subscribers subscribers
+    cdef readonly list by_kind          # that of `subscribers`
     cdef dict changes                   # number -> Change that was announced
     cdef uint32_t number                # of the last one
     cdef public bint sorts              # there are several shards

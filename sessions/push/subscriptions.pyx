@@ -5,6 +5,7 @@ import logging
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Next
+from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport free, malloc
@@ -22,37 +23,23 @@ from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, u
 from protocol.native_knobs cimport Knob, at_least, knob
 from protocol.reply cimport Reply, reply_bulk
 from protocol.slots cimport key_slot
-from sessions.buffers.arrival cimport monotonic_time
 from sessions.buffers.output cimport Block, Output, block_new, output_append_block
 from sessions.buffers.ring cimport ring_is_empty
-from sessions.core.session cimport (
-    ATTENTION_SUBSCRIBED, CLASS_NORMAL, CLASS_PUBSUB, STATE_CLOSED, Session, Subscribed,
-)
-from sessions.push.observers cimport OBSERVES_EVENTS, set_observed
+from sessions.core.session cimport STATE_CLOSED, Session, Subscribed
 from sessions.push.ordering cimport FORWARD_SERIAL, MessageOrder
+from sessions.push.subscribers cimport Change, Subscribers, is_counted, update_mode
 
 cdef enum:
     MESSAGE_KEEP_BYTES = 65536
     GATHERED_MIN = 4            # clients: for fewer, messages are not gathered
     GATHERED_BYTES_MAX = 65536
     GATHERED_SHARED_MIN = 1024  # of what was gathered: a copy for each of many takes longer
-    LEFT_MAX = 1000             # names that a client has unsubscribed from are remembered
 
 # Subscribers share one copy of a message of this size.
 cdef Knob SHARED_BYTES_MIN = knob("shared-message-bytes", 16384, lowest=32)
 
 ORDER_CHECK_SECONDS = 0.25
 """Messages stop waiting for another shard's after two such periods without progress."""
-
-cdef bytes EVENT_PREFIX = b"__key"
-cdef dict WORDS = {             # -> kind, and whether it is one more
-    b"subscribe": (TO_CHANNEL, True),
-    b"unsubscribe": (TO_CHANNEL, False),
-    b"psubscribe": (TO_PATTERN, True),
-    b"punsubscribe": (TO_PATTERN, False),
-    b"ssubscribe": (TO_SHARD_CHANNEL, True),
-    b"sunsubscribe": (TO_SHARD_CHANNEL, False),
-}
 
 logger = logging.getLogger("shardis")
 
@@ -89,42 +76,74 @@ cdef void append_shared(Output *output, Shared *shared, size_t n) noexcept nogil
     output_append_block(output, block)
 
 
-cdef bint may_match_events(int kind, bytes name) except -1:
-    """Whether a subscription may match a keyspace event's channel, going by its first bytes."""
-    cdef Py_ssize_t i
-    for i in range(min(len(name), len(EVENT_PREFIX))):
-        if kind == TO_PATTERN and name[i] in b"*?[\\":
-            return True
-        if name[i] != EVENT_PREFIX[i]:
-            return False
-    return kind != TO_SHARD_CHANNEL and len(name) > len(EVENT_PREFIX)
-
-
-cdef int note_name(Subscriptions subscriptions, Session session, int kind, bytes name,
-                   bint has_subscribers) except -1:
-    if may_match_events(kind, name):
-        if has_subscribers:
-            subscriptions.event_names.add((kind, name))
-        else:
-            subscriptions.event_names.discard((kind, name))
-        set_observed(session.rules, OBSERVES_EVENTS, len(subscriptions.event_names) > 0)
-    return 0
-
-
 @cython.final
-cdef class Change:
-    cdef bint hears(self, int32_t shard):
-        """Whether the client is among those that this shard counts."""
-        return (shard in self.missing) != self.joins
+@cython.internal
+cdef class Entries:
+    """The body of a subscribe message."""
+
+    cdef Buffer data
+
+    def __dealloc__(self):
+        buffer_free(&self.data)
+
+    cdef void add(self, uint8_t kind, bytes name, int32_t clients) noexcept:
+        cdef SubscriptionEntry entry
+        memset(&entry, 0, sizeof(entry))
+        entry.clients, entry.length, entry.kind = clients, <uint32_t>len(name), kind
+        buffer_append(&self.data, &entry, sizeof(entry))
+        buffer_append(&self.data, PyBytes_AS_STRING(name), entry.length)
+
+    cdef int send(self, dispatcher, shards, uint32_t number=0, int64_t since_ns=0) except -1:
+        data = PyBytes_FromStringAndSize(self.data.data, self.data.used)
+        for shard in shards:
+            dispatcher.send_subscriptions(shard, number, data, since_ns)
+        return 0
+
+
+cdef int64_t replay_start(Change change) except? -1:
+    """Fix the time from which each new name gets missed messages. Returns the earliest, or 0."""
+    cdef dict left = change.session.subscribed.left or {}, names, times
+    cdef int64_t earliest = 0, since
+    for kind, names in enumerate(change.by_kind):
+        times = left.get(kind)
+        for name, since in names.items():
+            if since and times and name in times:
+                since = max(since, <int64_t>times.pop(name))
+                names[name] = since
+            if since and (earliest == 0 or since < earliest):
+                earliest = since
+    return earliest
+
+
+cdef int send_change(Subscriptions self, Change change) except -1:
+    cdef Entries entries = Entries()
+    cdef uint8_t kind
+    change.session.subscribed.change = None
+    change.missing = set(self.dispatcher.hearing_shards())
+    for kind in range(3):
+        for name in <dict>change.by_kind[kind]:
+            entries.add(kind, name, 1 if change.joins else -1)
+    if not entries.data.used or not change.missing:
+        self.dispatcher.host.loop.call_soon(self._finish_later, change)
+        return 0
+    self.number = (self.number + 1) & 0x7FFFFFFF or 1
+    change.number = self.number
+    self.changes[change.number] = change
+    entries.send(self.dispatcher, list(change.missing), change.number,
+                 replay_start(change) if change.joins else 0)
+    for shard in range(self.order.shards if self.order.waiting else 0):
+        if shard not in change.missing and self.order.confirm_last(shard, change.number):
+            change.missing.add(shard)
+    return 0
 
 
 @cython.final
 cdef class Subscriptions:
     def __cinit__(self, dispatcher):
         self.dispatcher = dispatcher
-        self.by_kind = [{}, {}, {}]
+        self.subscribers = Subscribers()
+        self.by_kind = self.subscribers.by_kind
         self.changes = {}
-        self.event_names = set()
         self.order = MessageOrder()
         self.number = COUNTER_START
         self.speaking = set()
@@ -142,74 +161,36 @@ cdef class Subscriptions:
 
         `announce` is due.
         """
-        cdef Subscribed mine = session.subscribed
-        cdef Change change = Change.__new__(Change)
-        cdef dict heard, receivers
-        if mine is None:
-            mine = session.subscribed = Subscribed()
-        change.kind, change.joins = WORDS[word]
-        change.session = session
-        change.names = {}
         self.channel = None
         self.speaks(session)
-        heard = mine.by_kind[change.kind]
-        if not names:
-            names = list(heard) or [None]
-        for name in names:
-            if name is not None and (name in heard) != change.joins:
-                change.names[name] = None
-                receivers = (<dict>self.by_kind[change.kind]).setdefault(name, {})
-                receivers[session] = change
-                note_name(self, session, change.kind, name, True)
-                if change.joins:
-                    heard[name] = None
-                else:
-                    del heard[name]
-            reply.push(3)
-            reply.bulk(word)
-            reply.bulk_or_null(name)
-            if change.kind == TO_SHARD_CHANNEL:
-                reply.integer(len(heard))
-            else:
-                reply.integer(
-                    len(mine.by_kind[<int>TO_CHANNEL]) + len(mine.by_kind[<int>TO_PATTERN]))
-        mine.change = change
-        if change.joins and mine.after_reply is None:
-            mine.after_reply = []
-        note(session)
+        cdef Change change = self.subscribers.begin(session, word, names, reply.out)
+        session.subscribed.change = change
+        if change.joins and session.subscribed.after_reply is None:
+            session.subscribed.after_reply = []
 
-    def announce(self, Session session not None, done):
+    def announce(self, Session session not None, done, bint is_pipelined=False):
         """Tell the shards what `change` has changed. `done()` is called once they know, never now.
 
         The caller then answers the client, and lets `complete_barrier` send the rest.
+        is_pipelined: leave the sending to `take_pipeline`, which the parser calls next.
         """
-        cdef Subscribed mine = session.subscribed
-        cdef Change change = None
-        if mine is not None:
-            change = mine.change
-            mine.change = None
+        cdef Change change = None if session.subscribed is None else session.subscribed.change
         if change is None:
             self.dispatcher.host.loop.call_soon(done)
             return
         change.done = done
-        change.missing = set(self.dispatcher.hearing_shards())
-        if not change.names or not change.missing:
-            self.dispatcher.host.loop.call_soon(self._finish_later, change)
-            return
-        self.number = (self.number + 1) & 0x7FFFFFFF or 1
-        change.number = self.number
-        self.changes[self.number] = change
-        entries = b"".join([
-            entry_for(change.kind, name, 1 if change.joins else -1) for name in change.names])
-        since = monotonic_time(session.asked_ns) if change.joins else 0
-        if since and mine.left:
-            for name in change.names:
-                since = max(since, mine.left.pop((change.kind, name), 0))
-        for shard in list(change.missing):
-            self.dispatcher.send_subscriptions(shard, change.number, entries, since)
-        for shard in range(self.order.shards if self.order.waiting else 0):
-            if shard not in change.missing and self.order.confirm_last(shard, change.number):
-                change.missing.add(shard)
+        if not is_pipelined:
+            send_change(self, change)
+
+    def take_pipeline(self, Session session not None, memoryview rest not None):
+        """Send a change together with the commands that follow it. Returns the bytes consumed."""
+        cdef Change change = None if session.subscribed is None else session.subscribed.change
+        cdef Py_buffer *view = PyMemoryView_GET_BUFFER(rest)
+        if change is None:
+            return 0
+        consumed = self.subscribers.extend(change, <const char *>view.buf, view.len)
+        send_change(self, change)
+        return consumed
 
     def confirm(self, Session session not None, bytes reply not None):
         """Answer a command that has changed what a client hears; even with CLIENT REPLY OFF."""
@@ -231,63 +212,41 @@ cdef class Subscriptions:
 
     cdef int _finish(self, Change change) except -1:
         """All shards know: what the client hears from now on is no exception any more."""
-        cdef dict names = self.by_kind[change.kind]
-        cdef dict receivers
         cdef Subscribed mine = change.session.subscribed
-        if mine is not None and not change.joins:
-            if mine.left is None or len(mine.left) >= LEFT_MAX:
-                mine.left = {}
-            time_ns = clock_ns(CLOCK_MONOTONIC)
-            for name in change.names:
-                mine.left[change.kind, name] = time_ns
         self.changes.pop(change.number, None)
         self.channel = None
-        for name in change.names:
-            receivers = names.get(name)
-            if receivers is None or receivers.get(change.session) is not change:
-                continue                # the client has gone meanwhile
-            if change.joins:
-                receivers[change.session] = None
-            else:
-                del receivers[change.session]
-                if not receivers:
-                    del names[name]
-                    note_name(self, change.session, change.kind, name, False)
+        self.subscribers.complete(change)
+        if mine is not None and change.replies.used:
+            replies = PyBytes_FromStringAndSize(change.replies.data, change.replies.used)
+            mine.after_reply = [(0, replies), *(mine.after_reply or ())]
         change.done()
         return 0
 
     def leave(self, Session session not None):
         """A client has gone, or was reset: it hears nothing more. O(its subscriptions)"""
         cdef Subscribed mine = session.subscribed
-        cdef dict names, receivers
-        cdef list entries = []
+        cdef Entries entries = Entries()
         cdef int kind
         if mine is None:
             return
         self.channel = None
         self.speaking.discard(session)
         for kind in range(3):
-            names = self.by_kind[kind]
             for name in <dict>mine.by_kind[kind]:
-                receivers = names[name]
-                del receivers[session]
-                if not receivers:
-                    del names[name]
-                    note_name(self, session, kind, name, False)
-                entries.append(entry_for(kind, name, -1))
+                self.subscribers.remove(kind, name, session)
+                entries.add(kind, name, -1)
+        del self.subscribers.alone[session]
         session.subscribed = None
-        note(session)
-        if entries:
-            data = b"".join(entries)
-            for shard in self.dispatcher.hearing_shards():
-                self.dispatcher.send_subscriptions(shard, 0, data)
+        update_mode(session)
+        if entries.data.used:
+            entries.send(self.dispatcher, self.dispatcher.hearing_shards())
 
     def leave_slots(self, bytes slots not None):
         """These are another node's by now, a byte for each, 1: it is one. Who hears a shard channel
         of theirs hears it no more, and is told so. O(shard channels)"""
         cdef dict names = self.by_kind[<int>TO_SHARD_CHANNEL]
         cdef dict receivers
-        cdef list entries = []
+        cdef Entries entries = Entries()
         cdef const uint8_t *lost = <const uint8_t *>PyBytes_AS_STRING(slots)
         cdef bytes name
         self.release()
@@ -297,16 +256,12 @@ cdef class Subscriptions:
             receivers = names[name]
             for session, change in list(receivers.items()):
                 if change is None or (<Change>change).joins:    # else it leaves by itself
-                    del receivers[session]
+                    self.subscribers.remove(TO_SHARD_CHANNEL, name, session)
                     end_shard_channel(session, name)
-                    entries.append(entry_for(TO_SHARD_CHANNEL, name, -1))
-            if not receivers:
-                del names[name]
-        if entries:
+                    entries.add(TO_SHARD_CHANNEL, name, -1)
+        if entries.data.used:
             self.channel = None
-            data = b"".join(entries)
-            for shard in self.dispatcher.hearing_shards():
-                self.dispatcher.send_subscriptions(shard, 0, data)
+            entries.send(self.dispatcher, self.dispatcher.hearing_shards())
 
     # -- shards that come and go
 
@@ -317,7 +272,7 @@ cdef class Subscriptions:
         """
         cdef int kind
         cdef Change change
-        cdef list entries = []
+        cdef Entries entries = Entries()
         self.order.skip(shard)
         for kind in range(3):
             for name, receivers in (<dict>self.by_kind[kind]).items():
@@ -325,9 +280,9 @@ cdef class Subscriptions:
                 for change in (<dict>receivers).values():
                     clients += change is None or change.joins
                 if clients:
-                    entries.append(entry_for(kind, name, clients))
-        if entries or awaited:
-            self.dispatcher.send_subscriptions(shard, 0, b"".join(entries))
+                    entries.add(kind, name, clients)
+        if entries.data.used or awaited:
+            entries.send(self.dispatcher, [shard])
 
     def shard_down(self, int32_t shard):
         """What it has not answered yet, nobody waits for."""
@@ -429,15 +384,14 @@ cdef class Subscriptions:
         cdef bytes push
         if mine.after_reply is None:
             return 0                # it was reset meanwhile
-        if change.kind == TO_PATTERN:
-            names = [
-                name for name in change.names
-                if glob_match(name, PyBytes_GET_SIZE(name), body, entry.channel, False)
-            ]
-        else:
-            names = [channel] if channel in change.names else []
-        for name in names:
-            push = push_head(change.kind, name, channel) + message
+        matches = [(<int>(TO_SHARD_CHANNEL if change.is_sharded else TO_CHANNEL), channel)]
+        for name in <dict>change.by_kind[<int>TO_PATTERN]:
+            if glob_match(name, PyBytes_GET_SIZE(name), body, entry.channel, False):
+                matches.append((<int>TO_PATTERN, name))
+        for kind, name in matches:
+            if not 0 < change.by_kind[kind].get(name, 0) <= entry.time_ns:
+                continue
+            push = push_head(kind, name, channel) + message
             if change.session.resp != 2:
                 push = b">" + push[1:]
             mine.after_reply.append((entry.time_ns, push))
@@ -574,7 +528,7 @@ cdef class Subscriptions:
         cdef int i
         shared[0] = shared[1] = NULL
         while PyDict_Next(receivers, &position, &key, &value):
-            if unlikely(value != <PyObject *>None) and not (<Change>value).hears(shard):
+            if unlikely(value != <PyObject *>None) and not is_counted(<Change>value, shard):
                 continue
             session = <Session>key
             if unlikely(session.state & STATE_CLOSED):
@@ -606,6 +560,11 @@ cdef class Subscriptions:
                     free(shared[i])
         return 0
 
+    @property
+    def memory(self):
+        """The estimated size of the subscriptions in bytes. O(1)"""
+        return self.subscribers.memory
+
     # -- for tests
 
     @property
@@ -617,17 +576,8 @@ cdef class Subscriptions:
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(all)"""
-        cdef Session session
-        cdef bint hears, joins
         self.order.check()
-        for kind, names in enumerate(self.by_kind):
-            for name, receivers in (<dict>names).items():
-                assert receivers
-                for session, change in (<dict>receivers).items():
-                    hears = (
-                        session.subscribed is not None and name in session.subscribed.by_kind[kind])
-                    joins = change is None or (<Change>change).joins
-                    assert hears == joins
+        self.subscribers.check()
 
 
 cdef bytes bulk(bytes data):
@@ -665,22 +615,13 @@ def read_message(uint32_t epoch, uint64_t n):
     return PyBytes_FromStringAndSize(<const char *>&header, sizeof(header))
 
 
-cdef bytes entry_for(uint8_t kind, bytes name, int32_t clients):
-    cdef SubscriptionEntry entry
-    memset(&entry, 0, sizeof(entry))
-    entry.clients = clients
-    entry.length = <uint32_t>len(name)
-    entry.kind = kind
-    return PyBytes_FromStringAndSize(<const char *>&entry, sizeof(entry)) + name
-
-
 cdef int end_shard_channel(Session session, bytes name) except -1:
     """Let a client know that it has left a shard channel, without having asked for it."""
     cdef Subscribed mine = session.subscribed
     cdef dict heard = mine.by_kind[<int>TO_SHARD_CHANNEL]
     cdef bytes push
     del heard[name]
-    note(session)
+    update_mode(session)
     push = b"%b3\r\n$12\r\nsunsubscribe\r\n%b:%d\r\n" % (
         b"*" if session.resp == 2 else b">", bulk(name), len(heard))
     if mine.after_reply is not None:
@@ -688,13 +629,3 @@ cdef int end_shard_channel(Session session, bytes name) except -1:
     else:
         session.push_after_reads(-1, PyBytes_AS_STRING(push), PyBytes_GET_SIZE(push), NULL, 0)
     return 0
-
-
-cdef void note(Session session):
-    """Its class, and what it may do in RESP2, follow from whether it has subscribed to anything."""
-    if session.subscribed is not None and any(session.subscribed.by_kind):
-        session.attention |= ATTENTION_SUBSCRIBED
-        session.output_class = CLASS_PUBSUB
-    else:
-        session.attention &= ~<uint32_t>ATTENTION_SUBSCRIBED
-        session.output_class = CLASS_NORMAL

@@ -126,6 +126,7 @@ class StatsReporter:
             "watched_keys": self.executor.watches.figures[1],
             "tracking": self.executor.tracking.figures,
             "subscriptions": self.runner.context.channels.figures,
+            "channel_bytes": self.runner.context.channels.memory,
             **self.scripts.statistics,
             "transit_bytes": self.runner.memory_limit.transit_bytes,
             "uncounted_bytes": self.runner.memory_limit.uncounted_bytes,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
+import re
 import signal
 import time
 from collections.abc import Callable
@@ -480,3 +482,49 @@ def test_figures_of_subscriptions_are_those_of_redis(ours: Shardis, oracle: Orac
                 len([line for line in lines if b"id=" in line]),
             ])  # fmt: skip
     assert found[0] == found[1]
+
+
+@pytest.mark.usefixtures("ours_only")
+@pytest.mark.parametrize("resp", [2, 3])
+def test_a_pipeline_of_subscriptions_is_answered_and_counted_as_in_redis(
+    ours: Shardis, oracle: Oracle, resp: int
+) -> None:
+    draws = random.Random(resp)
+    names = [kind + verb for kind in ("", "P", "S") for verb in ("SUBSCRIBE", "UNSUBSCRIBE")]
+    others = [b"PING\r\n", b"SUBSCRIBE\r\n", b"subscribe {a}1\r\n", b"PSUBSCRIBE denied\r\n", b"\n"]
+    channels = [f"{{a}}{number}" for number in range(5)]
+    request = b"".join(
+        encode(name, *draws.choices(channels, k=draws.randint(1, 2)))
+        + (draws.choice(others) if draws.random() < 0.1 else b"")
+        for name in draws.choices(names, k=150)
+        for _ in range(draws.randint(1, 4))
+    )
+    found = []
+    for server in (ours, oracle):
+        with server.client() as admin, server.client(resp=resp) as client:
+            admin.call("ACL", "SETUSER", "u", "on", "nopass", "+@all", *(f"&{c}" for c in channels))
+            admin.call("CONFIG", "RESETSTAT")
+            client.call("AUTH", "u", "")
+            client.call("SUBSCRIBE", channels[0])
+            client.send(request + encode("RESET"))
+            answers = re.sub(rb"-NOPERM.*", b"-NOPERM", client.read_through(b"+RESET\r\n"))
+            stats = admin.call("INFO", "commandstats")
+            found.append((answers, sorted(re.findall(rb"\w+subscribe:calls=\d+", stats))))
+            admin.call("ACL", "DELUSER", "u")
+    assert found[0] == found[1]
+
+
+@pytest.mark.usefixtures("ours_only")
+def test_monitor_and_info_show_pipelined_subscriptions(ours: Shardis) -> None:
+    with ours.client() as admin, ours.client() as monitor, ours.client() as client:
+
+        def memory() -> int:
+            return int(admin.call("INFO", "memory").split(b"mem_pubsub:")[1].split()[0])
+
+        monitor.call("MONITOR")
+        names = [b"channel:%d" % number for number in range(1000)]
+        client.pipeline([["SUBSCRIBE", name] for name in names])
+        assert re.findall(rb"channel:\d+", monitor.read_through(names[-1])) == names
+        eventually(lambda: 100_000 < memory() < 400_000)
+        client.close()
+        eventually(lambda: memory() == 0)

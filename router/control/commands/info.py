@@ -231,6 +231,7 @@ def memory(figures: Figures) -> Fields:
         resident += admin.resident.total([process_figures()])
         peak = admin.peak_memory = max(admin.peak_memory, used)
     backlog, of_replicas = figures.replication.buffer_bytes(admin.config["repl-backlog-size"])
+    pubsub = total(figures.shards, "channel_bytes") + total(figures.clients, "subscriber_bytes")
     installed = memory_bytes()
     limit = admin.config["maxmemory"]
     return [
@@ -279,6 +280,7 @@ def memory(figures: Figures) -> Fields:
         ("lazyfreed_objects", total(figures.shards, "lazyfreed")),
         ("mem_in_transit", total(figures.shards, "transit_bytes")),
         ("mem_transit_budget", transit_budget(admin.config.values)),
+        ("mem_pubsub", pubsub),
     ]
 
 

@@ -66,6 +66,7 @@ class ClientStats(TypedDict, total=False):
     output_buffer_bytes_max: int
     tracking_clients: int
     pubsub_clients: int
+    subscriber_bytes: int
     watching_clients: int
     query_limit_disconnections: int
     output_limit_disconnections: int
@@ -99,6 +100,7 @@ class ShardStats(ProcessStats, total=False):
     tracking: tuple[int, int, int, int]  # keys, clients in their lists, prefixes, bytes
     # Channels, patterns and shard channels that have subscribers, wherever those are.
     subscriptions: list[int]
+    channel_bytes: int
     blocked_clients: int  # that wait here
     blocking_keys: int  # for which somebody waits
     blocking_keys_on_nokey: int  # of those, whose removal somebody waits for as well
