@@ -30,8 +30,9 @@ MODULES: Final = (
     Module("bf", 80200, "BF.", "bloom", ("redisbloom.so",)),
 )
 
-QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")
+QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.HYBRID")
 """The commands that read documents through the index in their first argument."""
+NO_CURSOR: Final = b"ERR Cursor not found"
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
 BUILD_MASK_BITS: Final = 2048  # as in actors/ipc/page
 ANY_FIELD: Final = b"\0*"

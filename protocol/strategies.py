@@ -8,7 +8,7 @@ strategy_rules.py checks that a command fits its strategy.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -17,6 +17,9 @@ from protocol.reductions import Reduction
 
 Args = list[bytes]
 Predicate = Callable[[Args], bool]
+Exchange = Generator[tuple[Args, bool], list[bytes], bytes]
+"""Yields an internal command, and whether only the first shard runs it. It is sent the raw replies,
+unless one is an error, and finally returns the client's reply. Raises CommandError."""
 
 
 class Request(Enum):
@@ -154,13 +157,12 @@ class PerStream:
 
 
 @dataclass(frozen=True, slots=True)
-class FollowUp:
-    """A fan-out's second step, which leaves part of its merged result with the first shard."""
+class Rounds:
+    """Replaces a FanOut's single round with any number, under one lock, even in a MULTI block."""
 
-    keyword: bytes
-    """The upper-case argument that calls for it. A batched MULTI uses the plain merge."""
-    merge: Callable[[Args, list[bytes]], tuple[bytes, Args | None]]
-    """Returns the reply, and a command to run before it is sent. Raises CommandError."""
+    when: Predicate
+    start: Callable[[Args, int], Exchange]
+    """Takes the command and the client's RESP version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +198,7 @@ class FanOut:
     """An argument that names a slot. Only its owner is asked."""
     cursor_at: int = 0
     """An argument that is a SCAN cursor. Only the shards that it reaches are asked for a page."""
-    follow_up: FollowUp | None = None
+    rounds: Rounds | None = None
     survey: Survey | None = None
 
 

@@ -5,64 +5,32 @@ import os
 import random
 import statistics
 import struct
-import zlib
 from collections import defaultdict
 
 import pytest
 
 from protocol.errors import CommandError
-from shards.modules.search.aggregate import merge, steps
-from shards.modules.search.aggregate.expressions import Expression
-from shards.modules.search.aggregate.functions import FUNCTIONS
-from shards.modules.search.aggregate.plan import Plan
-from shards.modules.search.aggregate.source import shard_part
-from shards.modules.search.aggregate.values import text
-from shards.modules.search.index.index import Index
+from shards.modules.search.aggregate import rounds, source, steps
+from shards.modules.search.expressions.functions import FUNCTIONS
+from shards.modules.search.expressions.parser import Expression
+from shards.modules.search.expressions.values import text
 from shards.modules.search.query import limits
-from shards.modules.search.schema.parser import parse_create
+from tests.support.aggregation import Shards, encode, named
 
 SCHEMA = b"""FT.CREATE index SCHEMA colour TAG name TAG SORTABLE n NUMERIC x NUMERIC body TEXT
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2""".split()
 ROUNDS = 20 if os.environ.get("SHARDIS_EXAMPLES") == "soak" else 1
 
 
-def encode(word):
-    return word if isinstance(word, bytes) else str(word).encode()
-
-
-class Shard:
-    def __init__(self):
-        self.index = Index(parse_create(SCHEMA))
-        self.visible = self.index.live
-        self.hashes = {}
-
-    def load(self, doc_id):
-        return dict(self.hashes[self.index.keys[doc_id]])
-
-    def values(self, doc_id, name):
-        return [value for field, value in self.load(doc_id).items() if field == name]
-
-
-class Server:
+class Server(Shards):
     def __init__(self, count, documents):
-        self.shards = [Shard() for _ in range(count)]
-        for key, document in documents.items():
-            shard = self.shards[zlib.crc32(key.encode()) % count]
-            fields = shard.hashes[key.encode()] = {
-                k.encode(): encode(v) for k, v in document.items()
-            }
-            shard.index.put(key.encode(), {name: [value] for name, value in fields.items()})
+        super().__init__(count, SCHEMA, documents)
 
     def __call__(self, query, pipeline, *more):
         """`~` stands for a space inside an argument."""
         words = [word.replace("~", " ") for word in pipeline.split()]
-        args = [encode(word) for word in ("FT.AGGREGATE", "index", query, *words, *more)]
-        parts = [merge.unpack(shard_part(s, args[2], Plan(args), 2)) for s in self.shards]
-        total, rows = merge.finish(Plan(args), parts)
-        return total, [
-            {name.decode(): value for name, value in zip(row[::2], row[1::2], strict=True)}
-            for row in rows
-        ]
+        total, *rows = self.call("FT.AGGREGATE", "index", query, *words, *more)
+        return total, named(rows)
 
 
 def corpus(rng, size=200):
@@ -83,8 +51,9 @@ def corpus(rng, size=200):
 @pytest.fixture(params=range(2 * ROUNDS))
 def rng(request, monkeypatch):
     if request.param % 2:
-        monkeypatch.setattr(steps, "SORT_BATCH_ROWS", 3)
-        monkeypatch.setattr(steps, "CONDENSE_ITEMS", 2)
+        monkeypatch.setattr(source, "CHUNK_ROWS", 7)
+        monkeypatch.setattr(rounds, "DEEP_PAGE_ROWS", 3)
+        monkeypatch.setattr(steps, "COMBINATIONS_PER_BATCH", 2)
     return random.Random(request.param)
 
 
@@ -325,4 +294,30 @@ def test_a_single_large_row_is_limited_too(monkeypatch):
     monkeypatch.setattr(limits, "RESULT_BYTES_MAX", 2_500_000)
     for copies in "LOAD 6 large AS a large AS b", "APPLY upper(@large) AS a APPLY @a AS b":
         with pytest.raises(CommandError, match="bytes of rows"):
-            server("*", f"LOAD 1 large {copies} FILTER 0")
+            server("*", f"LOAD 1 large {copies} FILTER @large&&@a&&@b&&0")
+
+
+def test_large_values_are_filtered_a_few_at_a_time(monkeypatch):
+    server = Server(2, {f"doc:{n}": {"z": str(n % 10) * 1000} for n in range(100)})
+    monkeypatch.setattr(limits, "RESULT_BYTES_MAX", 10_000)
+    pipeline = "LOAD 1 z FILTER contains(@z,'7') GROUPBY 0 REDUCE COUNT 0 AS n"
+    assert server("*", pipeline) == (1, [{"n": b"10"}])
+
+
+def test_only_the_rows_of_the_page_are_loaded(monkeypatch):
+    server = Server(2, {f"doc:{n}": {"n": n, "z": "z" * 10_000} for n in range(300)})
+    monkeypatch.setattr(limits, "RESULT_BYTES_MAX", 100_000)
+    for paging, first in ("MAX 2", 0), ("LIMIT 280 2", 280):
+        expected = [{"z": b"z" * 10_000, "n": b"%d" % n} for n in (first, first + 1)]
+        assert server("*", f"LOAD 1 z SORTBY 1 @n {paging}") == (300, expected)
+
+
+@pytest.mark.parametrize("scorer", ["BM25STD", "BM25STD.NORM", "TFIDF"])
+def test_scores_are_the_same_with_and_without_a_survey(rng, scorer):
+    server = Server(3, corpus(rng, 80))
+    start, best = f"ADDSCORES SCORER {scorer} LOAD 1 __key", "SORTBY 2 @__score DESC MAX 5"
+    for query in "cat", "cat dog", "cat|fish":
+        total, rows = server(query, start)
+        rows.sort(key=lambda row: -float(row["__score"]))
+        assert server(query, f"{start} {best}") == (total, rows[:5])
+        assert server(query, f"{start} FILTER 1 {best}") == (total, rows[:5])

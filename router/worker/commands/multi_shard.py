@@ -12,7 +12,7 @@ from protocol.errors import OUT_OF_MEMORY, CommandError
 from protocol.merges import merge_fan_out
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
-from protocol.strategies import FanOut, PerStream
+from protocol.strategies import Exchange, FanOut, PerStream
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.plans import run_plan
 from router.worker.transactions.async_transaction import EXCLUSIVE
@@ -95,6 +95,8 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """Run a command on every shard, under locks: a write, or one inside an EXEC or a script."""
     strategy = command.cross
     assert isinstance(strategy, FanOut)
+    if (rounds := strategy.rounds) is not None and rounds.when(args):
+        return await run_rounds(shards, command, rounds.start(args, shards.resp))
     request = [strategy.partial.encode(), *args[1:]] if strategy.partial else args
     if (survey := strategy.survey) is not None and survey.when(args):
         request = [survey.command.encode(), *args[1:]]
@@ -114,10 +116,18 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     replies = await shards.execute(command, steps)
     if command.name == "FLUSHALL":
         shards.services.flushed.add(shards.session.id)
-    if strategy.follow_up is None or any(reply.startswith(b"-") for reply in replies):
-        return merge_fan_out(strategy, args, replies)
-    reply, follow_up = strategy.follow_up.merge(args, replies)
-    if follow_up is None:
-        return reply
-    (outcome,) = await shards.execute(command, [(0, follow_up)])
-    return outcome if outcome.startswith(b"-") else reply
+    return merge_fan_out(strategy, args, replies)
+
+
+async def run_rounds(shards: Shards, command: Command, exchange: Exchange) -> bytes:
+    """Run a fan-out's rounds until it has its reply, or a shard returns an error."""
+    try:
+        request, is_first_only = next(exchange)
+        while True:
+            steps = [(shard, request) for shard in range(1 if is_first_only else shards.count)]
+            replies = await shards.execute(command, steps)
+            if error := next((reply for reply in replies if reply.startswith(b"-")), None):
+                return error
+            request, is_first_only = exchange.send(replies)
+    except StopIteration as stop:
+        return bytes(stop.value)

@@ -862,15 +862,6 @@ cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy,
     return <Transaction>coordinator.idle
 
 
-cdef bint has_keyword(const Scan *scan, const char *raw, bytes keyword) except -1:
-    cdef const Span *span
-    for span in scan.spans[1:scan.argc]:
-        if span.length == <size_t>len(keyword):
-            if raw[span.offset:span.offset + span.length].upper() == keyword:
-                return True
-    return False
-
-
 cdef int resume_waiting(Session session) except -1:
     if not session.state & STATE_CLOSED:
         session.state &= ~STATE_SHARD_FULL
@@ -891,7 +882,7 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
             session.state |= STATE_SHARD_FULL
             return WAIT
     strategy = coordinator.planner.strategies[spec.id]
-    if strategy.follow_up is not None and has_keyword(scan, raw, strategy.follow_up.keyword):
+    if strategy.rounds is not None and strategy.rounds.when(split_command(raw)):
         return HOLD
     if strategy.survey is not None and strategy.survey.when(split_command(raw)):
         return HOLD

@@ -172,6 +172,9 @@ cdef class Planner:
                 plan.stops |= not self.strategies[spec.id].stateless
                 add(plan, &item, LOCAL)
             elif spec.strategy == CROSS_FAN_OUT:
+                rounds = self.strategies[spec.id].rounds
+                if rounds is not None and rounds.when(split_command(raw + item.offset)):
+                    return False
                 add_fan_out(self, plan, &item, raw + item.offset)
             elif spec.place == PLACE_SHARD:
                 add(plan, &item, BY_KEY)

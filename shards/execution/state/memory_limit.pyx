@@ -381,6 +381,11 @@ cdef class MemoryLimit:
             publish_usage(self, self.evictor.evicted != evicted)
         return bool(self.unfinished)
 
+    def room(self):
+        """Bytes by which the server is below the limit; negative above it."""
+        self._synchronize()
+        return -excess(self)
+
     def above_now_ns(self):
         """For how long memory has been above the limit now; 0: it is not."""
         return clock_ns(CLOCK_MONOTONIC) - self.above_since if self.above_since else 0

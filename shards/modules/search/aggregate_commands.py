@@ -1,66 +1,113 @@
-"""FT.AGGREGATE and FT.CURSOR."""
+"""FT.AGGREGATE, FT.CURSOR and FT.HYBRID."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
-from protocol.reply import Reply
-from protocol.strategies import FanOut, FollowUp, Request
+from protocol.modules import NO_CURSOR
+from protocol.strategies import Exchange, FanOut, Request, Response, Rounds
+from shards.modules.search.expressions.literals import shown
+from shards.modules.search.index.access import find_index
 from shards.modules.search.readiness import open_query
 
 if TYPE_CHECKING:
+    from protocol.reply import Reply
     from shards.lane.context import Context
-    from shards.modules.search.aggregate.cursors import Cursors
+    from shards.modules.search.aggregate.rounds import Steps
 
 PARTIAL: Final = F.READONLY | F.INTERNAL
-NO_CURSOR: Final = b"ERR Cursor not found"
-ELSEWHERE: Final = b":0\r\n"  # a shard's reply if it does not have the cursor
+ROUND_KEYWORDS: Final = frozenset({b"WITHCURSOR", b"ADDSCORES", b"LIMIT"})
+
+
+def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
+    """Run one of aggregate/operations, and pack its result."""
+    is_query = not isinstance(subject, bytes)
+    find_index(ctx, subject[1] if is_query else subject)  # a shard without one imports nothing
+
+    from shards.modules.search.aggregate import hybrid_plan, operations, table
+
+    if not is_query:
+        return table.pack(operations.ON_CURSORS[name](ctx, subject, *arguments))
+    args = list(subject)
+    view, plan = open_query(ctx, args), hybrid_plan.parse_plan(args)
+    return table.pack(operations.ON_QUERIES[name](view, plan, *arguments))
+
+
+@command("SHARDIS.FT.ROUND", arity=2, flags=PARTIAL, place=Place.FANOUT)
+def round_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Run this shard's part of one round: see aggregate/rounds."""
+    from shards.modules.search.aggregate.table import unpack
+
+    reply.bulk(operate(ctx, *unpack(args[1])))
+
+
+def results(replies: list[bytes]) -> list[Any]:
+    """What the shards have packed into bulk strings."""
+    from shards.modules.search.aggregate.table import unpack
+
+    return [unpack(memoryview(reply)[reply.index(b"\n") + 1 : -2]) for reply in replies]
+
+
+def on_shards(steps: Steps[bytes]) -> Exchange:
+    """Run rounds from a worker."""
+    from shards.modules.search.aggregate import rounds, table
+
+    try:
+        request = next(steps)
+        while True:
+            is_first_only = request[0] in rounds.CURSOR_OPERATIONS
+            replies = yield [b"SHARDIS.FT.ROUND", table.pack(request)], is_first_only
+            request = steps.send(results(replies))
+    except StopIteration as stop:
+        return bytes(stop.value)
+
+
+def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
+    """Run rounds on the only shard."""
+    from shards.modules.search.aggregate.table import unpack
+
+    try:
+        request = next(steps)
+        while True:
+            request = steps.send([unpack(operate(ctx, *request))])
+    except StopIteration as stop:
+        return bytes(stop.value)
 
 
 def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
-    """This shard's rows, leading rows or partial groups."""
-
-    view = open_query(ctx, args)
-
-    from shards.modules.search.aggregate import plan, source
-
-    return source.shard_part(view, args[2], plan.Plan(args), resp)
-
-
-def finish(
-    args: list[bytes], packed: list[bytes], *, can_keep: bool
-) -> tuple[bytes, list[bytes] | None]:
-    """The reply, and the command that keeps a cursor's other rows. Raises CommandError."""
-    from shards.modules.search.aggregate import cursors, merge
-    from shards.modules.search.aggregate.plan import Plan
-
-    plan, parts = Plan(args), [merge.unpack(part) for part in packed]
-    result, reply, rest = merge.finish(plan, parts), Reply(parts[0].resp), None
-    if plan.cursor is None:
-        merge.write_result(reply, result)
-    elif can_keep:
-        rest = cursors.split(reply, result, plan.cursor)
-    else:
-        cursors.write_page(reply, result, 0)
-    return reply.take(), None if rest is None else [b"SHARDIS.FT.KEEP", args[1], rest]
-
-
-def payloads(replies: list[bytes]) -> list[bytes]:
-    return [reply[reply.index(b"\n") + 1 : -2] for reply in replies]
+    """This shard's rows or groups, for an aggregation in one round."""
+    return operate(ctx, "part", args, resp)
 
 
 def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
-    """Finish the pipeline. A batched MULTI has no second step, so a cursor returns all its rows."""
+    """Finish an aggregation in one round."""
+    from shards.modules.search.aggregate import merge, plan
+
     try:
-        return finish(args, payloads(replies), can_keep=False)[0]
+        parts = results(replies)
+        return merge.encode(merge.finish(plan.Plan(args), parts), merge.Part(*parts[0]).resp)
     except CommandError as error:
         return b"-%b\r\n" % error.message
 
 
-def merge_into_cursor(args: list[bytes], replies: list[bytes]) -> tuple[bytes, list[bytes] | None]:
-    return finish(args, payloads(replies), can_keep=True)
+def needs_rounds(args: list[bytes]) -> bool:
+    """Whether an aggregation has a cursor, or is cheaper in several rounds."""
+    if ROUND_KEYWORDS.isdisjoint(map(bytes.upper, args)):
+        return False
+    from shards.modules.search.aggregate import plan, rounds
+
+    try:
+        return rounds.needs_rounds(plan.Plan(args))
+    except CommandError:  # the shards report it
+        return False
+
+
+def aggregate_steps(args: list[bytes], resp: int) -> Steps[bytes]:
+    from shards.modules.search.aggregate import rounds
+
+    return rounds.aggregate(args, resp)
 
 
 @command(
@@ -71,15 +118,13 @@ def merge_into_cursor(args: list[bytes], replies: list[bytes]) -> tuple[bytes, l
         merge_parts,
         Request.DEFAULT,
         partial="SHARDIS.FT.AGGREGATE",
-        follow_up=FollowUp(b"WITHCURSOR", merge_into_cursor),
+        rounds=Rounds(needs_rounds, lambda args, resp: on_shards(aggregate_steps(args, resp))),
     ),
 )
 def aggregate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Group, sort and transform the documents that match a query. O(M) for M matches."""
-    page, request = finish(args, [shard_part(ctx, args, reply.resp)], can_keep=True)
-    if request is not None:
-        keep_rows(ctx, request, Reply())
-    reply.raw(page)
+    find_index(ctx, args[1])  # its error precedes those in the arguments
+    reply.raw(on_this_shard(ctx, aggregate_steps(args, reply.resp)))
 
 
 @command("SHARDIS.FT.AGGREGATE", arity=-3, flags=PARTIAL, place=Place.FANOUT)
@@ -88,31 +133,9 @@ def aggregate_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk(shard_part(ctx, args, reply.resp))
 
 
-def cursors_of(ctx: Context, name: bytes) -> tuple[Cursors, object]:
-    """An index's cursors on this shard, and the user's permissions for its keys."""
-    from shards.modules.search.aggregate.cursors import Cursors
-    from shards.modules.search.index.access import find_index
-    from shards.modules.search.index.acl import readable_keys
-
-    index = find_index(ctx, name)
-    if index.cursors is None:
-        index.cursors = Cursors()
-    ctx.search.watch_cursors(index)
-    return index.cursors, readable_keys(ctx, name)
-
-
-@command("SHARDIS.FT.KEEP", arity=3, flags=PARTIAL, place=Place.FANOUT)
-def keep_rows(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Keep the unread rows of a new cursor. O(their size)."""
-    cursors, permissions = cursors_of(ctx, args[1])
-    cursors.open(args[2], permissions)
-    reply.ok()
-
-
-def use_cursor(ctx: Context, args: list[bytes], reply: Reply) -> bool:
-    """Run FT.CURSOR, unless this shard does not have the cursor."""
+def cursor_arguments(args: list[bytes]) -> tuple[bytes, int, int]:
+    """The index, the cursor and the COUNT or 0 of an FT.CURSOR."""
     from shards.modules.search.query.options import Arguments
-    from shards.modules.search.query.scanner import shown
 
     arguments = Arguments(args, 1)
     action = arguments.next_option()
@@ -122,36 +145,76 @@ def use_cursor(ctx: Context, args: list[bytes], reply: Reply) -> bool:
     count = arguments.count() if action == b"READ" and arguments.take(b"COUNT") else 0
     if arguments:
         raise CommandError(b"ERR Unknown argument `%b`" % shown(arguments.value()))
-    cursors, permissions = cursors_of(ctx, name)
-    if not cursors.has(cursor_id, permissions):
+    return name, cursor_id, count
+
+
+def is_read(args: list[bytes]) -> bool:
+    return args[1].upper() == b"READ"
+
+
+def read_steps(args: list[bytes], resp: int) -> Steps[bytes]:
+    from shards.modules.search.aggregate import rounds
+
+    return rounds.read(*cursor_arguments(args), resp)
+
+
+def delete_cursor(ctx: Context, args: list[bytes]) -> bool:
+    """Run FT.CURSOR DEL, unless this shard does not have the cursor."""
+    name, cursor_id, _ = cursor_arguments(args)
+    if find_index(ctx, name).cursors is None:
         return False
-    if action == b"READ":
-        cursors.read(reply, cursor_id, count)
-    else:
-        cursors.delete(cursor_id)
-        reply.ok()
-    return True
+    from shards.modules.search.aggregate import operations
+
+    return operations.delete(ctx, name, cursor_id)
 
 
-def merge_cursor(args: list[bytes], replies: list[bytes]) -> bytes:
-    """The reply of the shard that has the cursor."""
-    return next((reply for reply in replies if reply != ELSEWHERE), b"-%b\r\n" % NO_CURSOR)
+def merge_deletions(args: list[bytes], replies: list[bytes]) -> bytes:
+    return b"+OK\r\n" if b":1\r\n" in replies else b"-%b\r\n" % NO_CURSOR
 
 
 @command(
     "FT.CURSOR",
     arity=-4,
     flags=F.READONLY | F.NOSCRIPT,
-    cross=FanOut(merge_cursor, Request.DEFAULT, partial="SHARDIS.FT.CURSOR"),
+    cross=FanOut(
+        merge_deletions,
+        Request.DEFAULT,
+        partial="SHARDIS.FT.CURSOR",
+        rounds=Rounds(is_read, lambda args, resp: on_shards(read_steps(args, resp))),
+    ),
 )
 def cursor(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Read the next rows of an FT.AGGREGATE WITHCURSOR, or delete its cursor. O(COUNT)."""
-    if not use_cursor(ctx, args, reply):
+    """Read the next rows of a cursor, or delete it. O(COUNT), plus the query of an unsorted one."""
+    if is_read(args):
+        reply.raw(on_this_shard(ctx, read_steps(args, reply.resp)))
+    elif delete_cursor(ctx, args):
+        reply.ok()
+    else:
         raise CommandError(NO_CURSOR)
 
 
 @command("SHARDIS.FT.CURSOR", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def cursor_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run FT.CURSOR if this shard has the cursor, and return 0 otherwise."""
-    if not use_cursor(ctx, args, reply):
-        reply.raw(ELSEWHERE)
+    """Run FT.CURSOR DEL, and return whether this shard had the cursor."""
+    reply.integer(int(delete_cursor(ctx, args)))
+
+
+def hybrid_steps(args: list[bytes], resp: int) -> Steps[bytes]:
+    from shards.modules.search.aggregate.hybrid import hybrid
+
+    return hybrid(args, resp)
+
+
+@command(
+    "FT.HYBRID",
+    arity=-3,
+    flags=F.READONLY,
+    cross=FanOut(
+        Response.DEFAULT,
+        Request.DEFAULT,
+        rounds=Rounds(lambda args: True, lambda args, resp: on_shards(hybrid_steps(args, resp))),
+    ),
+)
+def hybrid_search(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Fuse the results of a text query and a vector query. O(M) for M text matches."""
+    reply.raw(on_this_shard(ctx, hybrid_steps(args, reply.resp)))

@@ -15,9 +15,9 @@ def timeout_seconds(args: list[bytes]) -> float:
 
 
 def query_options(args: list[bytes]) -> QueryOptions:
-    """Of an FT.SEARCH, an FT.AGGREGATE or a shard's part of one. Raises CommandError."""
-    from shards.modules.search.aggregate.plan import Plan
+    """Of any query, or of a shard's part of one. Raises CommandError."""
+    from shards.modules.search.aggregate.hybrid_plan import parse_plan
     from shards.modules.search.query.options import SearchOptions
 
-    is_aggregate = args[0].upper().endswith(b"AGGREGATE")
-    return Plan(args).options if is_aggregate else SearchOptions.parse(args)
+    is_aggregate = args[0].upper().endswith((b"AGGREGATE", b"HYBRID"))
+    return parse_plan(args).options if is_aggregate else SearchOptions.parse(args)

@@ -6,6 +6,7 @@ import struct
 
 import pytest
 
+from tests.support.moving import move
 from tests.support.processes import loaded_code
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration, ServerPool
@@ -54,15 +55,67 @@ def test_replies_in_both_protocols_and_in_transactions(server):
         )
 
 
-def test_a_cursor_is_a_snapshot_that_any_connection_can_read(server):
+def test_any_connection_can_read_a_cursor(server):
     with server.client() as first, server.client() as second, server.client() as third:
         (_, *rows), cursor = ask(first, ALL_KEYS)
-        first.call("DEL", *KEYS)
+        first.call("DEL", KEYS[0], KEYS[12])
         (_, *more), same = ask(second, f"FT.CURSOR READ items {cursor} COUNT 8")
         (_, *last), end = ask(third, f"FT.CURSOR READ items {cursor}")
         assert (len(rows), len(more), same, end) == (10, 8, cursor, "0")
-        assert rows + more + last == [["__key", key] for key in KEYS]
+        assert rows + more + last == [["__key", key] for key in KEYS if key != KEYS[12]]
         assert ask(first, f"FT.CURSOR READ items {cursor}") == "ERR Cursor not found"
+
+
+def test_cursors_page_inside_transactions(server):
+    with server.client() as client:
+        cursor = ask(client, "EVAL", "return redis.call(unpack(ARGV))", 0, *ALL_KEYS.split())[1]
+        read = ["FT.CURSOR", "READ", "items", cursor]
+        client.pipeline([["MULTI"], ALL_KEYS.split(), ["SET", "other", 1], read, read])
+        first, _, second, third = ask(client, "EXEC")
+        assert [key for page, _ in (first, second, third) for _, key in page[1:]] == KEYS
+
+
+@pytest.mark.parametrize("server", [3], indirect=True)
+def test_cursors_survive_slot_moves(server):
+    with server.client(60) as client:
+        cursors = [ask(client, f"{ALL_KEYS} {s}")[1] for s in ("", "SORTBY 1 @__key MAX 99")]
+        for shard, keys in (1, KEYS[10:20]), (0, KEYS[20:]):
+            move(server, "0-5000", shard)
+            for cursor in cursors:
+                page, _ = ask(client, f"FT.CURSOR READ items {cursor}")
+                assert [key for _, key in page[1:]] == keys
+
+
+def test_each_page_has_the_readers_current_permissions(server):
+    with server.client() as admin, server.client() as user:
+        admin.call(*["ACL", "SETUSER", "limited", "on", "nopass", "+@all", "~item:*"])
+        try:
+            user.call("AUTH", "limited", "any")
+            steps = "", "SORTBY 1 @__key MAX 99", "GROUPBY 1 @n"
+            *cursors, grouped = [ask(user, f"{ALL_KEYS} {step}")[1] for step in steps]
+            admin.call("ACL", "SETUSER", "limited", "resetkeys", "~item:9")
+            for cursor in cursors:
+                page = ask(user, f"FT.CURSOR READ items {cursor}")
+                assert page == [["25", ["__key", "item:9"]], "0"]
+            assert ask(user, f"FT.CURSOR READ items {grouped}") == "ERR Cursor not found"
+            fused = ask(user, "FT.HYBRID items SEARCH * VSIM @v $q LOAD 1 @n PARAMS 2 q", bytes(4))
+            assert fused[3] == [["n", "9"]]
+        finally:
+            admin.call("ACL", "DELUSER", "limited")
+
+
+def test_a_hybrid_reply_follows_the_protocol(server):
+    words = "FT.HYBRID items SEARCH @n==0 VSIM @v $q KNN 4 K 1 EF_RUNTIME 9 LOAD 1 @n PARAMS 2 q"
+    query = [*words.split(), bytes(4)]
+    with server.client() as client:
+        client.call("HELLO", 3)
+        start = (
+            b"%4\r\n+total_results\r\n:1\r\n+results\r\n*1\r\n%1\r\n$1\r\nn\r\n$1\r\n0\r\n"
+            b"+warnings\r\n*0\r\n+execution_time\r\n,"
+        )
+        assert client.call(*query).startswith(start)
+        assert client.pipeline([["MULTI"], query, ["EXEC"]])[-1].startswith(b"*1\r\n" + start)
+        assert ask(client, "EVAL", "return redis.call(unpack(ARGV))[4]", 0, *query) == [["n", "0"]]
 
 
 def test_cursors_are_limited_and_end(server):

@@ -60,10 +60,11 @@ def test_only_queries_on_new_fields_wait_after_an_alter(server):
 
 def test_an_abandoned_cursor_counts_as_memory_until_it_expires(server):
     def size():
-        return int(info(server, "search")["search_used_memory_indexes"])
+        return int(info(server, "search")["search_index_0"].split("memory=")[1].split(",")[0])
 
     until(lambda: ",docs=3000," in info(server, "search")["search_index_0"])
     before, padding = size(), "x" * 1000
-    run(server, f"FT.AGGREGATE docs * APPLY '{padding}' AS p WITHCURSOR COUNT 1 MAXIDLE 1000")
+    rows = f"APPLY '{padding}' AS p SORTBY 1 @n MAX 3000"
+    run(server, f"FT.AGGREGATE docs * {rows} WITHCURSOR COUNT 1 MAXIDLE 1000")
     until(lambda: size() > before + 2_000_000)
     until(lambda: size() < before + 100_000)

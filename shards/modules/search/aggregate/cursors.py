@@ -1,63 +1,84 @@
-"""The unread rows of FT.AGGREGATE WITHCURSOR.
+"""The state of open cursors. The first shard has it, because clients may read through any worker.
 
-A client may read a cursor through any worker, so the merge hands the rows to one shard.
+A cursor holds no document ids, which are reused and do not survive slot moves.
 """
 
 from __future__ import annotations
 
-import io
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import islice
-from typing import Any
+from typing import NamedTuple
 
-import msgpack
-
-from protocol.reply import Reply
-from shards.modules.search.aggregate.merge import Result, write_result
-from shards.modules.search.aggregate.plan import CursorOptions
 from shards.modules.search.query import limits
 
 CURSORS_MAX = 128
-"""Of one index. Their rows together may take `limits.RESULT_BYTES_MAX`."""
+"""Of one index. Together they may take `limits.RESULT_BYTES_MAX`."""
+BLOCK_ROWS = 256
 ID_LIMIT = 2**53  # exact in JavaScript
 
 
-def write_page(reply: Reply, page: Result, cursor_id: int) -> None:
-    """Write some rows, and the cursor for the next ones or 0."""
-    reply.array(2)
-    write_result(reply, page)
-    reply.integer(cursor_id)
+class Reader(NamedTuple):
+    """The user of a command, and the keys that they may read now."""
+
+    user: int
+    permissions: object
 
 
-def split(reply: Reply, result: Result, options: CursorOptions) -> bytes | None:
-    """Write the first page, and return the argument for `Cursors.open` if there are more."""
-    first, rest = result.rows[: options.count], result.rows[options.count :]
-    cursor_id = 1 + secrets.randbelow(ID_LIMIT - 1) if rest else 0
-    write_page(reply, Result(result.total, first), cursor_id)
-    header = cursor_id, options.count, options.idle_ms, result.total, len(rest)
-    return b"".join(map(msgpack.Packer().pack, [header, *rest])) if rest else None
+class Page(NamedTuple):
+    """What the merge needs to produce a cursor's next rows."""
+
+    query: bytes
+    position: int
+    rows: int
+    after: bytes | None
+    length: int
+    blocks: Sequence[bytes]
+    """Those that overlap the page."""
 
 
-@dataclass
-class _Cursor:
+@dataclass(slots=True)
+class Cursor:
+    """It either resumes its query `after` a key, or holds `length` rows in packed blocks."""
+
+    owner: Reader
+    query: bytes
     count: int
     idle_ms: int
-    total: int
-    remaining: int
-    rows: Iterator[Any]
-    size: int
-    permissions: object
-    used_ms: int
+    is_grouped: bool
+    after: bytes | None
+    length: int
+    blocks: list[bytes]
+    position: int = 0
+    size: int = 0
+    used_ms: int = 0
+
+    def __post_init__(self) -> None:
+        self.blocks = list(self.blocks)
+        self.size = len(self.query) + sum(map(len, self.blocks))
+        self.used_ms = _now_ms()
+
+    def page(self, count: int) -> Page:
+        """The next page. A `count` of 0 keeps the cursor's. O(count)"""
+        self.count, self.used_ms = min(count or self.count, limits.RESULTS_MAX), _now_ms()
+        last = (self.position + self.count - 1) // BLOCK_ROWS
+        blocks = self.blocks[self.position // BLOCK_ROWS : last + 1]
+        return Page(self.query, self.position, self.count, self.after, self.length, blocks)
+
+    def advance(self, count: int, after: bytes | None) -> None:
+        """Move past a page, and free its blocks. O(count)"""
+        done = slice(self.position // BLOCK_ROWS, (self.position + count) // BLOCK_ROWS)
+        self.size -= sum(map(len, self.blocks[done]))
+        self.blocks[done] = [b""] * len(self.blocks[done])
+        self.position, self.after, self.used_ms = self.position + count, after, _now_ms()
 
 
 class Cursors:
-    """The cursors of one index. A user needs the key permissions that a cursor was opened with."""
+    """The cursors of one index."""
 
     def __init__(self) -> None:
-        self._open: dict[int, _Cursor] = {}
+        self._open: dict[int, Cursor] = {}
 
     def memory(self) -> int:
         """Bytes in use. O(cursors)"""
@@ -68,33 +89,26 @@ class Cursors:
         now_ms = _now_ms()
         self._open = {i: c for i, c in self._open.items() if now_ms - c.used_ms <= c.idle_ms}
 
-    def open(self, packed: bytes, permissions: object) -> None:
-        """Keep what `split` returned. Raises CommandError."""
+    def open(self, cursor: Cursor) -> int:
+        """Add a cursor, and return its id. Raises CommandError. O(cursors)"""
         self.expire()
         if len(self._open) >= CURSORS_MAX:
             raise limits.exceeded("open cursors of an index", CURSORS_MAX)
-        if self.memory() + len(packed) > limits.RESULT_BYTES_MAX:
+        if self.memory() + cursor.size > limits.RESULT_BYTES_MAX:
             raise limits.exceeded("bytes in the cursors of an index", limits.RESULT_BYTES_MAX)
-        rows = msgpack.Unpacker(io.BytesIO(packed), max_buffer_size=limits.RESULT_BYTES_MAX)
-        cursor_id, count, idle_ms, total, remaining = next(rows)
-        self._open[cursor_id] = _Cursor(
-            count, idle_ms, total, remaining, rows, len(packed), permissions, _now_ms()
-        )
+        cursor_id = 1 + secrets.randbelow(ID_LIMIT - 1)
+        self._open[cursor_id] = cursor
+        return cursor_id
 
-    def has(self, cursor_id: int, permissions: object) -> bool:
-        """Whether this user can read or delete the cursor. O(cursors)"""
-        self.expire()
-        return cursor_id in self._open and self._open[cursor_id].permissions == permissions
+    def find(self, cursor_id: int, reader: Reader) -> Cursor | None:
+        """A cursor that a reader may use. O(1)
 
-    def read(self, reply: Reply, cursor_id: int, count: int) -> None:
-        """Write the next page. A `count` of 0 keeps the cursor's. O(count)"""
-        cursor = self._open[cursor_id]
-        cursor.count, cursor.used_ms = count or cursor.count, _now_ms()
-        rows = list(islice(cursor.rows, min(cursor.count, cursor.remaining)))
-        cursor.remaining -= len(rows)
-        if not cursor.remaining:
-            self.delete(cursor_id)
-        write_page(reply, Result(cursor.total, rows), cursor_id if cursor.remaining else 0)
+        Its owner keeps it when their permissions change, unless its rows cannot be checked again.
+        """
+        cursor = self._open.get(cursor_id)
+        if cursor is None or reader.permissions == cursor.owner.permissions:
+            return cursor
+        return cursor if reader.user == cursor.owner.user and not cursor.is_grouped else None
 
     def delete(self, cursor_id: int) -> None:
         """O(1)"""

@@ -2,142 +2,124 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
-
-import msgpack
 
 from protocol.reply import Reply
 from shards.modules.search.aggregate.plan import SCORE, Plan
-from shards.modules.search.aggregate.steps import Arrange, Filter, Group, collect
-from shards.modules.search.aggregate.values import FEATURES, RANK, TEXTS, Row, Value, text
+from shards.modules.search.aggregate.steps import Arrange, Filter, Group, Groups, Step
+from shards.modules.search.aggregate.table import (
+    ALL_FIELDS,
+    FEATURES,
+    RANK,
+    Name,
+    Table,
+    budget_until,
+    imported,
+    joined,
+    restored,
+)
+from shards.modules.search.aggregate.writer import write_rows
+from shards.modules.search.arrays.columns import narrowed
 from shards.modules.search.query.limits import Deadline
 from shards.modules.search.query.scoring import Scorer
 
 
+class Request(NamedTuple):
+    """What the merge asks of the shards, beyond the command."""
+
+    statistics: Any = None
+    """Every shard's survey, with which shards compute scores themselves."""
+    loads_late: bool = False
+    """Whether to leave out the properties that only the reply needs."""
+    page_rows: int = 0
+    """For a cursor: if the query can resume after a key, send only so many rows."""
+    after: bytes | None = None
+
+
 class Part(NamedTuple):
-    """One shard's share. It has run the first `steps_done` steps."""
+    """One shard's share. It has run the first `steps_done` steps, and may have begun the next."""
 
     resp: int
     deadline: float
-    columns: Sequence[bytes]
+    outputs: dict[Name, Name]
     steps_done: int
-    is_started: bool
-    """Whether it has also begun the next step: `rows` are then leading rows or partial groups."""
-    rows: Sequence[Any]
+    is_grouped: bool
+    is_page: bool
     row_count: int
-    """Before it dropped the rows that cannot be among the leading ones."""
+    """Before it dropped the rows that cannot reach the page."""
+    length: int
+    columns: Any
+    """An exported table, or the keys and then the states of Groups."""
     knn: tuple[int, bytes] | None
     statistics: Any
 
 
 class Result(NamedTuple):
-    """The final rows, each as a flat list of names and values."""
+    """The final rows, in order. `outputs` is as in a Layout."""
 
     total: int
-    rows: list[Any]
+    table: Table
+    outputs: dict[Name, Name]
 
 
-def unpack(packed: bytes | memoryview) -> Part:
-    """What a shard has sent."""
-    return Part(*msgpack.unpackb(packed, use_list=False))
-
-
-def finish(plan: Plan, parts: list[Part]) -> Result:
-    """Run the rest of the pipeline. Raises CommandError."""
-    first = parts[0]
-    deadline = Deadline(0)
+def finish(plan: Plan, received: Iterable[Sequence[Any]]) -> Result:
+    """Run the rest of the pipeline on the shards' unpacked parts. Raises CommandError."""
+    parts = [Part(*part) for part in received]
+    first, deadline = parts[0], Deadline(0)
     deadline.at = min(part.deadline for part in parts)
-    received = [row for part in parts for row in part.rows]
-    steps = plan.steps[first.steps_done :]
-    total = None
-    rows: list[Row]
-    if first.is_started and isinstance(steps[0], Group):
-        rows = collect(steps.pop(0).finish(received, deadline))  # type: ignore[union-attr]
-    else:
-        rows = _documents(plan, parts, received, deadline)
-        total = sum(part.row_count for part in parts) if first.is_started else None
-    for step in steps:
-        if isinstance(step, Arrange):
-            total = len(rows) if total is None else total
-            rows = _ranked(step.leading(rows, deadline)[1][step.start :])
-        elif isinstance(step, Group):
-            rows = collect(step.finish(step.partial(rows, deadline), deadline))
-        else:
-            rows = collect(step.run(rows, deadline))
-        if isinstance(step, Group | Filter):
-            total = None
-    columns = dict.fromkeys(first.columns)
-    shown = []
-    for row in rows:
-        deadline.check()
-        shown.append(_flatten(row, columns))
-    return Result(len(rows) if total is None else total, shown)
-
-
-def _documents(plan: Plan, parts: list[Part], rows: list[Row], deadline: Deadline) -> list[Row]:
-    """The shards' rows by key or, with KNN, the nearest by distance."""
-    rows.sort(key=lambda row: row[RANK])
-    if knn := parts[0].knn:
-        count, name = knn
-        rows.sort(key=lambda row: row[name])
-        del rows[count:]
-    if plan.adds_scores:
+    budget, steps = budget_until(deadline), plan.steps[first.steps_done :]
+    if first.is_grouped:
+        group = steps.pop(0)
+        assert isinstance(group, Group)
+        table = group.finish(group.merge([_groups(part) for part in parts], budget), budget)
+        return run_steps(Result(table.length, table, first.outputs), steps)
+    table = joined([imported(part.length, part.columns, budget) for part in parts])
+    total = sum(part.row_count for part in parts)
+    if first.knn:
+        table = Arrange([(first.knn[1], False)], end=first.knn[0]).run(table)
+        total = table.length
+    if FEATURES in table.columns:
         options = plan.options
         scorer = Scorer(options.scorer, [part.statistics for part in parts], options.tanh_factor)
-        for row in rows:
-            deadline.check()
-            row[SCORE] = scorer(row.pop(FEATURES))
-    return _ranked(collect(rows))
+        scores = map(float, map(scorer, table.columns.pop(FEATURES)))
+        table[SCORE] = narrowed(budget.collect(scores))
+    return run_steps(Result(total, table, first.outputs), steps)
 
 
-def _ranked(rows: list[Row]) -> list[Row]:
-    for rank, row in enumerate(rows):
-        row[RANK] = rank
-    return rows
+def _groups(part: Part) -> Groups:
+    keys, *states = ([*map(restored, columns)] for columns in part.columns)
+    return Groups(part.length, keys, states)
 
 
-def _flatten(row: Row, columns: dict[bytes, None]) -> list[Any]:
-    """Named properties come first, and then the others of LOAD *."""
-    row.update(row.pop(TEXTS, ()))
-    del row[RANK]
-    flat: list[Any] = []
-    for name in columns:
-        if name in row:
-            flat += name, _shown(row.pop(name))
-    for name, value in row.items():
-        flat += name, _shown(value)
-    return flat
+def run_steps(start: Result, steps: Iterable[Step]) -> Result:
+    """Run steps on a whole table. SORTBY and LIMIT do not change the total."""
+    total, table, outputs = start
+    for step in steps:
+        table = step.run(table)
+        if isinstance(step, Group | Filter):
+            total = table.length
+    return Result(total, table if RANK in table.columns else Arrange().run(table), outputs)
 
 
-def _shown(value: Value) -> Any:
-    if isinstance(value, tuple):
-        return [_shown(element) for element in value]
-    return None if value is None else text(value)
+def write_maps(reply: Reply, result: Result, before: bytes = b"", after: bytes = b"") -> None:
+    """Write a map for each row, between two pieces of RESP. Raises CommandError."""
+    columns = result.table.export(result.outputs.values())
+    named = {name: columns[source] for name, source in result.outputs.items()}
+    others = named.pop(ALL_FIELDS, None)
+    write_rows(reply, result.table.length, named, others, before, after, result.table.budget.check)
 
 
-def write_result(reply: Reply, result: Result) -> None:
-    """Write rows as FT.AGGREGATE returns them."""
-    if reply.resp == 2:
-        _write(reply, [result.total, *result.rows])
-        return
-    reply.raw(b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n")
-    reply.array(len(result.rows))
-    for row in result.rows:
-        reply.raw(b"%2\r\n+extra_attributes\r\n")
-        reply.map(len(row) // 2)
-        for element in row:
-            _write(reply, element)
-        reply.raw(b"+values\r\n*0\r\n")
-    reply.raw(b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n" % result.total)
-
-
-def _write(reply: Reply, value: Any) -> None:
-    if isinstance(value, list):
-        reply.array(len(value))
-        for element in value:
-            _write(reply, element)
-    elif isinstance(value, int):
-        reply.integer(value)
+def encode(result: Result, resp: int) -> bytes:
+    """The reply of FT.AGGREGATE. Raises CommandError."""
+    reply = Reply(resp)
+    if resp == 2:
+        reply.array(1 + result.table.length)
+        reply.integer(result.total)
+        write_maps(reply, result)
     else:
-        reply.bulk_or_null(value)
+        reply.raw(b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n")
+        reply.array(result.table.length)
+        write_maps(reply, result, b"%2\r\n+extra_attributes\r\n", b"+values\r\n*0\r\n")
+        reply.raw(b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n" % result.total)
+    return reply.take()

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
 from protocol.errors import CommandError
-from shards.modules.search.aggregate.expressions import Expression
 from shards.modules.search.aggregate.reducers import parse_reducer
 from shards.modules.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
+from shards.modules.search.aggregate.table import ALL_FIELDS, Name
+from shards.modules.search.expressions.literals import shown
+from shards.modules.search.expressions.parser import Expression
 from shards.modules.search.query import limits
+from shards.modules.search.query.content import ARRAY_DIALECT
 from shards.modules.search.query.options import Arguments, QueryOptions
-from shards.modules.search.query.scanner import shown
+
+if TYPE_CHECKING:
+    from shards.modules.search.schema.definition import Definition
 
 STEPS_MAX = 128
 PROPERTIES_MAX = 64
@@ -21,6 +27,8 @@ CURSOR_COUNT_DEFAULT = 1000
 CURSOR_IDLE_MS_MAX = 300_000
 
 KEY, SCORE = b"__key", b"__score"
+NORMALIZING_SCORERS = ("BM25STD.NORM", "BM25STD.TANH")
+"""They can round different ranks to the same score."""
 UNSUPPORTED = (b"WITHSCHEMA", b"FORMAT", b"EXPANDER", b"PAYLOAD", b"EXPLAINSCORE", b"WITHSCORES")
 
 
@@ -32,10 +40,24 @@ class CursorOptions:
     idle_ms: int = CURSOR_IDLE_MS_MAX
 
 
+class Layout(NamedTuple):
+    """A pipeline's columns for one schema."""
+
+    sources: list[Name]
+    """Those that can be loaded by key."""
+    outputs: dict[Name, Name]
+    """The column of each property in the reply."""
+
+
 class Plan:
     """A parsed command. Raises CommandError."""
 
+    COMMAND: ClassVar[bytes] = b"FT.AGGREGATE"
+    IMPLICIT: ClassVar[tuple[bytes, ...]] = (KEY,)
+    """The properties outside the schema that need no LOAD."""
+
     def __init__(self, args: list[bytes]) -> None:
+        self.args = args
         self.options = QueryOptions()
         self.loads: dict[bytes, bytes] = {}
         """From a property's name to an attribute, a hash field or a JSON path."""
@@ -45,12 +67,13 @@ class Plan:
         self.steps: list[Step] = []
         self._expressions: list[tuple[int, bytes, bytes | None]] = []
         self._expression_bytes = 0
-        arguments = Arguments(args, 3)
+        arguments = Arguments(args, 2)
+        self.query = self._take_query(arguments)
         while arguments:
             word = arguments.next_option()
             if word in UNSUPPORTED:
-                raise CommandError(b"ERR the FT.AGGREGATE option %b is not supported" % word)
-            if not (self.options.take(word, arguments) or self._take(word, arguments)):
+                raise CommandError(b"ERR the %b option %b is not supported" % (self.COMMAND, word))
+            if not self._take(word, arguments):
                 raise CommandError(b"ERR Unknown argument `%b`" % shown(args[arguments.at - 1]))
             if len(self.steps) > STEPS_MAX:
                 raise limits.exceeded("steps", STEPS_MAX)
@@ -59,31 +82,65 @@ class Plan:
             self.steps[at] = Filter(expression) if name is None else Apply(expression, name)
         self._limit_sorts()
 
-    def resolve(
-        self, yielded: Iterable[bytes], can_load: Callable[[bytes], bool]
-    ) -> tuple[list[bytes], list[bytes]]:
-        """The properties that steps use without a LOAD, and the properties of the final rows."""
-        columns = dict.fromkeys([*yielded, *[SCORE] * self.adds_scores, *self.loads])
-        implied: list[bytes] = []
+    def resolve(self, yielded: Iterable[bytes], definition: Definition) -> Layout:
+        """Find where each property comes from. Raises CommandError for an unknown one."""
+        columns = dict.fromkeys([*yielded, *[SCORE] * self.adds_scores])
+        loaded = [name for name in self.loads if name not in columns]
+        columns.update(dict.fromkeys(loaded))
         is_grouped = False
         for step in self.steps:
-            for name in _inputs(step):
+            for name in step.inputs():
                 if name in columns:
                     continue
-                if is_grouped or not (can_load(name) or self.loads_all):
+                can_load = self.loads_all or name in self.IMPLICIT or definition.field(name)
+                if is_grouped or not can_load:
                     where = b"pipeline" if is_grouped else b"schema"
                     raise CommandError(
                         b"ERR Property `%b` not loaded nor in %b" % (shown(name), where)
                     )
-                implied.append(name)
+                loaded.append(name)
                 columns[name] = None
             if isinstance(step, Apply):
                 columns[step.name] = None
             elif isinstance(step, Group):
                 columns, is_grouped = dict.fromkeys([*step.keys, *step.reducers]), True
-        return implied, list(columns)
+        layout = Layout([*loaded], {name: name for name in columns})
+        if is_grouped:
+            return layout
+        if definition.on_json and self.options.dialect >= ARRAY_DIALECT:
+            computed = {step.name for step in self.steps if isinstance(step, Apply)}
+            for name in loaded:
+                if name not in computed and self.loads.get(name, name) not in self.IMPLICIT:
+                    layout.sources.append((name,))
+                    layout.outputs[name] = (name,)
+        if self.loads_all:
+            layout.sources.append(ALL_FIELDS)
+            layout.outputs[ALL_FIELDS] = ALL_FIELDS
+        return layout
+
+    def needed(self, steps_done: int, outputs: Iterable[Name]) -> set[Name]:
+        """The documents' columns that the remaining steps and some outputs use."""
+        names: set[Name] = set()
+        for step in self.steps[steps_done:]:
+            names.update(step.inputs())
+            if isinstance(step, Group):
+                return names
+        return names.union(outputs)
+
+    def best_scores(self) -> int | None:
+        """How many rows the first step keeps, if it ranks them as FT.SEARCH does."""
+        step = next(iter(self.steps), None)
+        if not isinstance(step, Arrange) or step.keys != [(SCORE, True)]:
+            return None
+        return None if self.options.scorer in NORMALIZING_SCORERS else step.end
+
+    def _take_query(self, arguments: Arguments) -> bytes:
+        return arguments.value()
 
     def _take(self, word: bytes, arguments: Arguments) -> bool:
+        return self._take_step(word, arguments) or self.options.take(word, arguments)
+
+    def _take_step(self, word: bytes, arguments: Arguments) -> bool:
         match word:
             case b"LOAD":
                 self._take_load(arguments)
@@ -122,7 +179,7 @@ class Plan:
         if arguments.take(b"*"):
             self.loads_all = True
             return
-        names = _listed(arguments)
+        names = listed(arguments)
         while names:
             source = names.value().removeprefix(b"@")
             self.loads[names.value() if names.take(b"AS") else source] = source
@@ -151,7 +208,7 @@ class Plan:
         self.steps.append(group)
 
     def _take_sort(self, arguments: Arguments) -> None:
-        names, keys = _listed(arguments), []
+        names, keys = listed(arguments), []
         while names:
             name = names.value()
             if not name.startswith(b"@"):
@@ -201,15 +258,8 @@ class Plan:
                 return
 
 
-def _listed(arguments: Arguments) -> Arguments:
+def listed(arguments: Arguments) -> Arguments:
+    """Consume a count and that many arguments."""
     names = Arguments(arguments.values(), 0)
     names.option = arguments.option
     return names
-
-
-def _inputs(step: Step) -> Iterable[bytes]:
-    if isinstance(step, Arrange):
-        return [name for name, _ in step.keys]
-    if isinstance(step, Group):
-        return [*step.keys, *(name for r in step.reducers.values() for name in r.properties)]
-    return step.expression.properties

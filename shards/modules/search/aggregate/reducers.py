@@ -1,36 +1,54 @@
 """The reducers of GROUPBY.
 
-A reducer's state is a list of items. `condense` shortens one without changing the result, and the
-states of several shards are concatenated. Sums are exact, so the split cannot affect them.
+A reducer's state covers all groups: it is an array of group numbers, and some columns beside it.
+The states of chunks and shards are concatenated, and `condense` shortens one without changing the
+result. Sums are exact, so the split cannot affect them.
 """
 
 from __future__ import annotations
 
 import math
 import random
+from array import array
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
-from operator import itemgetter
-from typing import Any
+from itertools import chain, repeat
+from typing import Any, NamedTuple, TypeAlias
 
 from protocol.errors import CommandError
-from shards.modules.search.aggregate.values import NULL_ORDER, RANK, Row, Value, number, order
-from shards.modules.search.query.scanner import shown, to_number
+from shards.modules.search.aggregate.table import Table
+from shards.modules.search.arrays import grouping
+from shards.modules.search.arrays.arithmetic import calculate
+from shards.modules.search.arrays.columns import (
+    MISSING,
+    has_lists,
+    has_missing,
+    presence,
+    row_range,
+    take,
+    to_list,
+    where,
+)
+from shards.modules.search.arrays.forms import Column, Numbers, Rows
+from shards.modules.search.arrays.selection import first_of_groups, leading
+from shards.modules.search.expressions.literals import shown, to_number
+from shards.modules.search.expressions.nodes import apply
+from shards.modules.search.expressions.values import Value, number
 
 SAMPLE_MAX = 1000
 SUM_SCALE = 1074  # every finite double is a multiple of 2 ** -1074
 
+State: TypeAlias = Sequence[Any]
 
-@dataclass(frozen=True, slots=True)
-class Reducer:
-    """One REDUCE clause."""
+
+class Reducer(NamedTuple):
+    """One REDUCE clause. `condense` and `result` take the number of groups, and a state's parts."""
 
     properties: Sequence[bytes]
-    items: Callable[[Row], Sequence[Any]]
-    """What a row adds to the state."""
-    condense: Callable[[list[Any]], list[Any]]
-    result: Callable[[list[Any]], Value]
+    start: Callable[[Table, Rows], State]
+    """The state for a table, given each row's group."""
+    condense: Callable[..., State]
+    result: Callable[..., Column]
     """Of a condensed state."""
 
 
@@ -41,51 +59,37 @@ def parse_reducer(name: bytes, args: list[bytes]) -> Reducer:
     if len(args) not in ARGUMENT_COUNTS[name]:
         raise _bad(name, b"wrong number of arguments")
     if name == b"COUNT":
-        return Reducer((), lambda row: (1,), lambda counts: [sum(counts)], lambda c: float(c[0]))
+        return Reducer((), lambda table, groups: (groups,), _count, _first_column)
     source = args[0].removeprefix(b"@")
-
-    def numbers(row: Row) -> Sequence[float]:
-        value = number(row.get(source))
-        return () if value is None or math.isnan(value) else (value,)
-
-    def elements(row: Row) -> Sequence[Value]:
-        value = row.get(source, ())
-        return value if isinstance(value, tuple) else (value,)
-
-    reducer = partial(Reducer, (source,))
+    numeric = partial(Reducer, (source,), partial(_numbers, source))
     match name:
         case b"SUM" | b"AVG":
-            result = partial(_total, is_mean=name == b"AVG")
-            return reducer(lambda row: [(1, x) for x in numbers(row)], _condense_sum, result)
-        case b"MIN":
-            return reducer(numbers, lambda xs: [min(xs, default=math.inf)], itemgetter(0))
-        case b"MAX":
-            return reducer(numbers, lambda xs: [max(xs, default=-math.inf)], itemgetter(0))
+            return numeric(_condense_sums, partial(_totals, is_mean=name == b"AVG"))
+        case b"MIN" | b"MAX":
+            return numeric(partial(_extremes, is_maximum=name == b"MAX"), _first_column)
         case b"STDDEV":
-            return reducer(numbers, sorted, _deviation)
+            return numeric(_without_nan, partial(_of_sorted, _deviation))
         case b"QUANTILE":
             fraction = to_number(args[1])
             if fraction is None or not 0 <= fraction <= 1:
                 raise _bad(name, b"the quantile must be from 0 to 1")
-            return reducer(numbers, sorted, partial(_quantile, fraction))
+            return numeric(_without_nan, partial(_of_sorted, partial(_quantile, fraction)))
         case b"TOLIST":
-            return reducer(elements, _distinct, tuple)
+            return Reducer(
+                (source,), partial(_elements, source), _distinct, partial(_of_sorted, tuple)
+            )
         case b"RANDOM_SAMPLE":
             count = to_number(args[1])
             if count is None or not (count.is_integer() and 0 <= count <= SAMPLE_MAX):
                 raise _bad(name, b"the sample size must be from 0 to %d" % SAMPLE_MAX)
-            return reducer(
-                lambda row: [(random.random(), value) for value in elements(row)],
-                lambda drawn: sorted(drawn, key=itemgetter(0))[: int(count)],
-                lambda drawn: tuple(value for _, value in drawn),
+            return Reducer(
+                (source,), partial(_elements, source), partial(_sample, int(count)), _lists
             )
         case b"FIRST_VALUE":
             return _first_value(source, args[1:])
         case _:  # COUNT_DISTINCTISH is exact too
-            return reducer(
-                lambda row: () if row.get(source) is None else (row[source],),
-                _distinct,
-                lambda values: float(len(values)),
+            return Reducer(
+                (source,), lambda table, groups: (groups, table[source]), _distinct, _count_values
             )
 
 
@@ -109,69 +113,142 @@ def _bad(name: bytes, reason: bytes) -> CommandError:
     return CommandError(b"ERR Bad arguments for %b: %b" % (name, reason))
 
 
-def _distinct(values: list[Value]) -> list[Value]:
-    unique = {order(value): value for value in values}
-    return [unique[key] for key in sorted(unique)]
+def with_nulls(column: Column) -> Column:
+    """A column with null in place of each missing value."""
+    if not has_missing(column):
+        return column
+    return [None if value is MISSING else value for value in to_list(column)]
 
 
-def _exact_sum(terms: list[tuple[int, Any]]) -> tuple[int, int, float]:
-    """The count, the finite terms' sum in units of 2 ** -SUM_SCALE, and the sum of the others."""
-    count, scaled, infinite = 0, 0, 0.0
-    for weight, term in terms:
-        count += weight
-        if isinstance(term, bytes):
-            scaled += int.from_bytes(term, signed=True)
-        elif math.isfinite(term):
+def _select(rows: Rows, *state: Any) -> State:
+    return [take(column, rows) for column in state]
+
+
+def _first_column(count: int, groups: Rows, values: Column, *others: Column) -> Column:
+    """For a condensed state that has exactly one row for each group, in order."""
+    return with_nulls(values)
+
+
+def _count(count: int, groups: Rows, weights: Numbers | None = None) -> State:
+    return row_range(0, count), grouping.tally(groups, count, weights)
+
+
+def _number_or_nan(value: Value) -> float:
+    found = number(value)
+    return math.nan if found is None else found
+
+
+def _numbers(source: bytes, table: Table, groups: Rows) -> State:
+    if isinstance(column := table[source], array):
+        return groups, column
+    return groups, apply(b"", _number_or_nan, [column], table.budget)
+
+
+def _extremes(count: int, groups: Rows, numbers: Numbers, *, is_maximum: bool) -> State:
+    return row_range(0, count), grouping.extremes(groups, count, numbers, is_maximum)
+
+
+def _condense_sums(count: int, groups: Rows, *columns: Numbers) -> State:
+    return grouping.condense_sums(groups, count, *columns)
+
+
+def _totals(count: int, groups: Rows, terms: Numbers, weights: Numbers, *, is_mean: bool) -> Column:
+    weights = weights[:count]
+    divisors = weights if is_mean else calculate(b">", weights, 0.0)
+    totals = calculate(b"/", terms[:count], divisors)  # NaN for a group without numbers
+    inexact: dict[int, list[float]] = {}
+    for group, term in zip(groups[count:], terms[count:], strict=True):
+        inexact.setdefault(group, [terms[group]]).append(term)
+    for group, parts in inexact.items():
+        totals[group] = _exact_quotient(parts, int(divisors[group]))
+    return totals
+
+
+def _exact_quotient(terms: list[float], divisor: int) -> float:
+    """The sum of some terms over a divisor, rounded only once."""
+    scaled, infinite = 0, 0.0
+    for term in terms:
+        if math.isfinite(term):
             numerator, denominator = term.as_integer_ratio()
             scaled += numerator << SUM_SCALE + 1 - denominator.bit_length()
         else:
             infinite += term
-    return count, scaled, infinite
-
-
-def _condense_sum(terms: list[tuple[int, Any]]) -> list[tuple[int, Any]]:
-    """An item is a count and a term, which is a float or the bytes of a scaled integer."""
-    if len(terms) < 16:
-        return terms
-    count, scaled, infinite = _exact_sum(terms)
-    return [(count, scaled.to_bytes(scaled.bit_length() // 8 + 1, signed=True)), (0, infinite)]
-
-
-def _total(terms: list[tuple[int, Any]], is_mean: bool) -> float:
-    count, scaled, infinite = _exact_sum(terms)
-    if infinite or not count:
-        return infinite or math.nan
     try:
-        return scaled / ((count if is_mean else 1) << SUM_SCALE)
+        return infinite or scaled / (divisor << SUM_SCALE)
     except OverflowError:
         return math.inf if scaled > 0 else -math.inf
+
+
+def _without_nan(count: int, groups: Rows, numbers: Numbers) -> State:
+    return _select(where(calculate(b"==", numbers, numbers), True), groups, numbers)
+
+
+def _of_sorted(
+    function: Callable[[list[Any]], Value], count: int, groups: Rows, values: Column
+) -> Column:
+    """A function of each group's sorted values."""
+    rows = leading([(values, False)], len(values), nulls_last=True)
+    return [*map(function, grouping.split(take(groups, rows), count, to_list(take(values, rows))))]
 
 
 def _deviation(ordered: list[float]) -> float:
     if len(ordered) < 2:
         return 0.0
-    mean = sum(ordered) / len(ordered)
-    return math.sqrt(sum((x - mean) * (x - mean) for x in ordered) / (len(ordered) - 1))
+    offsets = calculate(b"-", array("d", ordered), sum(ordered) / len(ordered))
+    return math.sqrt(sum(calculate(b"*", offsets, offsets)) / (len(ordered) - 1))
 
 
 def _quantile(fraction: float, ordered: list[float]) -> float:
     return ordered[max(0, math.ceil(fraction * len(ordered)) - 1)] if ordered else math.nan
 
 
+def _elements(source: bytes, table: Table, groups: Rows) -> State:
+    """The values that are present, with a row for each element of a list."""
+    groups, column = _select(where(presence(table[source]), True), groups, table[source])
+    if not has_lists(column):
+        return groups, column
+    lists = [value if isinstance(value, tuple) else (value,) for value in to_list(column)]
+    elements = table.budget.collect(chain.from_iterable(lists))
+    return array("I", chain.from_iterable(map(repeat, groups, map(len, lists)))), elements
+
+
+def _distinct(count: int, groups: Rows, values: Column) -> State:
+    return _select(grouping.distinct_pairs(groups, grouping.distinct(values)[0])[1], groups, values)
+
+
+def _count_values(count: int, groups: Rows, values: Column) -> Column:
+    if not isinstance(values, array):
+        values = [MISSING if value is None else value for value in to_list(values)]
+    return grouping.tally(groups, count, presence(values))
+
+
+def _sample(
+    size: int, count: int, groups: Rows, values: Column, priorities: Numbers | None = None
+) -> State:
+    """The values with the lowest random priorities."""
+    if priorities is None:
+        priorities = array("d", [random.random() for _ in groups])
+    rows = leading([(priorities, False)], len(groups))
+    by_group = grouping.split(take(groups, rows), count, rows.tolist())
+    kept = array("I", [row for members in by_group for row in members[:size]])
+    return _select(kept, groups, values, priorities)
+
+
+def _lists(count: int, groups: Rows, values: Column, *others: Column) -> Column:
+    return [*map(tuple, grouping.split(groups, count, to_list(values)))]
+
+
 def _first_value(source: bytes, args: list[bytes]) -> Reducer:
     direction = args[2].upper() if len(args) == 3 else b"ASC"
     if args and (args[0].upper() != b"BY" or direction not in (b"ASC", b"DESC")):
         raise _bad(b"FIRST_VALUE", b"expected BY, a property, and ASC or DESC")
-    by = args[1].removeprefix(b"@") if args else None
+    by = [name.removeprefix(b"@") for name in args[1:2]]
 
-    def first(items: list[tuple[Any, Value, Value]]) -> list[Any]:
-        items = sorted(items, key=itemgetter(0))
-        present = [item for item in items if order(item[1]) != NULL_ORDER] or items
-        return [(max if direction == b"DESC" else min)(present, key=lambda item: order(item[1]))]
+    def start(table: Table, groups: Rows) -> State:
+        return groups, table[source], table.tiebreak(), *(table[name] for name in by)
 
-    return Reducer(
-        (source,) if by is None else (source, by),
-        lambda row: ((row[RANK], row.get(by), row.get(source)),),
-        first,
-        lambda items: items[0][2],
-    )
+    def first(count: int, groups: Rows, values: Column, ranks: Column, *sorts: Column) -> State:
+        keys = [*((column, direction == b"DESC") for column in sorts), (ranks, False)]
+        return _select(first_of_groups(keys, groups, count), groups, values, ranks, *sorts)
+
+    return Reducer((source, *by), start, first, _first_column)

@@ -1,102 +1,181 @@
-"""A shard's part of a pipeline: loads its matching documents and runs the leading steps."""
+"""A shard's part of a pipeline: runs the leading steps on its matches, a chunk at a time."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any, TypeVar
 
-import msgpack
+from pyroaring import BitMap
 
-from shards.modules.search.aggregate.merge import Part
-from shards.modules.search.aggregate.plan import KEY, Plan
-from shards.modules.search.aggregate.steps import Arrange, Group, collect
-from shards.modules.search.aggregate.values import FEATURES, RANK, TEXTS, Row, set_property
-from shards.modules.search.query import content, limits
+from protocol.knobs import knob
+from shards.modules.search.aggregate.loader import Loader
+from shards.modules.search.aggregate.merge import Part, Request
+from shards.modules.search.aggregate.plan import SCORE, Plan
+from shards.modules.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
+from shards.modules.search.aggregate.table import (
+    FEATURES,
+    KEYS,
+    Name,
+    Table,
+    budget_until,
+    expanded,
+    joined,
+    require_rows,
+)
+from shards.modules.search.expressions.budget import TooLargeError
 from shards.modules.search.query.run import Matches
 
 if TYPE_CHECKING:
     from shards.modules.search.index.access import View
 
+CHUNK_ROWS = knob("search-chunk-rows", 1 << 16, lowest=2)
+LOADED_CHUNK_ROWS = 4096
+"""If the steps read the documents, whose values may be large."""
+EAGER_PAGE_ROWS = 128
+"""Up to this size, loading a whole page on every shard is cheaper than another round."""
+T = TypeVar("T")
 
-def shard_part(view: View, query: bytes, plan: Plan, resp: int) -> bytes:
-    """This shard's packed Part. Raises CommandError. O(matches)"""
-    found = Matches(view, query, plan.options)
-    deadline, definition = found.deadline, view.index.definition
-    implied, columns = plan.resolve(
-        found.distances, lambda name: name == KEY or definition.field(name) is not None
-    )
-    rows: Iterable[Any] = _load(view, found, plan, implied)
-    done, count, started = 0, 0, None
-    # The nearest neighbours and the scores are only known once all shards have answered.
-    for step in () if found.knn or plan.adds_scores else plan.steps:
-        if isinstance(step, Group):
-            started = step.partial(rows, deadline)
-            break
-        if isinstance(step, Arrange):
-            count, started = step.leading(rows, deadline)  # type: ignore[assignment]
-            break
-        rows = step.run(rows, deadline)
-        done += 1
-    sent = collect(rows) if started is None else started
-    statistics = found.statistics() if plan.adds_scores else None
-    packed: bytes = msgpack.packb(
-        Part(
-            resp,
-            deadline.at,
-            columns,
-            done,
-            started is not None,
-            sent,
-            count,
-            found.knn,
-            statistics,
+
+def survey(view: View, plan: Plan) -> Any:
+    """This shard's statistics. Only the highest score, for BM25STD.NORM, needs its matches."""
+    if plan.options.scorer != "BM25STD.NORM":
+        plan.options.in_keys = []
+    return Matches(view, plan.query, plan.options).statistics()
+
+
+def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
+    """This shard's rows or groups, given the fields of a Request. Raises CommandError."""
+    return _Source(view, plan, Request(*request)).part(resp)
+
+
+class _Source:
+    def __init__(self, view: View, plan: Plan, request: Request) -> None:
+        self.index, self.plan, self.request = view.index, plan, request
+        self.found = found = Matches(view, plan.query, plan.options)
+        self.layout = plan.resolve(found.distances, view.index.definition)
+        self.budget = budget_until(found.deadline)
+        self.loader = Loader(view, plan, found.distances, self.budget)
+        self.sends_features = plan.adds_scores and request.statistics is None
+        # Which rows are the nearest, and their scores, may depend on the other shards.
+        self.is_provisional = bool(found.knn) or self.sends_features
+        steps = [] if self.is_provisional else plan.steps
+        self.local = list(takewhile(lambda step: isinstance(step, Apply | Filter), steps))
+        self.has_filter = any(isinstance(step, Filter) for step in self.local)
+        self.next_step = next(iter(steps[len(self.local) :]), None)
+        self.row_count = 0
+        inputs = {name for step in steps[: len(self.local) + 1] for name in step.inputs()}
+        loads = plan.loads_all or not all(
+            map(self.loader.is_indexed, inputs & {*self.layout.sources})
         )
-    )
-    return packed
+        self.chunk_rows = min(CHUNK_ROWS, LOADED_CHUNK_ROWS) if loads else CHUNK_ROWS
 
-
-def _load(view: View, found: Matches, plan: Plan, implied: list[bytes]) -> Iterator[Row]:
-    index, dialect = view.index, plan.options.dialect
-    loads = {name: source for name, source in plan.loads.items() if name not in found.distances}
-    indexed = {}
-    for name in implied:
-        field = index.definition.field(name)
-        if field and (field.type == "NUMERIC" or (field.sortable and field.type != "GEO")):
-            indexed[name] = index.fields[name].sort_value
+    def part(self, resp: int) -> Part:
+        found, request, step = self.found, self.request, self.next_step
+        is_page = bool(request.page_rows) and not (step or self.is_provisional or found.distances)
+        if isinstance(step, Group):
+            length, keys, states = step.accumulate(
+                self._chunks(found.ids, step.partial), self.budget
+            )
+            columns: Any = [
+                [expanded(one, self.budget) for one in each] for each in (keys, *states)
+            ]
         else:
-            loads[name] = name
-    if plan.adds_scores and len(found.ids) > limits.RESULTS_MAX:
-        raise limits.exceeded("rows", limits.RESULTS_MAX)
-    features = found.features(found.ids) if plan.adds_scores else None
-    for doc_id in found.ids:
-        found.deadline.check()
-        row: Row = content.all_fields(view, doc_id, dialect) if plan.loads_all else {}
-        row[RANK] = key = index.keys[doc_id]
-        for name, sort_value in indexed.items():
-            value = sort_value(doc_id)
-            if isinstance(value, float) or (value is not None and name not in row):
-                row[name] = value
-            elif value is None and index.definition.on_json:  # it may be null
-                _load_property(view, doc_id, row, name, name, dialect)
-        for name, source in loads.items():
-            found.deadline.check()
-            if source == KEY:
-                row[name] = key
-            else:
-                _load_property(view, doc_id, row, name, source, dialect)
-        for name, distances in found.distances.items():
-            if doc_id in distances:
-                row[name] = distances[doc_id]
-        if features is not None:
-            row[FEATURES] = features[doc_id]
-        yield row
+            table = self._page() if is_page else self._rows(step)
+            is_eager = request.page_rows <= EAGER_PAGE_ROWS if is_page else not request.loads_late
+            length, columns = table.length, table.export(self._sent(is_eager))
+        return Part(
+            resp,
+            found.deadline.at,
+            self.layout.outputs,
+            len(self.local),
+            isinstance(step, Group),
+            is_page,
+            self.row_count if self.has_filter else len(found.ids),
+            length,
+            columns,
+            found.knn,
+            found.statistics() if self.sends_features else None,
+        )
 
+    def _rows(self, step: Step | None) -> Table:
+        found, ids = self.found, self.found.ids
+        if self.sends_features and not found.knn and (count := self.plan.best_scores()):
+            ids = found.relevance.contenders(ids, count)
+        if not isinstance(step, Arrange) or step.end is None:
+            require_rows(0 if self.has_filter else len(ids))
+            return self._candidates(ids, Arrange())
+        if not (step.keys or self.local):
+            return self._walk(step.end)
+        return self._candidates(ids, step)
 
-def _load_property(
-    view: View, doc_id: int, row: Row, name: bytes, source: bytes, dialect: int
-) -> None:
-    for value in content.field_value(view, doc_id, source):
-        set_property(row, name, value)
-    if view.index.definition.on_json and dialect >= content.ARRAY_DIALECT:
-        for text in content.field_text(view, doc_id, source, dialect):
-            set_property(row.setdefault(TEXTS, {}), name, text)
+    def _page(self) -> Table:
+        if self.has_filter and self.request.after is None:  # the total needs all rows, once
+            return self._candidates(self.found.ids, Arrange(end=self.request.page_rows))
+        return self._walk(self.request.page_rows)
+
+    def _walk(self, count: int) -> Table:
+        """The first rows by key, without visiting the later ones."""
+        step, after, batch = Arrange(end=count), self.request.after, count
+        tables: list[Table] = []
+        while True:
+            ids = self.index.key_order.first(self.found.ids, batch, after)
+            tables.append(self._candidates(BitMap(ids), step))
+            if len(ids) < batch or sum(table.length for table in tables) >= count:
+                return step.candidates(joined(tables))
+            after, batch = self.index.keys[ids[-1]], 4 * batch
+
+    def _candidates(self, ids: BitMap, step: Arrange) -> Table:
+        tables: list[Table] = []
+        rows = held = 0
+        for table in self._chunks(ids, step.candidates):
+            tables.append(table)
+            rows, held = rows + table.length, held + table.added_bytes
+            if step.end is not None and rows > 2 * step.end:
+                tables = [step.candidates(joined(tables))]
+                rows, held = tables[0].length, tables[0].added_bytes
+            require_rows(rows)
+            self.budget.require(held)
+        return step.candidates(joined(tables))
+
+    def _chunks(self, ids: BitMap, reduce: Callable[[Table], T]) -> Iterator[T]:
+        """Run the local steps and `reduce` on each chunk. There is at least one."""
+        listed, start = ids.to_array(), 0
+        while True:
+            self.budget.check()
+            length = min(len(listed) - start, self.chunk_rows)
+            end = start + length
+            table = self.loader.table(listed[start:end])
+            try:
+                if self.plan.adds_scores:
+                    self._score(table, ids if length == len(listed) else ids[start:end])
+                for step in self.local:
+                    table = step.run(table)
+                result = reduce(table)
+            except TooLargeError:
+                if length <= 1:
+                    raise
+                self.chunk_rows = max(length // 8, 1)
+                continue
+            self.row_count += table.length
+            yield result
+            if (start := end) == len(listed):
+                return
+
+    def _score(self, table: Table, ids: BitMap) -> None:
+        if self.sends_features:
+            features = self.found.features(ids)
+            table[FEATURES] = [features[doc_id] for doc_id in ids]
+        else:
+            table[SCORE] = self.found.scores(ids, self.request.statistics)
+
+    def _sent(self, is_eager: bool) -> list[Name]:
+        """The columns that the merge needs, apart from those that it can load later by key."""
+        plan, layout = self.plan, self.layout
+        needed = plan.needed(len(self.local), layout.outputs.values() if is_eager else ())
+        computed = [step.name for step in self.local if isinstance(step, Apply)]
+        names: list[Name] = [KEYS, *self.found.distances, *computed]
+        names += [name for name in layout.sources if name in needed]
+        if plan.adds_scores:
+            names.append(FEATURES if self.sends_features else SCORE)
+        return names

@@ -2,39 +2,31 @@
 
 from __future__ import annotations
 
-import itertools
+from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from itertools import chain, islice, product
+from typing import Any, NamedTuple, TypeAlias
 
-from shards.modules.search.aggregate.expressions import Expression, is_true
-from shards.modules.search.aggregate.reducers import Reducer
-from shards.modules.search.aggregate.values import (
-    RANK,
-    TEXTS,
-    Budget,
-    Row,
-    Value,
-    order,
-    set_property,
+from shards.modules.search.aggregate.reducers import Reducer, State, with_nulls
+from shards.modules.search.aggregate.table import Table, require_rows
+from shards.modules.search.arrays.columns import (
+    concatenate,
+    has_lists,
+    row_range,
     size,
+    take,
+    to_list,
+    where,
 )
-from shards.modules.search.query.limits import Deadline
+from shards.modules.search.arrays.forms import Column, Rows
+from shards.modules.search.arrays.grouping import distinct, distinct_pairs
+from shards.modules.search.arrays.selection import leading
+from shards.modules.search.expressions.budget import Budget
+from shards.modules.search.expressions.nodes import column_of
+from shards.modules.search.expressions.parser import Expression
 
-SORT_BATCH_ROWS = 1024
-CONDENSE_ITEMS = 256
-
-PartialGroup: TypeAlias = tuple[Sequence[Value], Sequence[list[Any]]]
-"""The values that a group has in common, and each reducer's state."""
-
-
-def collect(rows: Iterable[Row]) -> list[Row]:
-    """The rows as a list. Raises CommandError if they are too many or too large."""
-    budget, kept = Budget(), []
-    for row in rows:
-        budget.add_row(row.values())
-        kept.append(row)
-    return kept
+COMBINATIONS_PER_BATCH = 8192
 
 
 @dataclass
@@ -44,15 +36,13 @@ class Apply:
     expression: Expression
     name: bytes
 
-    def run(self, rows: Iterable[Row], deadline: Deadline) -> Iterator[Row]:
+    def inputs(self) -> Iterable[bytes]:
+        return self.expression.properties
+
+    def run(self, table: Table) -> Table:
         """Set the property in each row."""
-        self.expression.deadline = deadline
-        for row in rows:
-            deadline.check()
-            set_property(row, self.name, self.expression.evaluate(row))
-            if TEXTS in row:
-                row[TEXTS].pop(self.name, None)
-            yield row
+        table[self.name] = column_of(self.expression.root, table.frame())
+        return table
 
 
 @dataclass
@@ -61,13 +51,12 @@ class Filter:
 
     expression: Expression
 
-    def run(self, rows: Iterable[Row], deadline: Deadline) -> Iterator[Row]:
+    def inputs(self) -> Iterable[bytes]:
+        return self.expression.properties
+
+    def run(self, table: Table) -> Table:
         """The rows that satisfy the expression."""
-        self.expression.deadline = deadline
-        for row in rows:
-            deadline.check()
-            if is_true(self.expression.evaluate(row)):
-                yield row
+        return table.take(where(column_of(self.expression.root, table.frame()), True))
 
 
 @dataclass
@@ -79,32 +68,32 @@ class Arrange:
     start: int = 0
     end: int | None = None
 
-    def leading(self, rows: Iterable[Row], deadline: Deadline) -> tuple[int, list[Row]]:
-        """The number of rows, and the first `end` of them in order. O(N log end)"""
-        count, budget, kept = 0, Budget(), []
-        for row in rows:
-            count += 1
-            budget.add_row(row.values())
-            kept.append(row)
-            if self.end is not None and len(kept) >= self.end + max(self.end, SORT_BATCH_ROWS):
-                self._sort(kept, deadline)
-                budget.rows, budget.bytes = len(kept), size(kept)
-        self._sort(kept, deadline)
-        return count, kept
+    def inputs(self) -> Iterable[bytes]:
+        return [name for name, _ in self.keys]
 
-    def _sort(self, rows: list[Row], deadline: Deadline) -> None:
-        """Rows that lack a property come last in either direction. Null is the least value."""
-        rows.sort(key=lambda row: row[RANK])
-        for name, descends in reversed(self.keys):
-            deadline.check()
-            missing = [row for row in rows if name not in row]
-            rows[:] = [row for row in rows if name in row]
-            rows.sort(
-                key=lambda row: () if row[name] is None else order(row[name]), reverse=descends
-            )
-            rows += missing
-        if self.end is not None:
-            del rows[self.end :]
+    def candidates(self, table: Table) -> Table:
+        """Of some of the rows, those that can still reach the page."""
+        if self.end is None or table.length <= self.end:
+            return table
+        return table.take(self._rows(table, 0))
+
+    def run(self, table: Table) -> Table:
+        """The page, in order. O(N + M log M) for M rows on it"""
+        return table.ranked(self._rows(table, self.start))
+
+    def _rows(self, table: Table, start: int) -> Rows:
+        table.budget.check()
+        keys = [(table[name], descends) for name, descends in self.keys]
+        end = table.length if self.end is None else self.end
+        return leading([*keys, (table.tiebreak(), False)], end, start=start)
+
+
+class Groups(NamedTuple):
+    """The groups of some of the rows: their values, and each reducer's condensed state."""
+
+    length: int
+    keys: Sequence[Any]
+    states: Sequence[State]
 
 
 @dataclass
@@ -114,52 +103,104 @@ class Group:
     keys: list[bytes]
     reducers: dict[bytes, Reducer] = field(default_factory=dict)
 
-    def partial(self, rows: Iterable[Row], deadline: Deadline) -> list[PartialGroup]:
-        """The groups of some of the rows. A row joins a group for each element of a list."""
-        reducers = list(self.reducers.values())
-        groups: dict[Any, tuple[tuple[Value, ...], list[list[Any]], list[int]]] = {}
-        budget = Budget()
-        for row in rows:
-            values = [row.get(name) for name in self.keys]
-            choices = [(v or (None,)) if isinstance(v, tuple) else (v,) for v in values]
-            for common in itertools.product(*choices):
-                deadline.check()
-                identity = tuple(map(order, common))
-                if identity not in groups:
-                    budget.add_row((*common, *reducers))
-                    due = [CONDENSE_ITEMS] * len(reducers)
-                    groups[identity] = common, [[] for _ in reducers], due
-                _, states, due = groups[identity]
-                for i, reducer in enumerate(reducers):
-                    items = reducer.items(row)
-                    budget.add(items)
-                    state = states[i]
-                    state += items
-                    if len(state) >= due[i]:
-                        states[i] = reducer.condense(state)
-                        budget.bytes += size(states[i]) - size(state)
-                        due[i] = 2 * len(states[i]) + CONDENSE_ITEMS
-        partial: list[PartialGroup] = []
-        for common, states, _ in groups.values():
-            deadline.check()
-            partial.append((common, [r.condense(s) for r, s in zip(reducers, states, strict=True)]))
-        return partial
+    def inputs(self) -> Iterable[bytes]:
+        return [*self.keys, *(name for one in self.reducers.values() for name in one.properties)]
 
-    def finish(self, partial: Iterable[PartialGroup], deadline: Deadline) -> Iterator[Row]:
+    def run(self, table: Table) -> Table:
+        """A row for each group."""
+        return self.finish(self.partial(table), table.budget)
+
+    def partial(self, table: Table) -> Groups:
+        """The groups of a table. O(rows)"""
+        keys = [table[name] for name in self.keys]
+        if any(map(has_lists, keys)):
+            return self.accumulate(self._by_elements(table, keys), table.budget)
+        return self._start(table, keys)
+
+    def _by_elements(self, table: Table, keys: list[Column]) -> Iterator[Groups]:
+        """A row joins a group for each element of a list."""
+        choices: list[Any] = [
+            [(value or (None,)) if isinstance(value, tuple) else (value,) for value in to_list(key)]
+            for key in keys
+        ]
+        combinations = chain.from_iterable(map(product, zip(range(table.length)), *choices))
+        while batch := list(islice(combinations, COMBINATIONS_PER_BATCH)):
+            rows, *elements = zip(*batch, strict=True)
+            yield self._start(table.take(array("I", rows)), [list(one) for one in elements])
+
+    def _start(self, table: Table, keys: list[Column]) -> Groups:
+        groups, firsts = _number(keys, table.length, table.budget)
+        states = (reducer.start(table, groups) for reducer in self.reducers.values())
+        return self._condensed(keys, firsts, states, table.budget)
+
+    def _condensed(
+        self, keys: list[Column], firsts: Rows, states: Iterable[State], budget: Budget
+    ) -> Groups:
+        require_rows(len(firsts))
+        keys = [take(key, firsts) for key in keys]
+        held, condensed = size(keys), []
+        budget.require(held)
+        for reducer, state in zip(self.reducers.values(), states, strict=True):
+            budget.check()
+            condensed.append(reducer.condense(len(firsts), *state))
+            budget.require(held := held + size(condensed[-1]))
+        return Groups(len(firsts), keys, condensed)
+
+    def accumulate(self, parts: Iterable[Groups], budget: Budget) -> Groups:
+        """Merge a stream of parts whenever they have doubled in size, which takes linear time."""
+        pending: list[Groups] = []
+        held = 0
+        for part in parts:
+            pending.append(part)
+            held += size(part[1:])
+            if len(pending) == 1:
+                due = 2 * held
+            elif held > due:
+                pending = [self.merge(pending, budget)]
+                due = 2 * (held := size(pending[0][1:]))
+        return self.merge(pending, budget)
+
+    def merge(self, parts: list[Groups], budget: Budget) -> Groups:
+        """The groups of all the parts' rows. O(their size)"""
+        if len(parts) == 1:
+            return parts[0]
+        keys = [concatenate(key) for key in zip(*(part.keys for part in parts), strict=True)]
+        groups, firsts = _number(keys, sum(part.length for part in parts), budget)
+        renumbered, start = [], 0
+        for part in parts:
+            numbers = groups[start : start + part.length]
+            renumbered.append([(take(numbers, state[0]), *state[1:]) for state in part.states])
+            start += part.length
+        states = (
+            [concatenate(columns) for columns in zip(*of_reducer, strict=True)]
+            for of_reducer in zip(*renumbered, strict=True)
+        )
+        return self._condensed(keys, firsts, states, budget)
+
+    def finish(self, groups: Groups, budget: Budget) -> Table:
         """A row for each group, in the order of the groups' values."""
-        groups: dict[Any, list[PartialGroup]] = {}
-        for group in partial:
-            deadline.check()
-            groups.setdefault(tuple(map(order, group[0])), []).append(group)
-        for rank, identity in enumerate(sorted(groups)):
-            deadline.check()
-            parts = groups.pop(identity)
-            row: Row = dict(zip(self.keys, parts[0][0], strict=True))
-            for i, (name, reducer) in enumerate(self.reducers.items()):
-                state = [item for _, states in parts for item in states[i]]
-                row[name] = reducer.result(reducer.condense(state))
-            row[RANK] = rank
-            yield row
+        table = Table(groups.length, {}, budget)
+        for name, key in zip(self.keys, groups.keys, strict=True):
+            table[name] = with_nulls(key)
+        for (name, reducer), state in zip(self.reducers.items(), groups.states, strict=True):
+            budget.check()
+            table[name] = reducer.result(groups.length, *state)
+        if not self.keys:
+            return table.ranked(row_range(0, groups.length))
+        keys = [(key, False) for key in groups.keys]
+        return table.ranked(leading(keys, groups.length, nulls_last=True))
+
+
+def _number(keys: list[Column], length: int, budget: Budget) -> tuple[Rows, Rows]:
+    """Each row's group, and each group's first row."""
+    budget.check()
+    if not keys:
+        return array("I", [0]) * length, row_range(0, min(length, 1))
+    groups, firsts = distinct(keys[0])
+    for key in keys[1:]:
+        budget.check()
+        groups, firsts = distinct_pairs(groups, distinct(key)[0])
+    return groups, firsts
 
 
 Step: TypeAlias = Apply | Filter | Arrange | Group

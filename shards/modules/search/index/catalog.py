@@ -215,11 +215,11 @@ class Catalog:
         """After this time, `run_slice` has work to do."""
         return min(filter(None, (self.follower.next_expiry_ms, self._sweep_at_ms)), default=None)
 
-    def watch_cursors(self, index: Index) -> None:
-        """Count the memory of an index's cursors, and delete those that clients abandon."""
-        self.follower.touched.add(index)
-        self._sweep_at_ms = self._sweep_at_ms or self._ctx.now_ms + CURSOR_SWEEP_MS
-        self.on_work()
+    def watch_cursors(self) -> None:
+        """Schedule the deletion of cursors that clients abandon."""
+        if self._sweep_at_ms is None:
+            self._sweep_at_ms = self._ctx.now_ms + CURSOR_SWEEP_MS
+            self.on_work()
 
     def _sweep_cursors(self) -> None:
         now_ms = self._ctx.keyspace.now_ms
@@ -229,7 +229,6 @@ class Catalog:
         for index in self.indexes.values():
             if index.cursors is not None and index.cursors.memory():
                 index.cursors.expire()
-                self.follower.touched.add(index)
                 self._sweep_at_ms = now_ms + CURSOR_SWEEP_MS
 
     def _count_memory(self, indexes: Iterable[Index]) -> None:
@@ -248,9 +247,14 @@ class Catalog:
     def statistics(self) -> list[tuple[bytes, int, int, int, float]]:
         """For INFO: the name, documents, bytes, failures and progress of each index."""
         return [
-            (name, len(index.ids), self._sizes[index], index.failures, self.progress(index))
+            (name, len(index.ids), self._reported(index), index.failures, self.progress(index))
             for name, index in self.indexes.items()
         ]
+
+    def _reported(self, index: Index) -> int:
+        """Its bytes with those of its cursors, which do not count towards maxmemory."""
+        cursors: int = 0 if index.cursors is None else index.cursors.memory()
+        return self._sizes[index] + cursors
 
     def build_mask(self) -> int:
         """A Bloom filter of the indexes and fields that are being built, under all their names."""

@@ -1,0 +1,93 @@
+"""The merge's side of FT.HYBRID: fuses the best text matches with the nearest vectors."""
+
+from __future__ import annotations
+
+from time import monotonic
+
+from protocol.reply import Reply
+from shards.modules.search.aggregate.hybrid_plan import DISTANCE, HybridPlan
+from shards.modules.search.aggregate.merge import Result, finish, run_steps, write_maps
+from shards.modules.search.aggregate.plan import KEY, SCORE, CursorOptions
+from shards.modules.search.aggregate.rounds import Steps, keep, load, needs_survey
+from shards.modules.search.aggregate.table import ALL_FIELDS, KEYS, Name, Table
+from shards.modules.search.arrays.columns import MISSING, narrowed, row_range, to_list
+
+
+def similarity(distance: float, metric: str) -> float:
+    """A vector score, which is from 0 to 1 unless an inner product exceeds 1."""
+    return 1 / (1 + distance) if metric == "L2" else (1 + (1 - distance)) / 2
+
+
+def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
+    """FT.HYBRID"""
+    started, plan, reply = monotonic(), HybridPlan(args), Reply(resp)
+    plan.validate_queries()
+    text_plan, vector_plan = plan.text_plan(), plan.vector_plan()
+    statistics = (yield "survey", text_plan.args) if needs_survey(text_plan) else None
+    texts, vectors, metrics, layouts = zip(*(yield "hybrid", args, statistics), strict=True)
+    text, vector = finish(text_plan, texts).table, finish(vector_plan, vectors).table
+    vector[SCORE] = [similarity(one, metrics[0]) for one in to_list(vector[DISTANCE])]
+    if plan.cursor is not None:
+        reply.map(3)
+        for name, table, alias in (
+            (b"SEARCH", text, plan.text_alias),
+            (b"VSIM", vector, plan.vector_alias),
+        ):
+            reply.status(name)
+            reply.integer((yield from _cursor(plan, plan.cursor, table, alias)))
+        reply.raw(b"+warnings\r\n*0\r\n")
+        return reply.take()
+    table, (sources, outputs) = _fuse(plan, text, vector), layouts[0]
+    needed = plan.needed(0, outputs.values())
+    if lacking := [name for name in sources if name in needed and name not in table.columns]:
+        table = yield from load(args, table, lacking)
+    result = run_steps(Result(table.length, table, outputs), plan.steps)
+    reply.map(4)
+    reply.raw(b"+total_results\r\n:%d\r\n+results\r\n" % result.total)
+    reply.array(result.table.length)
+    write_maps(reply, result)
+    reply.raw(b"+warnings\r\n*0\r\n+execution_time\r\n")
+    reply.double(1000 * (monotonic() - started))
+    return reply.take()
+
+
+def _fuse(plan: HybridPlan, text: Table, vector: Table) -> Table:
+    """The documents of both rankings, by their combined score and then by key."""
+    rankings = [dict(zip(to_list(t[KEYS]), to_list(t[SCORE]), strict=True)) for t in (text, vector)]
+    combined: dict[bytes, float] = {}
+    for side, ranking in enumerate(rankings):
+        for rank, (key, score) in enumerate(ranking.items(), 1):
+            share = plan.weights[side] * score if plan.weights else 1 / (plan.constant + rank)
+            combined[key] = combined.get(key, 0.0) + share
+    keys = sorted(combined, key=lambda key: (-combined[key], key))
+    table = Table(len(keys), {KEYS: keys}, vector.budget)
+    table[SCORE] = narrowed([combined[key] for key in keys])
+    _add_loads(plan, table)
+    aliases = plan.text_alias, plan.vector_alias, plan.alias
+    for alias, scores in zip(aliases, (*rankings, combined), strict=True):
+        if alias:
+            table[alias] = narrowed([scores.get(key, MISSING) for key in keys])
+    return table.ranked(row_range(0, table.length))
+
+
+def _add_loads(plan: HybridPlan, table: Table) -> None:
+    """Add the key and the score under the names that LOAD gives them."""
+    known = {KEY: table[KEYS], SCORE: table[SCORE]}
+    for name, source in plan.loads.items():
+        if source in known:
+            table[name] = known[source]
+
+
+def _cursor(
+    plan: HybridPlan, options: CursorOptions, table: Table, alias: bytes | None
+) -> Steps[int]:
+    """As in Redis, WITHCURSOR skips the fusion, and opens a cursor on each query's results."""
+    if not table.length:
+        return 0
+    _add_loads(plan, table)
+    outputs: dict[Name, Name] = {name: name for name in plan.loads}
+    if alias:
+        outputs[alias] = SCORE
+    if plan.loads_all:
+        outputs[ALL_FIELDS] = ALL_FIELDS
+    return (yield from keep(plan.args, options, Result(table.length, table, outputs), 0, None))

@@ -1,0 +1,158 @@
+"""Aggregations and cursors that take several rounds. This is the merge's side, and does no I/O.
+
+Each generator yields the name of a function in aggregate/operations with its arguments, and is
+sent the shards' results.
+"""
+
+from __future__ import annotations
+
+import re
+from array import array
+from collections.abc import Generator, Iterable
+from typing import Any, TypeAlias, TypeVar
+
+from shards.modules.search.aggregate.cursors import BLOCK_ROWS, Page
+from shards.modules.search.aggregate.merge import Part, Request, Result, encode, finish
+from shards.modules.search.aggregate.plan import CursorOptions, Plan
+from shards.modules.search.aggregate.steps import Arrange, Group
+from shards.modules.search.aggregate.table import (
+    KEYS,
+    Name,
+    Table,
+    budget_until,
+    imported,
+    joined,
+    pack,
+    unpack,
+)
+from shards.modules.search.arrays.columns import concatenate, row_range, take, to_list
+from shards.modules.search.query import limits
+
+T = TypeVar("T")
+Steps: TypeAlias = Generator[tuple[Any, ...], list[Any], T]
+
+CURSOR_OPERATIONS = ("keep", "fetch", "advance")
+"""Only the first shard runs these."""
+DEEP_PAGE_ROWS = 256
+KNN = re.compile(rb"=>\s*+\[")
+ALTERNATIVES = re.compile(rb"[|~*%]|w'")
+
+
+def needs_survey(plan: Plan) -> bool:
+    """Whether shards would otherwise send many rows to be scored. It only affects the cost."""
+    if not plan.adds_scores or KNN.search(plan.query):
+        return False
+    return not plan.best_scores() or bool(ALTERNATIVES.search(plan.query))
+
+
+def is_deep(plan: Plan) -> bool:
+    """Whether shards would load many documents that are not on the page."""
+    if not (plan.loads or plan.loads_all) or any(isinstance(s, Group) for s in plan.steps):
+        return False
+    return any(isinstance(step, Arrange) and step.start >= DEEP_PAGE_ROWS for step in plan.steps)
+
+
+def needs_rounds(plan: Plan) -> bool:
+    """Whether to run `aggregate` instead of a plain fan-out."""
+    return plan.cursor is not None or needs_survey(plan) or is_deep(plan)
+
+
+def aggregate(args: list[bytes], resp: int) -> Steps[bytes]:
+    """FT.AGGREGATE"""
+    plan = Plan(args)
+    if plan.cursor is None:
+        result, _ = yield from _query(plan, Request(loads_late=is_deep(plan)))
+        return (yield from _reply(args, result, resp))
+    count = min(plan.cursor.count, limits.RESULTS_MAX)
+    result, is_page = yield from _query(plan, Request(loads_late=True, page_rows=count + 1))
+    page = _slice(result.table, 0, count)
+    reply = yield from _reply(args, result._replace(table=page), resp)
+    cursor_id = 0
+    if result.table.length > count:
+        after = _last_key(page) if is_page else None
+        cursor_id = yield from keep(args, plan.cursor, result, count, after)
+    return _with_cursor(reply, cursor_id)
+
+
+def keep(
+    args: list[bytes], options: CursorOptions, result: Result, start: int, after: bytes | None
+) -> Steps[int]:
+    """Open a cursor that resumes the query after a key, or else holds the rows from `start`."""
+    total, table, outputs = result
+    names = [name for name in (KEYS, *outputs.values()) if name in table.columns]
+    length, blocks = 0, []
+    if after is None:
+        length, columns = table.length - start, table.export(names)
+        for at in range(start, table.length, BLOCK_ROWS):
+            block = {name: column[at : at + BLOCK_ROWS] for name, column in columns.items()}
+            blocks.append(pack((min(BLOCK_ROWS, table.length - at), block)))
+    query, is_grouped = pack((args, total, outputs)), KEYS not in names
+    state = query, options.count, options.idle_ms, is_grouped, after, length, blocks
+    (cursor_id,) = yield "keep", args[1], state
+    return int(cursor_id)
+
+
+def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
+    """FT.CURSOR READ. The cursor advances only once its page is ready."""
+    while True:
+        (fetched,) = yield "fetch", index, cursor_id, count
+        page = Page(*fetched)
+        (command, _, *rest), total, outputs = unpack(page.query)
+        args, after = [command, index, *rest], None
+        if page.after is None:
+            budget = budget_until(limits.Deadline(0))
+            blocks = [imported(rows, block, budget) for rows, block in map(unpack, page.blocks)]
+            table = _slice(joined(blocks), page.position % BLOCK_ROWS, page.rows)
+            is_last = page.position + page.rows >= page.length
+            if KEYS in table.columns:
+                table = yield from load(args, table, outputs.values())
+        else:
+            request = Request(loads_late=True, page_rows=page.rows + 1, after=page.after)
+            result, _ = yield from _query(Plan(args), request)
+            table, is_last = _slice(result.table, 0, page.rows), result.table.length <= page.rows
+            after = None if is_last else _last_key(table)
+        reply = yield from _reply(args, Result(total, table, outputs), resp)
+        (is_ours,) = yield "advance", index, cursor_id, page.position, page.rows, after, is_last
+        # Retry if another reader took this page, or if all its documents are gone.
+        if is_ours and (table.length or is_last):
+            return _with_cursor(reply, 0 if is_last else cursor_id)
+
+
+def load(args: list[bytes], table: Table, names: Iterable[Name]) -> Steps[Table]:
+    """Add the columns that a table lacks, and drop the documents that are gone or unreadable."""
+    lacking = [name for name in names if name not in table.columns]
+    parts = yield "load", args, to_list(table[KEYS]), lacking
+    loaded = joined([imported(len(rows), columns, table.budget) for rows, columns in parts])
+    positions = concatenate([rows for rows, _ in parts])
+    order = array("I", sorted(range(len(positions)), key=positions.__getitem__))
+    table = table.take(take(positions, order))
+    for name in lacking:
+        table[name] = take(loaded[name], order)
+    return table
+
+
+def _query(plan: Plan, request: Request) -> Steps[tuple[Result, bool]]:
+    if needs_survey(plan):
+        request = request._replace(statistics=(yield "survey", plan.args))
+    parts = yield "part", plan.args, 0, *request
+    return finish(plan, parts), Part(*parts[0]).is_page
+
+
+def _reply(args: list[bytes], result: Result, resp: int) -> Steps[bytes]:
+    if any(name not in result.table.columns for name in result.outputs.values()):
+        table = yield from load(args, result.table, result.outputs.values())
+        result = result._replace(table=table)
+    return encode(result, resp)
+
+
+def _slice(table: Table, start: int, count: int) -> Table:
+    return table.take(row_range(start, min(start + count, table.length)))
+
+
+def _last_key(table: Table) -> bytes:
+    key: bytes = to_list(table[KEYS])[-1]
+    return key
+
+
+def _with_cursor(reply: bytes, cursor_id: int) -> bytes:
+    return b"*2\r\n%b:%d\r\n" % (reply, cursor_id)

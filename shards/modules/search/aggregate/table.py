@@ -1,0 +1,141 @@
+"""The rows that flow through a pipeline, stored by column."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+import msgpack
+
+from shards.modules.search.arrays.columns import MISSING, concatenate, size, take, to_list
+from shards.modules.search.arrays.forms import Column, Rows
+from shards.modules.search.expressions.budget import Budget
+from shards.modules.search.expressions.nodes import Frame
+from shards.modules.search.query import limits
+
+Name: TypeAlias = bytes | str | tuple[bytes]
+"""A property; one of the constants below; or `(property,)` for its JSON text in dialect 3."""
+
+KEYS = "keys"
+"""The documents' keys. In a shard, the column's codes are their ids."""
+RANK = "rank"
+"""Once the merge has ordered the rows: their positions, which then break ties instead of keys."""
+FEATURES = "features"
+"""What the merge computes `__score` from."""
+ALL_FIELDS = "all"
+"""For LOAD *: a dict for each row."""
+
+
+@dataclass(slots=True)
+class Table:
+    """In a shard, `load` supplies the columns that no step has needed yet."""
+
+    length: int
+    columns: dict[Name, Any]
+    budget: Budget
+    load: Callable[[Table, Name], Column] | None = None
+    added_bytes: int = 0
+
+    def __getitem__(self, name: Name) -> Column:
+        if name not in self.columns and self.load is not None:
+            self[name] = self.load(self, name)
+        column: Column = self.columns[name]
+        return column
+
+    def __setitem__(self, name: Name, column: Column) -> None:
+        self.added_bytes += size(column) - size(self.columns.get(name))
+        self.budget.require(self.added_bytes)
+        self.columns[name] = column
+
+    def frame(self) -> Frame:
+        """The table as the input of an expression."""
+        return Frame(self.length, self.__getitem__, self.budget)
+
+    def tiebreak(self) -> Column:
+        """Orders rows that are otherwise equal, in the same way for any number of shards."""
+        return self[RANK if RANK in self.columns else KEYS]
+
+    def take(self, rows: Rows) -> Table:
+        """Some of the rows. O(rows * columns)"""
+        columns = {name: take(column, rows) for name, column in self.columns.items()}
+        return Table(len(rows), columns, self.budget, self.load, size(columns))
+
+    def ranked(self, rows: Rows) -> Table:
+        """Some of the rows, whose order now breaks ties."""
+        table = self.take(rows)
+        table.columns[RANK] = array("d", range(table.length))
+        return table
+
+    def export(self, names: Iterable[Name]) -> dict[Name, Any]:
+        """Some columns as arrays and lists, for `pack` or a reply. Raises CommandError."""
+        budget = Budget(self.budget.limit_bytes, self.budget.check)
+        return {name: expanded(self[name], budget) for name in dict.fromkeys(names)}
+
+
+def expanded(column: Any, budget: Budget) -> Any:
+    """A column without a dictionary. It stays charged to the budget, with all repetitions."""
+    if not isinstance(column, array):
+        column = budget.collect(to_list(column))
+    budget.held_bytes += size(column)
+    budget.require(0)
+    return column
+
+
+def restored(column: Any) -> Any:
+    """A column after `unpack`, which turns lists into tuples."""
+    return list(column) if isinstance(column, tuple) else column
+
+
+def imported(length: int, columns: dict[Name, Any], budget: Budget) -> Table:
+    """The reverse of `Table.export`."""
+    return Table(length, {name: restored(column) for name, column in columns.items()}, budget)
+
+
+def joined(tables: list[Table]) -> Table:
+    """The rows of several tables, with the columns that all have. Raises CommandError."""
+    first, length = tables[0], sum(table.length for table in tables)
+    require_rows(length)
+    if len(tables) == 1:
+        return first
+    result = Table(length, {}, first.budget, first.load)
+    for name in first.columns:
+        if all(name in table.columns for table in tables):
+            result[name] = concatenate([table.columns[name] for table in tables])
+    return result
+
+
+def require_rows(count: int) -> None:
+    """Raise CommandError if a step may not hold so many rows or groups."""
+    if count > limits.RESULTS_MAX:
+        raise limits.exceeded("rows", limits.RESULTS_MAX)
+
+
+def budget_until(deadline: limits.Deadline) -> Budget:
+    """The budget of one query in one process."""
+    return Budget(limits.RESULT_BYTES_MAX, deadline.check)
+
+
+def _encode(value: Any) -> Any:
+    if value is MISSING:
+        return _PACKED_MISSING
+    return msgpack.ExtType(ord(value.typecode), value.tobytes())
+
+
+def _decode(code: int, data: bytes) -> Any:
+    return array(chr(code), data) if code else MISSING
+
+
+_PACKED_MISSING = msgpack.ExtType(0, b"")
+
+
+def pack(message: object) -> bytes:
+    """MessagePack with arrays and MISSING, for another process of this server."""
+    packed: bytes = msgpack.packb(message, default=_encode)
+    return packed
+
+
+def unpack(packed: bytes | memoryview) -> Any:
+    """The reverse of `pack`, with tuples for lists."""
+    return msgpack.unpackb(packed, use_list=False, strict_map_key=False, ext_hook=_decode)
