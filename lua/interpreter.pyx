@@ -60,7 +60,9 @@ from lua.sandbox cimport (
 from lua.structs cimport open_structs
 from lua.values cimport push_error, push_reply, write_error, write_value
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns, fatal, likely, out_of_memory, unlikely
+from protocol.native cimport (
+    CLOCK_MONOTONIC, clock_ns, fatal, likely, out_of_memory, prefetch, unlikely,
+)
 from protocol.numbers cimport format_double, format_int64, parse_int64
 from protocol.resp cimport Span
 from protocol.table cimport CommandSpec, NativeTable, takes
@@ -144,6 +146,7 @@ cdef inline void *take_small(size_t n) noexcept nogil:
     global spare_bytes
     if likely(spare != NULL):
         spares[number] = spare.next
+        prefetch(spare.next)
         spare_bytes -= number * SPARE_STEP
         return spare
     return malloc(number * SPARE_STEP)

@@ -20,6 +20,7 @@ from protocol.reply cimport reply_integer
 from protocol.slots cimport SLOTS
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, Peer, peer_of
+from shards.execution.call.prefetching cimport prefetch_commands
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
 from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
 from shards.execution.state.locks cimport (
@@ -333,6 +334,9 @@ cdef bint execute_commands(ParkedRuns parks, ParkedRun parked, Transaction trans
     cdef const char *raw
     cdef Key key
     cdef Ticket ticket
+    if transaction is not None and parked.at == 0:
+        prefetch_commands(
+            parks.store, run.database, headers_of(run), run.commands, bytes_of(parked))
     while parked.at < run.commands:
         header = &headers_of(run)[parked.at]
         raw = bytes_of(parked) + parked.offset
