@@ -1,8 +1,6 @@
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol, final, type_check_only
 
-from typing_extensions import Buffer
-
 from actors.ipc.page import SharedPage
 from protocol.commands import CommandTable
 from protocol.reply import Reply
@@ -216,7 +214,6 @@ class Session:
     @property
     def ended(self) -> bool: ...  # all is answered and sent, and no more will come: close it
     def push(self, data: bytes) -> None: ...
-    def push_from(self, data: Buffer) -> None: ...
     def forget_input(self) -> None: ...
     def put_back(self, data: bytes) -> None: ...  # commands that were taken from the input
     def end_input(self) -> None: ...

@@ -9,7 +9,6 @@ from protocol.version import REPORTED
 from sessions.stats.disconnections import DISCONNECTIONS
 
 cimport cython
-from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint8_t
 from libc.string cimport memset
@@ -152,15 +151,6 @@ cdef class Session(ClientPushes):
     def push(self, bytes data):
         """`feed` for drivers in Python."""
         self.feed(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
-
-    def push_from(self, data):
-        """`feed` from any buffer, which may be used again at once; for drivers in Python."""
-        cdef Py_buffer view
-        PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-        try:
-            self.feed(<const char *>view.buf, view.len)
-        finally:
-            PyBuffer_Release(&view)
 
     cdef int _drain_input(self) except -1:
         cdef size_t consumed

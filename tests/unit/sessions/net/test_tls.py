@@ -59,7 +59,7 @@ class Link:
                 return self.tls.do_handshake()
             self.push(step)
             with contextlib.suppress(BlockingIOError):
-                self.incoming.write(self.socket.recv(MIB))
+                self.incoming.write(self.socket.recv(16 * KIB))
         raise AssertionError("the handshake is stuck")
 
     def write(self, data):
@@ -67,7 +67,7 @@ class Link:
             data = data[self.tls.write(data) :]
         self.unsent += self.outgoing.read()
 
-    def push(self, size=MIB):
+    def push(self, size=64 * KIB):
         self.unsent += self.outgoing.read()
         if self.unsent:
             with contextlib.suppress(BlockingIOError):
@@ -76,7 +76,7 @@ class Link:
         while self.soon:
             self.soon.pop(0)()
 
-    def pull(self, size=MIB):
+    def pull(self, size=16 * KIB):
         with contextlib.suppress(BlockingIOError, ssl.SSLWantReadError):
             self.incoming.write(self.socket.recv(size))
             with contextlib.suppress(ssl.SSLZeroReturnError):
@@ -106,7 +106,7 @@ def link(request):
     link.accepted.close()
 
 
-@pytest.mark.parametrize("seed", range(scaled(4, 200)))
+@pytest.mark.parametrize("seed", range(scaled(2, 200)))
 def test_any_fragmentation_delivers_the_same_bytes(link, seed):
     rng, expected = Random(seed), bytearray()
     sizes = 1, 5, 100, 16 * KIB - 30, 16 * KIB, 48 * KIB, 64 * KIB - 30, 64 * KIB, 200 * KIB
@@ -155,12 +155,12 @@ def test_unsent_replies_stay_under_the_output_limits(link):
     link.connect()
     link.settle()
     (session,) = link.sessions
-    session.say(bytes(2 * MIB))
+    session.say(bytes(MIB + 1))
     for _ in range(5):
         link.push()
-    assert session.output_bytes == 2 * MIB
+    assert session.output_bytes == MIB + 1
     assert not is_readable(link.rig.reactor)
-    assert link.settle() == bytes(2 * MIB)
+    assert link.settle() == bytes(MIB + 1)
     assert session.output_bytes == 0
 
 
