@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import random
 import subprocess
@@ -12,7 +13,7 @@ import pytest
 from pyroaring import BitMap
 
 from protocol.errors import CommandError
-from shards.modules.search.vectors import graph, rows
+from shards.modules.search.vectors import graph, kernels, rows
 from shards.modules.search.vectors.field import VectorIndex
 from shards.modules.search.vectors.params import ELEMENT_BYTES, METRICS, parse_params
 from tests.support.servers import ROOT
@@ -165,6 +166,35 @@ def test_the_graph_keeps_its_recall_through_updates(monkeypatch):
     assert traversed > 40
 
 
+@pytest.mark.parametrize("links_per_write", [0, 1])
+def test_overwriting_vectors_needs_no_more_memory(links_per_write):
+    field = create("HNSW", extra="EF_CONSTRUCTION 8")
+    vectors = iter(np.random.default_rng(4).random((1200, 4), np.float32))
+    for document in range(300):
+        field.add(document, [next(vectors).tobytes()])
+    settle(field)
+    before = field.memory()
+    for document in [*range(300)] * 3:
+        field.remove(document)
+        field.add(document, [next(vectors).tobytes()])
+        for _ in range(links_per_write):
+            field.work()
+        assert field.memory() == before
+    settle(field)
+    field.check()
+
+
+@pytest.mark.parametrize("metric", METRICS if kernels.graph_metric("L2") else ())
+def test_the_graph_metrics_follow_their_definitions(metric):
+    signature = ctypes.CFUNCTYPE(ctypes.c_float, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t)
+    function, rng = signature(kernels.graph_metric(metric)), np.random.default_rng(5)
+    for dim in range(1, 50):
+        for scale in (1, 1e-30, 1e30) if metric == "COSINE" else (1,):
+            a, b = (rng.standard_normal((2, dim)) * scale).astype("f4")
+            expected = pytest.approx(distance(metric, a, b), abs=1e-4)
+            assert function(a.tobytes(), b.tobytes(), dim) == expected
+
+
 def test_deleted_neighbours_do_not_shorten_the_result():
     field = create("HNSW", dim=1, extra="EF_CONSTRUCTION 16")
     for document in range(3000):
@@ -220,6 +250,7 @@ def test_extreme_vectors_have_ordered_distances(metric):
         ("FLOAT32", b"1234"),
         ("FLOAT32", b""),
         ("FLOAT32", np.array([1, np.nan], "f4").tobytes()),
+        ("FLOAT64", np.array([1, -np.inf]).tobytes()),
         ("FLOAT16", np.array([1, np.inf], "f2").tobytes()),
         ("BFLOAT16", b"\0\0\xc0\x7f"),
         ("FLOAT32", [1]),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 import numpy as np
@@ -10,6 +11,8 @@ from pyroaring import AbstractBitMap
 from shards.modules.search.vectors.params import Tuning
 from shards.modules.search.vectors.rows import Deadline, Rows
 from shards.modules.search.vectors.space import Distances, Integers, Space, Vectors
+
+FEW_ROWS = 32  # so few are sorted faster without NumPy
 
 
 @dataclass(slots=True)
@@ -46,10 +49,16 @@ class Probe:
 
 
 def _up_to(bound: float, owners: Integers, distances: Distances) -> dict[int, float]:
-    rows = (distances <= bound).nonzero()[0]
-    rows = rows[distances[rows].argsort()]
+    if len(distances) > FEW_ROWS:
+        rows = (distances <= bound).nonzero()[0]
+        rows = rows[distances[rows].argsort()]
+        pairs: Iterable[tuple[float, int]] = zip(distances[rows].tolist(), owners[rows].tolist(), strict=True)
+    else:
+        pairs = sorted(zip(distances.tolist(), owners.tolist(), strict=True))
     found: dict[int, float] = {}
-    for document, distance in zip(owners[rows].tolist(), distances[rows].tolist(), strict=True):
+    for distance, document in pairs:
+        if distance > bound:
+            break
         found.setdefault(document, distance)
     return found
 

@@ -1,18 +1,20 @@
-"""An append-only HNSW graph over stored rows."""
+"""An HNSW graph over stored rows, which reuses the rows and nodes of deleted vectors."""
 
 from __future__ import annotations
 
 import numpy as np
-from usearch.compiled import Index, MetricKind, ScalarKind
+from pyroaring import BitMap
+from usearch.compiled import Index, MetricKind, MetricSignature, ScalarKind
 
 from shards.modules.search.vectors.flat import Probe
-from shards.modules.search.vectors.rows import DEAD, Rows
+from shards.modules.search.vectors.kernels import graph_metric
+from shards.modules.search.vectors.rows import DEAD, Rows, are_allowed
 from shards.modules.search.vectors.space import Distances, Integers, Space
 
 WIDTH_MIN = 64  # a narrower search loses recall and saves little of a query's total time
 WIDTH_MAX = 4096  # a traversal cannot be interrupted, so wider searches scan instead
 WIDTH_COST = 16  # one more candidate costs about as much as scanning this many rows
-NODE_OVERHEAD_BYTES = 48
+NODE_OVERHEAD_BYTES = 88
 
 METRICS = {"L2": MetricKind.L2sq, "IP": MetricKind.IP, "COSINE": MetricKind.Cos}
 SCALARS = {
@@ -26,17 +28,24 @@ SCALARS = {
 
 
 class Graph:
-    """Links the first `linked` rows; a search scans the rest.
+    """A search traverses the linked rows, and scans the `unlinked` ones.
 
     The nodes point into the rows' pages, so rows must not move or be freed before `unlink`.
-    Dead rows remain as waypoints. The graph only proposes rows: their distances are measured
-    as for FLAT.
+    A removed node remains as a waypoint until it is reused. The graph only proposes rows: their
+    distances are measured as for FLAT.
+
+    Reusing a node cuts the paths through it, which would strand the vectors that never change.
+    Each reuse therefore advances a clock hand, which relinks the rows that were not rewritten since
+    it last passed them.
     """
 
     def __init__(self, space: Space) -> None:
         params = space.params
         self.rows = Rows(space)
-        self.linked = 0
+        self.unlinked = BitMap()
+        self.repairs_due = 0
+        self._hand = 0
+        self._rewritten = BitMap()
         self._scalar = SCALARS[params.type]
         self._node_bytes = NODE_OVERHEAD_BYTES + 8 * params.m
         self._index = Index(
@@ -45,73 +54,105 @@ class Graph:
             metric_kind=METRICS[params.metric],
             connectivity=params.m,
             expansion_add=max(params.ef_construction, params.m),
-            enable_key_lookups=False,
+            metric_signature=MetricSignature.ArrayArraySize,
+            metric_pointer=graph_metric(params.metric) if params.type == "FLOAT32" else 0,
+            enable_key_lookups=True,  # or nothing can be removed
         )
 
     def memory(self) -> int:
-        """Bytes in use. O(1)."""
-        return self.rows.memory() + self.linked * self._node_bytes
+        """Bytes in use, and those that linking will need. O(1)."""
+        return self.rows.memory() + self.rows.count * self._node_bytes
+
+    def add(self, document: int, blobs: list[bytes]) -> None:
+        """Store a document's vectors, to be linked later. Amortized O(their size)."""
+        count = self.rows.count
+        self.rows.add(document, blobs)
+        for row in self.rows.documents[document]:
+            self.unlinked.add(row)
+            if row < count:
+                self._rewritten.add(row)
+                self.repairs_due = min(self.repairs_due + 1, count)
+
+    def remove(self, document: int) -> None:
+        """Amortized O(its rows)."""
+        for row in self.rows.documents[document]:
+            if row in self.unlinked:
+                self.unlinked.remove(row)
+            else:
+                self._index.remove_one(row, False, 1)
+        self.rows.mark_dead(document)
 
     def link_next(self) -> None:
-        """Insert the first unlinked row, unless it is dead. O(EF_CONSTRUCTION log rows)."""
-        row = self.linked
-        if self.rows.owners[row] != DEAD:
-            key, vector = np.array([row], np.uint64), self.rows.view(row, row + 1)
-            self._index.add_many(key, vector, copy=False, threads=1, dtype=self._scalar)
-        self.linked += 1
+        """Insert an unlinked row. O(EF_CONSTRUCTION log rows)."""
+        self.unlinked.remove(row := self.unlinked.min())
+        key, vector = np.array([row], np.uint64), self.rows.view(row, row + 1)
+        self._index.add_many(key, vector, copy=False, threads=1, dtype=self._scalar)
+
+    def repair_next(self) -> None:
+        """Advance the hand by one row, which may leave that unlinked. O(1)."""
+        self.repairs_due -= 1
+        row = self._hand = (self._hand + 1) % self.rows.count
+        if row in self._rewritten:
+            self._rewritten.remove(row)
+        elif self._index.remove_one(row, False, 1):
+            self.unlinked.add(row)
 
     def unlink(self) -> None:
-        """Free all nodes."""
+        """Free all nodes, once all rows are dead."""
         self._index.reset()
-        self.linked = 0
 
-    def candidates(self, probe: Probe) -> list[tuple[Integers, Distances]]:
+    def candidates(self, probe: Probe) -> tuple[Integers, Distances]:
         """The owners and distances of allowed rows that probably include the matches."""
         rows = self.rows
-        proposed = self._traverse(probe) if probe.tuning.policy != "ADHOC_BF" else None
-        if proposed is None:
-            return [rows.scan(probe.vector, probe.allowed, probe.deadline)]
-        if self.linked == rows.count:
-            return [proposed]
-        return [proposed, rows.scan(probe.vector, probe.allowed, probe.deadline, self.linked)]
+        found = self._traverse(probe) if probe.tuning.policy != "ADHOC_BF" else None
+        if found is None:
+            return rows.scan(probe.vector, probe.allowed, probe.deadline)
+        if self.unlinked:
+            waiting = np.asarray(self.unlinked.to_array(), np.int64)
+            found = np.concatenate((found, self._allowed(waiting, probe)))
+        return rows.owners[found], rows.measure(found, probe.vector, probe.deadline)
 
     def check(self) -> None:
-        """Assert that every live row before `linked` has a node. O(rows)."""
+        """Assert that every live row has a node or awaits one. O(rows)."""
         self.rows.check()
-        assert self.linked <= self.rows.count
-        live = np.count_nonzero(self.rows.owners[: self.linked] != DEAD)
-        assert live <= self._index.size <= self.linked
+        live = BitMap((self.rows.owners[: self.rows.count] != DEAD).nonzero()[0].tolist())
+        assert self.unlinked <= live
+        assert self._index.size == len(live) - len(self.unlinked)
+        assert all(map(self._index.contains_one, live - self.unlinked))
 
-    def _traverse(self, probe: Probe) -> tuple[Integers, Distances] | None:
+    def _allowed(self, rows: Integers, probe: Probe) -> Integers:
+        if probe.allowed is not None:
+            rows = rows[are_allowed(self.rows.owners[rows], probe.allowed)]
+        return rows
+
+    def _traverse(self, probe: Probe) -> Integers | None:
         """Widen the search until it has enough allowed rows. None if a scan is cheaper."""
         rows, allowed, tuning = self.rows, probe.allowed, probe.tuning
-        eligible = rows.live if allowed is None else min(len(allowed), rows.live)
-        if not eligible or not self._index.size:
+        live = rows.live
+        linked = live - len(self.unlinked)
+        eligible = live if allowed is None else min(len(allowed), live)
+        if not eligible or linked <= len(self.unlinked):
             return None
-        wanted = tuning.batch_size or (probe.k or WIDTH_MIN) * rows.count // eligible
-        if eligible < rows.count and not tuning.batch_size:
+        wanted = tuning.batch_size or (probe.k or WIDTH_MIN) * live // eligible
+        if eligible < live and not tuning.batch_size:
             wanted *= 2
-        affordable = self.linked if tuning.policy == "BATCHES" else self.linked // WIDTH_COST
-        if allowed is not None and tuning.policy != "BATCHES":
-            affordable = min(affordable, eligible // 4)
+        affordable = linked
+        if tuning.policy != "BATCHES":  # removed nodes lengthen a traversal
+            affordable = min(linked, eligible) * linked // rows.count // WIDTH_COST
         while (width := max(wanted, tuning.ef_runtime, WIDTH_MIN)) <= min(affordable, WIDTH_MAX):
             probe.deadline.check()
             self._index.expansion_search = width
             keys, _, counts, *_ = self._index.search_many(
                 probe.vector[None], wanted, threads=1, dtype=self._scalar
             )
-            found = keys[0, : counts[0]]
-            owners = rows.owners[found]
-            kept = owners != DEAD
-            if allowed is not None:
-                kept &= [owner != DEAD and owner in allowed for owner in owners.tolist()]
-            owners = owners[kept]
+            found = keys[0, : counts[0]].view(np.int64)
+            kept = self._allowed(found, probe)
             if probe.k is not None:
-                enough = len(set(owners.tolist())) >= probe.k
+                enough = len(set(rows.owners[kept].tolist())) >= probe.k
             else:
-                farthest = rows.measure(found[-1:].tolist(), probe.vector, probe.deadline)
+                farthest = rows.measure(found[-1:], probe.vector, probe.deadline)
                 enough = bool((farthest > probe.radius + abs(probe.radius) * tuning.epsilon).any())
             if enough:
-                return owners, rows.measure(found[kept].tolist(), probe.vector, probe.deadline)
+                return kept
             wanted *= 4
         return None

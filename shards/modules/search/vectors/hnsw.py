@@ -30,19 +30,19 @@ class Hnsw:
     @property
     def backlog(self) -> int:
         """The number of rows that wait to be linked."""
-        return self._current.rows.count - self._current.linked
+        return len(self._current.unlinked)
 
     def add(self, document: int, blobs: list[bytes]) -> None:
         """Amortized O(the vectors' size)."""
-        self._current.rows.add(document, blobs)
+        self._current.add(document, blobs)
 
     def remove(self, document: int) -> None:
         """O(the size of this and MOVES_PER_REMOVAL other documents' vectors)."""
-        rows = self._current.rows
+        graph = self._current
         if self._retired and document in self._retired.rows.documents:
-            rows = self._retired.rows
-        removed = len(rows.documents[document])
-        rows.mark_dead(document)
+            graph = self._retired
+        removed = len(graph.rows.documents[document])
+        graph.remove(document)
         budget = removed * MOVES_PER_REMOVAL
         while budget > 0 and self._retired:
             budget -= self._drain(self._retired)
@@ -55,19 +55,19 @@ class Hnsw:
         elif self._retired:
             self._drain(self._retired)
             self._retire_if_sparse()
-        return bool(self.backlog or self._retired)
+        elif self._current.repairs_due:
+            self._current.repair_next()
+        return bool(self.backlog or self._retired or self._current.repairs_due)
 
     def search(self, probe: Probe) -> dict[int, float]:
         """About O(log rows + backlog). A query also shortens a long backlog."""
         for _ in range(min(self.backlog // BACKLOG_ROWS_PER_LINK, LINKS_PER_QUERY_MAX)):
             probe.deadline.check()
             self._current.link_next()
-        parts = self._current.candidates(probe)
-        if self._retired and self._retired.rows.documents:
-            parts += self._retired.candidates(probe)
-        if len(parts) == 1:
-            return probe.select(*parts[0])
-        owners, distances = zip(*parts, strict=True)
+        found = self._current.candidates(probe)
+        if not (self._retired and self._retired.rows.documents):
+            return probe.select(*found)
+        owners, distances = zip(found, self._retired.candidates(probe), strict=True)
         return probe.select(np.concatenate(owners), np.concatenate(distances))
 
     def memory(self) -> int:
@@ -95,8 +95,8 @@ class Hnsw:
         if rows.documents:
             document, owned = rows.documents.popitem()  # unlike iteration, skips no deleted entries
             rows.documents[document] = owned
-            self._current.rows.add(document, [rows.blob(row) for row in owned])
-            rows.mark_dead(document)
+            self._current.add(document, [rows.blob(row) for row in owned])
+            retired.remove(document)
             return len(owned)
         retired.unlink()
         rows.drop_page()

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import mmap
+from collections import deque
 from typing import Protocol
 
 import numpy as np
+from numpy.typing import NDArray
 from pyroaring import AbstractBitMap
 
+from shards.modules.search.vectors.kernels import gather
 from shards.modules.search.vectors.space import Distances, Integers, Space, Vectors
 
 PAGE_BYTES_MAX = 4 << 20
 PAGE_ROWS_MAX = 1 << 16
 GATHER_BYTES_MAX = 256 << 10  # scattered rows are copied in pieces that stay in the CPU's cache
-GATHER_COST = 6  # reading a scattered row costs about as much as scanning this many
+LOOKUP_COST = 32  # looking up one document costs about as much as masking this many
+GATHER_COST = 2  # reading a scattered row costs about as much as scanning this many
 ROW_OVERHEAD_BYTES = 150  # its owner, and the document's entry in `documents`
 DEAD = -1
 
@@ -23,6 +27,16 @@ class Deadline(Protocol):
 
     def check(self) -> None:
         """Raise an error if the time is up."""
+
+
+def are_allowed(owners: Integers, allowed: AbstractBitMap) -> NDArray[np.bool_]:
+    """Which of these owners are in a set. O(owners)."""
+    if len(owners) * LOOKUP_COST < len(allowed):
+        return np.array([owner != DEAD and owner in allowed for owner in owners.tolist()], bool)
+    mask = np.zeros(max(owners.max(initial=0), allowed.max() if allowed else 0) + 2, bool)
+    mask[np.frombuffer(allowed.to_array(), np.uint32)] = True
+    found: NDArray[np.bool_] = mask[owners]  # DEAD reads the spare last element
+    return found
 
 
 class Rows:
@@ -35,11 +49,16 @@ class Rows:
     def __init__(self, space: Space) -> None:
         self.space = space
         self.count = 0
-        self.dead = 0
+        self._dead: deque[int] = deque()  # reused oldest first, as USearch reuses their nodes
         self.documents: dict[int, tuple[int, ...]] = {}  # the rows of each
         self.owners: Integers = np.empty(16, np.int64)
         self.page_rows = max(1, min(PAGE_BYTES_MAX // space.blob_bytes, PAGE_ROWS_MAX))
         self._pages: list[mmap.mmap] = []
+
+    @property
+    def dead(self) -> int:
+        """The number of rows that wait to be reused."""
+        return len(self._dead)
 
     @property
     def live(self) -> int:
@@ -51,17 +70,20 @@ class Rows:
         return self.count * (self.space.blob_bytes + ROW_OVERHEAD_BYTES)
 
     def add(self, document: int, blobs: list[bytes]) -> None:
-        """Append a document's vectors. Amortized O(their size)."""
-        first = self.count
-        for blob in blobs:
-            if self.count == len(self._pages) * self.page_rows:
-                size = self.page_rows * self.space.blob_bytes
-                self._pages.append(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE))
-            if self.count == len(self.owners):
-                self.owners = np.concatenate((self.owners, np.empty_like(self.owners)))
-            self._write(self.count, document, blob)
-            self.count += 1
-        self.documents[document] = tuple(range(first, self.count))
+        """Store a document's vectors. Amortized O(their size)."""
+        rows = tuple(self._dead.popleft() if self._dead else self._append() for _ in blobs)
+        for row, blob in zip(rows, blobs, strict=True):
+            self._write(row, document, blob)
+        self.documents[document] = rows
+
+    def _append(self) -> int:
+        if self.count == len(self._pages) * self.page_rows:
+            size = self.page_rows * self.space.blob_bytes
+            self._pages.append(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE))
+        if self.count == len(self.owners):
+            self.owners = np.concatenate((self.owners, np.empty_like(self.owners)))
+        self.count += 1
+        return self.count - 1
 
     def remove(self, document: int) -> None:
         """Fill a document's rows with the last ones. O(their size + the moved documents' rows)."""
@@ -83,12 +105,14 @@ class Rows:
         """Remove a document but leave its vectors in place. O(its rows)."""
         for row in self.documents.pop(document):
             self.owners[row] = DEAD
-            self.dead += 1
+            self._dead.append(row)
 
     def drop_page(self) -> None:
-        """Free the last page, once all rows are dead. O(a page)."""
+        """Free the last page, once all rows are dead. None may be added afterwards. O(a page)."""
         assert not self.documents
-        self.count = self.dead = max(0, self.count - self.page_rows)
+        for _ in range(min(self.count, self.page_rows)):
+            self._dead.pop()
+        self.count = self.dead
         self._trim()
 
     def blob(self, row: int) -> bytes:
@@ -102,45 +126,45 @@ class Rows:
         page, at = divmod(start, self.page_rows)
         return self.space.matrix(self._pages[page])[at : at + stop - start]
 
-    def measure(self, rows: list[int], query: Vectors, deadline: Deadline) -> Distances:
+    def measure(self, rows: Integers, query: Vectors, deadline: Deadline) -> Distances:
         """The distances of scattered rows. O(their size)."""
         space = self.space
         step = max(1, min(GATHER_BYTES_MAX // space.blob_bytes, 4096))
         measured = np.empty(len(rows))
         for at in range(0, len(rows), step):
             deadline.check()
-            gathered = space.matrix(b"".join(map(self.blob, rows[at : at + step])))
-            measured[at : at + step] = space.measure(gathered, query)
+            gathered = gather(self._pages, self.page_rows, space.blob_bytes, rows[at : at + step])
+            measured[at : at + step] = space.measure(space.matrix(gathered), query)
         return space.distances(measured)
 
     def scan(
-        self, query: Vectors, allowed: AbstractBitMap | None, deadline: Deadline, start: int = 0
+        self, query: Vectors, allowed: AbstractBitMap | None, deadline: Deadline
     ) -> tuple[Integers, Distances]:
-        """The owners and distances of the allowed rows from `start` on.
+        """The owners and distances of the allowed rows.
 
         O(those rows) for a selective filter, and O(all rows) otherwise.
         """
-        if allowed is not None and len(allowed) * GATHER_COST < self.count - start:
+        owners = self.owners[: self.count]
+        if allowed is None and not self._dead:
+            return owners, self._measure_all(query, deadline)
+        if allowed is None:
+            rows = (owners != DEAD).nonzero()[0]
+        elif len(allowed) * LOOKUP_COST < self.count:
             find = self.documents.get
-            rows = [row for document in allowed for row in find(document, ()) if row >= start]
-            return self.owners[rows], self.measure(rows, query, deadline)
-        measured = np.empty(self.count - start)
-        at = start
-        while at < self.count:
+            rows = np.array([row for document in allowed for row in find(document, ())], np.int64)
+        else:
+            rows = are_allowed(owners, allowed).nonzero()[0]
+        if len(rows) * GATHER_COST < self.count:
+            return owners[rows], self.measure(rows, query, deadline)
+        return owners[rows], self._measure_all(query, deadline)[rows]
+
+    def _measure_all(self, query: Vectors, deadline: Deadline) -> Distances:
+        measured = np.empty(self.count)
+        for at in range(0, self.count, self.page_rows):
             deadline.check()
             page = self.view(at, self.count)
-            measured[at - start : at - start + len(page)] = self.space.measure(page, query)
-            at += len(page)
-        owners, distances = self.owners[start : self.count], self.space.distances(measured)
-        if allowed is None and not self.dead:
-            return owners, distances
-        if allowed is None:
-            kept = owners != DEAD
-        elif len(owners) * GATHER_COST < len(allowed):
-            kept = np.array([owner != DEAD and owner in allowed for owner in owners.tolist()], bool)
-        else:
-            kept = np.isin(owners, np.asarray(allowed.to_array(), np.int64))
-        return owners[kept], distances[kept]
+            measured[at : at + len(page)] = self.space.measure(page, query)
+        return self.space.distances(measured)
 
     def check(self) -> None:
         """Assert that rows and documents refer to each other. O(rows)."""

@@ -9,6 +9,7 @@ import numkong
 import numpy as np
 from numpy.typing import NDArray
 
+from shards.modules.search.vectors.kernels import is_finite, to_distances
 from shards.modules.search.vectors.params import VectorParams
 
 Vectors: TypeAlias = NDArray[Any]
@@ -24,7 +25,7 @@ STORED_AS = {
     "INT8": "i1",
     "UINT8": "u1",
 }
-BFLOAT16_EXPONENT = 0x7F80
+EXPONENTS = {"FLOAT32": 0x7F80, "FLOAT64": 0x7FF0, "FLOAT16": 0x7C00, "BFLOAT16": 0x7F80}
 NUMBER_TYPES = {int, float}
 
 KERNELS: dict[str, Callable[..., Any]] = {
@@ -55,12 +56,8 @@ class Space:
                 f"vector blob size ({len(blob)}) does not match "
                 f"index's expected size ({self.blob_bytes})"
             )
-        elements = np.frombuffer(blob, self.dtype)
-        if self.params.type == "BFLOAT16":
-            finite = (elements & BFLOAT16_EXPONENT) != BFLOAT16_EXPONENT
-        else:
-            finite = np.isfinite(elements)
-        if not finite.all():
+        exponent = EXPONENTS.get(self.params.type)
+        if exponent and not is_finite(blob, self.dtype.itemsize, exponent):
             raise ValueError("vector contains NaN or infinity")
         return blob
 
@@ -87,10 +84,5 @@ class Space:
 
     def distances(self, measured: Distances) -> Distances:
         """Turn the results of `measure` into RediSearch's distances. An overflow is infinite."""
-        if self.params.metric == "IP":
-            measured = 1.0 - measured
-        if self.params.type != "FLOAT64":
-            with np.errstate(over="ignore"):
-                measured = measured.astype(np.float32).astype(np.float64)
-        measured[np.isnan(measured)] = np.inf
+        to_distances(measured, self.params.metric == "IP", self.params.type != "FLOAT64")
         return measured

@@ -1,0 +1,121 @@
+"""The inner loops of vector search."""
+
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.math cimport INFINITY, isnan
+from libc.stdint cimport int64_t, uint16_t, uintptr_t
+from libc.string cimport memcpy
+
+
+cdef extern from *:
+    """
+    #if defined(__x86_64__)
+    #include <immintrin.h>
+    #include <math.h>
+    #define AVX2 __attribute__((target("avx2,fma"), optimize("O2")))
+
+    AVX2 static inline float add_lanes(const __m256 *pair) {
+        __m256 all = pair[0] + pair[1];
+        __m128 half = _mm256_castps256_ps128(all) + _mm256_extractf128_ps(all, 1);
+        return (half[0] + half[1]) + (half[2] + half[3]);
+    }
+
+    AVX2 static float graph_l2(const float *a, const float *b, size_t n) {
+        __m256 sums[2] = {{0}};
+        size_t i = 0;
+        for (; i + 16 <= n; i += 16) {
+            __m256 low = _mm256_loadu_ps(a + i) - _mm256_loadu_ps(b + i);
+            __m256 high = _mm256_loadu_ps(a + i + 8) - _mm256_loadu_ps(b + i + 8);
+            sums[0] += low * low;
+            sums[1] += high * high;
+        }
+        float sum = add_lanes(sums);
+        for (; i < n; i++) sum += (a[i] - b[i]) * (a[i] - b[i]);
+        return sum;
+    }
+
+    AVX2 static float graph_ip(const float *a, const float *b, size_t n) {
+        __m256 sums[2] = {{0}};
+        size_t i = 0;
+        for (; i + 16 <= n; i += 16) {
+            sums[0] += _mm256_loadu_ps(a + i) * _mm256_loadu_ps(b + i);
+            sums[1] += _mm256_loadu_ps(a + i + 8) * _mm256_loadu_ps(b + i + 8);
+        }
+        float sum = add_lanes(sums);
+        for (; i < n; i++) sum += a[i] * b[i];
+        return isnan(sum) ? INFINITY : 1 - sum;
+    }
+
+    AVX2 static float graph_cosine(const float *a, const float *b, size_t n) {
+        __m256 abs[2] = {{0}}, aas[2] = {{0}}, bbs[2] = {{0}};
+        size_t i = 0;
+        for (; i + 16 <= n; i += 16) {
+            __m256 a0 = _mm256_loadu_ps(a + i), a1 = _mm256_loadu_ps(a + i + 8);
+            __m256 b0 = _mm256_loadu_ps(b + i), b1 = _mm256_loadu_ps(b + i + 8);
+            abs[0] += a0 * b0, aas[0] += a0 * a0, bbs[0] += b0 * b0;
+            abs[1] += a1 * b1, aas[1] += a1 * a1, bbs[1] += b1 * b1;
+        }
+        double ab = add_lanes(abs), aa = add_lanes(aas), bb = add_lanes(bbs);
+        if (!isnormal((float)aa) || !isnormal((float)bb))   /* redo it in double precision */
+            ab = aa = bb = i = 0;
+        for (; i < n; i++) {
+            double x = a[i], y = b[i];
+            ab += x * y, aa += x * x, bb += y * y;
+        }
+        return aa && bb ? 1 - ab / sqrt(aa * bb) : aa != bb;
+    }
+
+    static uintptr_t find_graph_metric(int number) {
+        if (!__builtin_cpu_supports("avx2") || !__builtin_cpu_supports("fma")) return 0;
+        return (uintptr_t)(number == 0 ? graph_l2 : number == 1 ? graph_ip : graph_cosine);
+    }
+    #else
+    static uintptr_t find_graph_metric(int number) { return 0; }
+    #endif
+    """
+    uintptr_t find_graph_metric(int number) noexcept nogil
+
+
+def graph_metric(str metric not None):
+    """The address of a FLOAT32 distance function for USearch; 0 if this CPU has none.
+
+    It sums in single precision, which is enough to navigate a graph.
+    """
+    return find_graph_metric(("L2", "IP", "COSINE").index(metric))
+
+
+def is_finite(bytes blob not None, size_t element_bytes, uint16_t exponent):
+    """Whether no element has all the `exponent` bits set in its highest 16 bits. O(size)"""
+    cdef const uint16_t *words = <const uint16_t *>PyBytes_AS_STRING(blob)
+    cdef size_t step = element_bytes // 2, i
+    for i in range(len(blob) // element_bytes):
+        if words[i * step + step - 1] & exponent == exponent:
+            return False
+    return True
+
+
+def gather(list pages not None, size_t page_rows, size_t row_bytes, const int64_t[::1] rows):
+    """The concatenation of some rows. O(their size)"""
+    cdef bytes gathered = PyBytes_FromStringAndSize(NULL, rows.shape[0] * row_bytes)
+    cdef Py_buffer page
+    cdef size_t i, row
+    for i in range(<size_t>rows.shape[0]):
+        row = rows[i]
+        if row // page_rows >= <size_t>len(pages):
+            raise IndexError(rows[i])
+        PyObject_GetBuffer(pages[row // page_rows], &page, PyBUF_SIMPLE)
+        memcpy(PyBytes_AS_STRING(gathered) + i * row_bytes,
+               <const char *>page.buf + row % page_rows * row_bytes, row_bytes)
+        PyBuffer_Release(&page)
+    return gathered
+
+
+def to_distances(double[::1] measured, bint is_product, bint is_single_precision):
+    """Turn a kernel's results into RediSearch's distances, in place. An overflow is infinite."""
+    cdef double value
+    cdef Py_ssize_t i
+    for i in range(measured.shape[0]):
+        value = 1 - measured[i] if is_product else measured[i]
+        if is_single_precision:
+            value = <float>value
+        measured[i] = INFINITY if isnan(value) else value
