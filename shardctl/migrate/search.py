@@ -109,6 +109,11 @@ def findings(source: Server, skipped: frozenset[str]) -> Iterator[Finding]:
                 f"The search index '{name}' cannot be recreated: {problem}.",
                 f"Pass --skip-index {name} to copy only its keys, and create an index afterwards.",
             )
+        elif name not in skipped and source.refusal("FT.SYNDUMP", name).startswith("NOPERM"):
+            yield risk(
+                f"The source does not allow FT.SYNDUMP, so '{name}' may lose its synonyms.",
+                "If you use synonyms, allow FT.SYNDUMP.",
+            )
 
 
 def recreate_indexes(
@@ -129,7 +134,11 @@ def recreate_indexes(
     if created:
         report.say(f"Created the search indexes {', '.join(created)}.")
     for name in wanted:
-        problems[name] = problems.get(name) or _await_build(name, source, target, report)
+        problems[name] = (
+            problems.get(name)
+            or _copy_synonyms(name, source, target, report)
+            or _await_build(name, source, target, report)
+        )
     refused = {name: problem for name, problem in problems.items() if problem}
     report.fields |= {"created_indexes": created, "refused_indexes": refused}
     if refused:
@@ -137,6 +146,20 @@ def recreate_indexes(
             f"Could not build the search index '{name}': {why}" for name, why in refused.items()
         )
         raise MigrationError("\n".join(lines))
+
+
+def _copy_synonyms(name: str, source: Server, target: Server, report: Report) -> str:
+    """Returns why the target refused them, if it did."""
+    groups: dict[str, list[str]] = {}
+    for term, its_groups in pairs(source.optional("FT.SYNDUMP", name) or []).items():
+        for group in its_groups:
+            groups.setdefault(str(group), []).append(term)
+    for group, terms in groups.items():
+        if problem := target.refusal("FT.SYNUPDATE", name, group, "SKIPINITIALSCAN", *terms):
+            return problem
+    if groups:
+        report.say(f"Copied the synonyms of the search index {name}.")
+    return ""
 
 
 def _await_build(name: str, source: Server, target: Server, report: Report) -> str:
