@@ -11,10 +11,10 @@ APPLIED: Final = (
     *(b"FT.CREATE", b"FT._CREATEIFNX", b"FT.ALTER", b"FT._ALTERIFNX"),
     *(b"FT.DROPINDEX", b"FT._DROPINDEXIFX", b"FT.DROP", b"FT._DROPIFX"),
     *(b"FT.ALIASADD", b"FT._ALIASADDIFNX", b"FT.ALIASUPDATE", b"FT.ALIASDEL", b"FT._ALIASDELIFX"),
-    b"FT.SYNUPDATE",
+    *(b"FT.SYNUPDATE", b"FT._RESTOREIFNX"),
 )
-SKIPPED: Final = (b"FT.SYNADD", b"FT.DICTADD", b"FT.DICTDEL", b"FT._RESTOREIFNX")
-"""Obsolete synonyms, dictionaries and definitions in Redis's binary format. None is a key."""
+SKIPPED: Final = (b"FT.SYNADD", b"FT.DICTADD", b"FT.DICTDEL")
+"""Obsolete synonyms, and spelling dictionaries. None is a key."""
 NAMES: Final = frozenset({*SKIPPED, *(b"_" + name for name in APPLIED + SKIPPED)})
 """A leading underscore marks the variant that runs on one node of a cluster."""
 

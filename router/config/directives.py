@@ -103,6 +103,7 @@ OWN: Final = (
     Directive("shard-stuck-timeout", Integer(0, STUCK_SECONDS_MAX), "0"),
     Directive("health-grace-period", Integer(0, STUCK_SECONDS_MAX), "5"),
     Directive("waitaof-forces-fsync", Bool(), "yes"),
+    Directive("search-wait-on-load", Bool(), "yes"),
     Directive("rdb-merged-copy", Bool(), "yes"),
     Directive("shard-loss-policy", Choice(("stop", "continue")), "stop"),
     Directive("key-survey", Choice(("on-demand", "always")), "on-demand"),

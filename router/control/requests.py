@@ -72,6 +72,11 @@ class Requests:
         if message.get("op") == "slot-samples":
             self.uniting.note(message["samples"])
             return None
+        if message.get("op") == "idle-indexes":
+            if not self.refusals.state["writes"]:
+                workers = [one for one in supervisor.workers if one.ready and not one.is_stuck]
+                supervisor.notify(workers[:1], {"op": "idle-indexes"})
+            return None
         if message.get("op") == "libraries":
             return libraries_beside(supervisor, child)
         if message.get("op") in OPERATIONS:

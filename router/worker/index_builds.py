@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
 from protocol.modules import ANY_FIELD, INDEX_NOT_READY, QUERIES, field_bits, index_bits
-from shards.modules.search.readiness import fields_read
+from shards.modules.search.readiness import as_query, fields_read
 from shards.modules.search.timeouts import timeout_seconds
 
 if TYPE_CHECKING:
@@ -38,7 +38,11 @@ class IndexBuilds:
         release: Callable[[Session], object],
     ) -> None:
         self._loop = loop
-        self._queries = {table[name].id for name in QUERIES if name in table}
+        self._queries = {
+            table[name].id: name.encode()
+            for name in (*QUERIES, "FT.TAGVALS", "FT.CURSOR")
+            if name in table
+        }
         self._release = release
         self._held: dict[Session, tuple[list[int], float]] = {}
         """The bits of each query's index and fields, and its deadline."""
@@ -47,11 +51,14 @@ class IndexBuilds:
 
     def holds(self, session: Session, command_id: int, args: list[bytes], page: SharedPage) -> bool:
         """Whether the session must wait with this command. O(shards + arguments)"""
-        mask, name = page.index_builds(), args[1]
-        whole, any_field = index_bits(name), field_bits(name, ANY_FIELD)
-        if command_id not in self._queries or not is_building(mask, [whole, any_field]):
+        if command_id not in self._queries:
             return False
         try:
+            args = as_query([self._queries[command_id], *args[1:]])
+            mask, name = page.index_builds(), args[1]
+            whole = index_bits(name)
+            if not is_building(mask, [whole, field_bits(name, ANY_FIELD)]):
+                return False
             needs = [whole, *(field_bits(name, field) for field in fields_read(args))]
             if not is_building(mask, needs):
                 return False

@@ -37,6 +37,7 @@ from router.worker.batching.batcher import orders_events
 from router.worker.batching.sampling import KEYS_MAX
 from router.worker.commands import key_moves
 from router.worker.host import Host
+from router.worker.idle_indexes import IdleIndexes
 from router.worker.polls.keyspace import KeyspaceView
 from router.worker.polls.polls import Polls
 from sessions.acl import accounts, denials
@@ -132,6 +133,7 @@ class Worker(Host):
         self.worker_count = len(boot.topology.workers)
         self.slot_samples: list[list[int]] = []  # sent to the router by the cron
         self.monitor = Monitor(boot.page.next_slow_id)
+        self.idle_indexes = IdleIndexes(self)
         self.cron_paused = False  # DEBUG PAUSE-CRON
         self.leaving: asyncio.Task[None] | None = None
         self.guard: Guard | None = None  # the replicator refuses nothing to its primary
@@ -333,6 +335,8 @@ class Worker(Host):
                 return self.cluster_node.answer(cast("Any", message))
             case operation if operation in key_moves.OPERATIONS:
                 return key_moves.answer(self.transactions, message)
+            case "idle-indexes":
+                self.idle_indexes.drop_soon()
             case "pause-cron":
                 self.cron_paused = bool(message["paused"])
             case "drain":

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from actors.ipc.page import SharedPage
     from shards.execution.batch.executor import Executor
     from shards.modules.search.index.catalog import Catalog
@@ -16,6 +19,8 @@ GATHER_SECONDS: Final = 0.001
 """The delay after a change, in which further changes of the same keys cost nothing."""
 EXPIRY_WAIT_SECONDS_MAX: Final = 1.0
 """Expiry follows the wall clock, which may jump."""
+LOADING_SLICE_SECONDS: Final = 0.01
+IDLE_CHECK_SECONDS: Final = 0.25
 
 
 class Indexing:
@@ -32,12 +37,31 @@ class Indexing:
         self._catalog: Catalog | None = None
         self._timer: asyncio.Handle | None = None
         self._is_due = True  # a slice will run soon, or `start` will schedule one
+        self._checks_idle = False
+        self.on_idle_indexes: Callable[[], object] = lambda: None
+        """The first shard calls this repeatedly while a TEMPORARY index is due there."""
         self._runner.context.on_search = self._adopt
+
+    async def load(self, waits: Callable[[], bool]) -> None:
+        """The keys are loaded. Build the indexes too, unless or until `waits` returns False."""
+        catalog, started = self._catalog, time.monotonic()
+        if catalog is None or not catalog.indexes:
+            return
+        catalog.follower.rebuild()  # even where the AOF says SKIPINITIALSCAN
+        while waits():
+            self._runner.refresh_time()
+            catalog.run_slice(LOADING_SLICE_SECONDS)
+            if all(catalog.progress(index) == 1 for index in catalog.indexes.values()):
+                seconds = time.monotonic() - started
+                logging.getLogger("shardis").info("Search indexes built: %.3f seconds", seconds)
+                return
+            await asyncio.sleep(0)
 
     def start(self) -> None:
         self._is_due = False
         if self._catalog is not None:
-            self._catalog.follower.rebuild()  # even where the AOF says SKIPINITIALSCAN
+            for index in self._catalog.indexes.values():
+                index.was_used = True  # loading is not idle time
             self._wake()
 
     def _adopt(self, catalog: Catalog) -> None:
@@ -54,6 +78,14 @@ class Indexing:
                 self._timer.cancel()
             self._timer = self._loop.call_later(GATHER_SECONDS, self._run)
 
+    def _check_idle(self) -> None:
+        assert self._catalog is not None
+        if self._catalog.idle_indexes() and self._shard == 0:
+            self.on_idle_indexes()
+        self._checks_idle = bool(self._catalog.idle_times)
+        if self._checks_idle:
+            self._loop.call_later(IDLE_CHECK_SECONDS, self._check_idle)
+
     def _run(self) -> None:
         catalog = self._catalog
         assert catalog is not None
@@ -63,6 +95,8 @@ class Indexing:
         self._runner.refresh_time()
         self._page.set_index_builds(self._shard, catalog.build_mask())
         self._runner.memory_limit.publish()
+        if catalog.idle_times and not self._checks_idle:
+            self._check_idle()
         self._is_due = has_more
         if has_more:
             self._timer = self._loop.call_soon(self._run)

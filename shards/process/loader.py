@@ -24,6 +24,7 @@ from shards.execution.call.runner import Runner
 from shards.execution.scripts.scripts import ShardScripts
 from shards.migration.moving import Moving
 from shards.modules.definitions import current_definitions, restore_definitions
+from shards.process.indexing import Indexing
 from shards.process.router_client import RouterClient
 
 LOAD_FAILED = 65  # EX_DATAERR
@@ -63,6 +64,8 @@ class Loader:
         self.keyspace = self.runner.keyspace
         self.saved_in: tuple[str, str] = self.values.pop("saved-in")  # the last snapshot
         self.is_restored: bool = self.values.pop("restored", False)  # load an operator's file
+        # In an upgrade or a shard's restart, connected clients are waiting for the keys.
+        self._is_cold_start = not self.values.pop("upgrading", False) and boot.epoch == 1
         # Decided at the fork: CONFIG SET appendonly does not change where the data is.
         pinned = self.values.pop("pinned-logs", {}).get(boot.index)
         self.from_aof = bool(pinned or self.values["appendonly"])
@@ -70,10 +73,12 @@ class Loader:
             appendonly.root = Path(pinned)
         self.loading: Loading | AppendOnly | None = None  # while it has not all its data yet
 
-    async def load(self) -> None:
+    async def load(self, indexing: Indexing) -> None:
         """Load the persisted data. Exits the process if that fails."""
         publishing = asyncio.create_task(self._publish_memory())
         await self._load()
+        await indexing.load(lambda: self._is_cold_start and self.values["search-wait-on-load"])
+        self.loading = None
         publishing.cancel()
         if self.boot.epoch > 1 and not self.from_aof:
             await self._fetch_libraries()
@@ -131,8 +136,6 @@ class Loader:
             self.router.notify({"op": "loading"})
             await asyncio.sleep(FAREWELL_SECONDS)
             os._exit(LOAD_FAILED)
-        finally:
-            self.loading = None
 
     def _validate(self) -> None:
         """Raises LayoutError, OSError."""

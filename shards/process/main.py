@@ -137,6 +137,7 @@ class ShardProcess:
             on_released=self.scheduler.serve_more,
         )
         self.indexing = Indexing(self.loop, self.executor, boot.page, boot.index)
+        self.indexing.on_idle_indexes = partial(self.router.notify, {"op": "idle-indexes"})
         self.saving.libraries = partial(current_definitions, context)
         self.flush_gate = FlushGate(
             boot,
@@ -288,7 +289,7 @@ class ShardProcess:
             self.scheduler.watch(self.port.reactor.fileno(), select.EPOLLIN, self.port.reactor.tick)
         self.memory.note_start()
         if not self.boot.joins:
-            await self.loader.load()
+            await self.loader.load(self.indexing)
         self.recording.loaded()
         if not self.paused[0]:
             self.loader.expire_loaded()

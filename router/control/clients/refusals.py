@@ -48,6 +48,7 @@ class Refusals:
         self.restrictions = Restrictions()
         self._loading = self._loads_async = False  # a snapshot from the primary
         self._loads_briefly = False
+        self.awaits_indexes = False  # that snapshot is loaded, but its search indexes are not built
         self._announced_loaded = False
 
     @property
@@ -56,7 +57,7 @@ class Refusals:
         loading = self.supervisor is not None and self.supervisor.answers_loading
         disk_error, restrictions = next(iter(self._writes.values()), b""), self.restrictions
         return {
-            "loading": loading or self._loading,
+            "loading": loading or self._loading or self.awaits_indexes,
             "writes": disk_error or restrictions.writes,
             "data": restrictions.data,
             "ping": restrictions.ping or disk_error,  # so that monitors notice

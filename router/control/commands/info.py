@@ -36,7 +36,7 @@ from replication.report import replication_fields
 from replication.status import Status
 from router.common import listeners
 from router.common.info import WITHOUT_STATS, Fields, chosen_sections, section_text
-from router.control.commands.info_search import search_fields
+from router.control.commands.info_search import indexed_share, search_fields
 from router.control.commands.latency import command_histograms
 from router.control.stats.samples import Freshness
 from router.control.stats.stats import (
@@ -289,7 +289,7 @@ def persistence(figures: Figures) -> Fields:
     unloaded = figures.admin.rewriter.place.unloaded
     resync = figures.admin.resync
     loading = resync.is_active or any(not shard.ready for shard in shards)
-    loading = loading or resync.refusals.is_starting
+    loading = loading or resync.refusals.is_starting or resync.refusals.awaits_indexes
     loads_async = resync.is_active and resync.serves_reads
     logs = [shard["log"] for shard in figures.shards if shard and "log" in shard]
     parts = [shard["persistence"] for shard in figures.shards if shard and "persistence" in shard]
@@ -394,12 +394,13 @@ def append_only_sizes(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
 def loading_progress(figures: Figures) -> Fields:
     """How far the shards are that load their data."""
     parts = [shard["loading"] for shard in figures.shards if shard and shard.get("loading")]
-    if figures.admin.resync.is_active:
+    if figures.admin.resync.is_active or figures.admin.resync.refusals.awaits_indexes:
         parts = [figures.admin.resync.progress]
     started = min((part["started"] for part in parts), default=time.time())
     whole = sum(part["total_bytes"] for part in parts)
     loaded = sum(part["loaded_bytes"] for part in parts)
     elapsed = time.time() - started
+    indexed = indexed_share(figures.shards)
     return [
         ("loading_start_time", int(started)),
         ("loading_total_bytes", whole),
@@ -410,6 +411,7 @@ def loading_progress(figures: Figures) -> Fields:
             "loading_eta_seconds",
             int(elapsed * (whole - loaded) / loaded) if loaded and whole else 1,
         ),
+        *([] if indexed is None else [("loading_indexed_perc", f"{100 * indexed:.2f}")]),
     ]
 
 

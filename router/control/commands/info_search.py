@@ -10,6 +10,12 @@ from router.common.info import Fields
 from router.control.stats.stats import ShardStats
 
 
+def indexed_share(shards: Iterable[ShardStats | None]) -> float | None:
+    """The mean progress of all builds, from 0 to 1. None if there is no index."""
+    shares = [index[4] for shard in shards if shard for index in shard.get("indexes", ())]
+    return sum(shares) / len(shares) if shares else None
+
+
 def search_fields(shards: Iterable[ShardStats]) -> Fields:
     """Names are percent-encoded, since they may contain INFO's separators."""
     parts = defaultdict(list)

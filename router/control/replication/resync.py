@@ -66,6 +66,7 @@ class Resync:
         self._epochs: list[int] = []  # of the shards at the beginning
         self._waiting: asyncio.Task[None] | None = None  # for `Saver.busy`
         self._watch: asyncio.Task[None] | None = None
+        self._indexing: asyncio.Task[None] | None = None
         self._changed = False  # the dataset no longer matches the files
         self.is_active = False
         self.serves_reads = False
@@ -131,7 +132,23 @@ class Resync:
                 if self._barrier.epochs == self._epochs:
                     self._on_replaced()
                     await DATA_DISK.drain()  # the damage marker
+                if not self.serves_reads and self._awaits_indexes():
+                    self.refusals.awaits_indexes = True
+                    self._indexing = asyncio.create_task(self._end_when_indexed())
+                    await asyncio.wait([self._indexing], timeout=BRIEF_SECONDS)
                 await self._end()
+
+    def _awaits_indexes(self) -> bool:
+        return bool(
+            self._config["search-wait-on-load"] and self._supervisor.plan.page.index_builds()
+        )
+
+    async def _end_when_indexed(self) -> None:
+        """Only clients wait for a long build. The primary's stream is applied meanwhile."""
+        while self._awaits_indexes():  # noqa: ASYNC110
+            await asyncio.sleep(POLL_SECONDS)
+        self.refusals.awaits_indexes = False
+        await self.refusals.tell()
 
     async def _begin(self, replicator: Child, epoch: int) -> None:
         waiting = self._waiting = asyncio.create_task(self._take_turn())

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import CommandError
+from protocol.reply import Reply
 from protocol.strategies import FanOut
 from shards.commands.propagation import UNLINK_KEYS_MAX
 from shards.modules.search.index import info
@@ -24,7 +25,6 @@ from shards.modules.search.schema.synonyms import parse_update
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from protocol.reply import Reply
     from shards.lane.context import Context
     from shards.modules.search.index.index import Index
 
@@ -85,6 +85,24 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 
     catalog_of(ctx).create(definition)
     return [b"FT.CREATE", *args[1:]]
+
+
+@command("FT._RESTOREIFNX", arity=4, **ADDS)
+@definition_change
+def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Create an index from Redis's binary definition, unless it exists. O(its size)"""
+    from shards.modules.search.schema.serialized import restore_commands
+
+    creation, *additions = restore_commands(args)
+    if exists(ctx, creation[1]):
+        return None
+    create(ctx, creation, Reply())
+    for words in additions:
+        try:
+            (add_alias if words[0] == b"FT.ALIASADD" else update_synonyms)(ctx, words, Reply())
+        except CommandError as error:
+            log_skipped(words, error)
+    return None
 
 
 @command("FT.ALTER", arity=-5, **ADDS)
@@ -152,6 +170,14 @@ def delete_documents(ctx: Context, name: bytes, index: Index) -> None:
         ctx.changed(key, b"del", database=0)
     for at in range(0, len(keys), UNLINK_KEYS_MAX):
         ctx.propagate([b"UNLINK", *keys[at : at + UNLINK_KEYS_MAX]], 0)
+
+
+@command("SHARDIS.FT.IDLE", arity=1, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
+def list_idle_indexes(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the TEMPORARY indexes whose time is up on this shard. O(indexes)"""
+    if ctx.search is not None:
+        ctx.search.follower.apply_writes()
+    info.write(reply, [] if ctx.search is None else ctx.search.idle_indexes())
 
 
 @command("FT.ALIASADD", arity=3, **ADDS)

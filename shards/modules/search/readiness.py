@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from protocol.errors import CommandError
 from protocol.modules import ANY_FIELD, ANY_TEXT_FIELD
 from shards.modules.search.index.access import View, open_index
 from shards.modules.search.timeouts import query_options, timeout_seconds
@@ -24,6 +25,22 @@ READ_ALL_TEXT: Final = frozenset({b"WITHSCORES", b"ADDSCORES", b"HIGHLIGHT", b"S
 def open_query(ctx: Context, args: list[bytes]) -> View:
     """The index of a query, complete in all the fields that it reads. Raises CommandError."""
     return open_index(ctx, args[1], lambda: timeout_seconds(args), lambda: fields_read(args))
+
+
+def as_query(args: list[bytes]) -> list[bytes]:
+    """The query that a command runs, or one that reads the same fields. Raises CommandError."""
+    if args[0] == b"FT.TAGVALS":
+        return [b"FT.SEARCH", args[1], b"*", b"SORTBY", args[2]]
+    if args[0] == b"FT.CURSOR" and args[1].upper() == b"READ":
+        return [b"FT.AGGREGATE", args[2], b"*"]
+    if args[0] != b"FT.PROFILE":
+        return args
+    kind, at = args[2].upper(), 4 if args[3].upper() == b"LIMITED" else 3
+    if kind not in (b"SEARCH", b"AGGREGATE"):
+        raise CommandError(b"No `SEARCH` or `AGGREGATE` provided")
+    if args[at].upper() != b"QUERY" or at + 1 == len(args):
+        raise CommandError(b"The QUERY keyword is expected")
+    return [b"FT." + kind, args[1], *args[at + 1 :]]
 
 
 def fields_read(args: list[bytes]) -> set[bytes]:

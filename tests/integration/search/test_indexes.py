@@ -15,14 +15,15 @@ from tests.support.moving import move
 from tests.support.processes import loaded_code
 from tests.support.replicas import await_sync, call, crash, follow, info, restart, running, until
 from tests.support.resp_client import RespClient, encode, parse
-from tests.support.search import CREATE, add_documents, found, index_info, search
+from tests.support.search import CREATE, add_documents, found, index_info, search, serialized_index
 from tests.support.servers import Oracle, Shardis
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 OK = b"+OK\r\n"
 MEMORY = ("used_memory", "search_used_memory_indexes")
 EVERYTHING = (
-    "FT.CREATE all ON JSON PREFIX 2 a: b: LANGUAGE german SCORE 0.5 STOPWORDS 1 und NOFREQS SCHEMA "
+    "FT.CREATE all ON JSON PREFIX 2 a: b: LANGUAGE german SCORE 0.5 STOPWORDS 1 und NOFREQS "
+    "FILTER @n>1 LANGUAGE_FIELD $.l SCHEMA "
     "$.t AS t TEXT WEIGHT 2 NOSTEM SORTABLE $.g AS g TAG CASESENSITIVE INDEXEMPTY "
     "$.n AS n NUMERIC SORTABLE $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 "
     "INDEXMISSING"
@@ -82,8 +83,8 @@ def test_info_has_the_layout_that_clients_read(server, client):
     ("command", "error"),
     [
         (CREATE, "Index already exists"),
-        ("FT.CREATE x FILTER @n>1 SCHEMA n NUMERIC", "FILTER is not supported"),
-        ("FT.CREATE x TEMPORARY 5 SCHEMA n NUMERIC", "TEMPORARY is not supported"),
+        ("FT.CREATE x FILTER @n> SCHEMA n NUMERIC", "Syntax error"),
+        ("FT.CREATE x TEMPORARY x SCHEMA n NUMERIC", "Bad arguments for TEMPORARY"),
         ("FT.CREATE x SCHEMA t TEXT PHONETIC dm:en", "PHONETIC is not supported"),
         ("FT.CREATE x SCHEMA t GEOSHAPE", "GEOSHAPE is not supported"),
         ("FT.CREATE x SCHEMA t TEXT t TAG", "Duplicate field in schema - t"),
@@ -299,13 +300,21 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
         await_sync(server, replica)
         assert search(replica, index="current") == search(server) < keys
         assert run(replica, "FT._LIST") == [b"docs"]
+        with server.client(PATIENCE_SECONDS) as client:
+            creations = [f"FT.CREATE t{n} PREFIX 1 doc:2 TEMPORARY 0 SCHEMA n TAG" for n in (1, 2)]
+            client.pipeline([line.split() for line in ("MULTI", *creations, "EXEC")])
+            assert client.call("FT._RESTOREIFNX", "SCHEMA", 27, serialized_index(27)) == OK
+        until(lambda: run(server, "FT._LIST") == [b"docs", b"i"])
+        await_sync(server, replica)
+        assert (run(replica, "FT._LIST"), run(replica, "KEYS doc:2*")) == ([b"docs", b"i"], [])
+        assert run(replica, "FT.SYNDUMP al")[:2] == [b"boy", [b"1"]]
         assert "Skipped" not in replica.log(200)
 
         # A Redis with search as the primary.
         with closing(ScriptedPrimary(replica)) as primary:
             primary.full_sync(rdb_with())
             stream = [
-                "FT._CREATEIFNX odd FILTER @n>1 SCHEMA n NUMERIC",
+                "FT._CREATEIFNX odd PAYLOAD_FIELD p SCHEMA n NUMERIC",
                 "FT._ALTERIFNX odd SCHEMA ADD m NUMERIC",
                 "_FT._CREATEIFNX docs SCHEMA n NUMERIC",
                 "FT._CREATEIFNX docs SCHEMA n NUMERIC",
@@ -329,7 +338,7 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
             assert search(replica, index="current") == {b"last"}
             assert run(replica, "FT.SYNDUMP docs") == [b"a", [b"group"], b"b", [b"group"]]
             assert run(replica, "JSON.GET j") == b'{"a":[2,3],"s":"xy"}'
-            assert "FILTER is not supported" in replica.log(200)
+            assert "PAYLOAD_FIELD is not supported" in replica.log(200)
     redis = Oracle().start()
     try:
         follow(redis, server)
@@ -340,6 +349,7 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
 def test_migrate_recreates_indexes(server):
     keys = add_documents(server, range(30))
     run(server, EVERYTHING)
+    run(server, "FT.SYNUPDATE all 1 boy kid")
     with running(shards=1) as target:
         report = json.loads(migrate(server, target, "--mode=scan", "--yes", "--json"))
         assert report["created_indexes"] == ["all", "docs"]
@@ -349,6 +359,7 @@ def test_migrate_recreates_indexes(server):
         # Without an AOF, the definitions are in the snapshot.
         restart(target, "SAVE")
         assert search(target) == keys
+        assert run(target, "FT.SYNDUMP all") == [b"boy", [b"1"], b"kid", [b"1"]]
 
 
 def test_shard_ports_refuse_search_and_keep_indexes_when_flushed():

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.migrations import PATIENCE_SECONDS, run
-from tests.support.replicas import info, running, until
+from tests.support.replicas import call, info, restart, running, until
 from tests.support.search import CREATE, add_documents, found, index_info
 from tests.support.servers import Shardis
 
@@ -68,3 +68,22 @@ def test_an_abandoned_cursor_counts_as_memory_until_it_expires(server):
     run(server, f"FT.AGGREGATE docs * {rows} WITHCURSOR COUNT 1 MAXIDLE 1000")
     until(lambda: size() > before + 2_000_000)
     until(lambda: size() < before + 100_000)
+
+
+def test_loading_includes_the_indexes_until_the_directive_says_otherwise():
+    with running(shards=1) as primary, running(shards=1) as replica:
+        call(primary, "EVAL", "for n = 1, 20000 do redis.call('HSET', n, 'n', n) end", 0)
+        call(primary, *SLOW)
+        restart(primary, "SAVE", wait=False)
+        until(lambda: float(info(primary, "persistence").get("loading_indexed_perc", 0)) > 0)
+        assert call(primary, "DBSIZE").startswith(b"-LOADING")
+        run(primary, "CONFIG SET search-wait-on-load no")
+        until(lambda: call(primary, "DBSIZE") == b":20000\r\n")
+        assert info(primary, "search")["search_indexes_building"] == "1"
+        run(primary, "CONFIG SET repl-diskless-sync-delay 0")
+        call(replica, "REPLICAOF", "127.0.0.1", primary.port)
+        until(lambda: info(replica)["master_link_status"] == "up")
+        assert call(replica, "DBSIZE").startswith(b"-LOADING")
+        assert info(replica, "persistence")["loading"] == "1"
+        run(primary, "FT.DROPINDEX slow")  # the stream is applied meanwhile
+        until(lambda: call(replica, "DBSIZE") == b":20000\r\n")

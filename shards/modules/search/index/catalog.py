@@ -12,6 +12,7 @@ from protocol.modules import field_bits, index_bits
 from shards.lane.effects import TO_AOF
 from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.follower import Follower
+from shards.modules.search.index.idle import IdleTimes
 from shards.modules.search.index.index import Index
 from shards.modules.search.schema.parser import (
     checked_name,
@@ -22,7 +23,7 @@ from shards.modules.search.schema.parser import (
 from shards.modules.search.schema.synonyms import Synonyms, parse_update
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection, Iterable
 
     from shards.lane.context import Context
     from shards.modules.search.schema.definition import Definition
@@ -46,6 +47,7 @@ class Catalog:
         self.on_work: Callable[[], object] = lambda: None
         """Called when `run_slice` has something new to do."""
         self.follower = Follower(ctx, lambda: self.on_work())
+        self.idle_times = IdleTimes()
         self._sizes: dict[Index, int] = {}
         self._bytes = 0
         self._working: set[Index] = set()  # those that may have deferred work
@@ -81,10 +83,11 @@ class Catalog:
         self._save_for_rollback()
         self.follower.apply_writes()
         added = {field.name for field in definition.fields} - index.fields.keys()
+        keeps_documents = definition.filter_inputs == index.definition.filter_inputs
         index.extend(definition)
         if scans:
             index.pending |= added
-            self.follower.rescan(index, is_backfill=not index.is_partial)
+            self.follower.rescan(index, is_backfill=keeps_documents and not index.is_partial)
         index.is_partial = not scans
         self._changed([index])
 
@@ -182,10 +185,13 @@ class Catalog:
 
     def _forget(self, index: Index) -> None:
         self.follower.remove(index)
+        self.idle_times.discard(index)
         self._working.discard(index)
         self._bytes -= self._sizes.pop(index, 0)
 
-    def _changed(self, indexes: Iterable[Index]) -> None:
+    def _changed(self, indexes: Collection[Index]) -> None:
+        for index in indexes:
+            self.idle_times.add(index)
         self._count_memory(indexes)
         self.on_work()
 
@@ -237,6 +243,10 @@ class Catalog:
             self._bytes += size - self._sizes.get(index, 0)
             self._sizes[index] = size
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
+
+    def idle_indexes(self) -> list[bytes]:
+        """The TEMPORARY indexes that are due here. A replica leaves that to its primary."""
+        return self.idle_times.expired(is_suspended=self._ctx.keyspace.replica)
 
     def progress(self, index: Index) -> float:
         """Of its build, from 0 to 1. Vectors that await their graph are found, but more slowly."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING, Any
 
+from protocol.errors import CommandError
 from shards.modules.json.document import Document, find_document
 from shards.modules.json.path import compile_path
 from shards.modules.search.index.keys import hash_items, hash_values, next_expiry
@@ -44,6 +46,29 @@ def read_whole(keyspace: Keyspace, definition: Definition, key: bytes) -> dict[b
     if not definition.on_json:
         return hash_items(keyspace, key)
     return dict(zip([b"$"], read_texts(keyspace, key, b"$"), strict=False))
+
+
+def passes_filter(keyspace: Keyspace, definition: Definition, key: bytes) -> bool:
+    """As in Redis, a key for which the expression fails is left out, but is no indexing failure."""
+    if definition.condition is None:
+        return True
+    inputs = definition.filter_inputs
+    try:
+        found = read_values(keyspace, definition, key, inputs.values()) or {}
+        row = {name: _operand(found[at][0]) for name, at in inputs.items() if found.get(at)}
+        return bool(definition.condition.evaluate(row | {b"__key": key}))
+    except CommandError:
+        return False
+
+
+def _operand(value: Any) -> bytes | float | None:
+    if value is None or isinstance(value, bytes):
+        return value
+    if isinstance(value, int | float):
+        return float(value)
+    if not isinstance(value, str):
+        value = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return str(value).encode(errors="replace")
 
 
 def read_indexed(

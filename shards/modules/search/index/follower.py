@@ -17,7 +17,7 @@ from protocol.knobs import knob
 from protocol.slots import SLOTS, key_slot
 from shards.modules.search.index.deadlines import NEVER
 from shards.modules.search.index.disposal import Disposal
-from shards.modules.search.index.documents import read_indexed
+from shards.modules.search.index.documents import passes_filter, read_indexed
 from shards.modules.search.index.keys import ChangedKeys, has_expired_data, key_expiry, next_expiry
 from shards.modules.search.index.scan import Scan, matching_keys
 
@@ -242,6 +242,8 @@ class Follower:
         return [key for _, keys in pages for key in keys if self._is_accepted(index, key)]
 
     def _is_accepted(self, index: Index, key: bytes) -> bool:
+        if not passes_filter(self._keyspace, index.definition, key):
+            return False
         try:
             document = read_indexed(self._keyspace, index.definition, key)
         except CommandError:
@@ -356,7 +358,10 @@ class Follower:
             self._set_expiry(key, expiry if covering else 0)
 
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
-        """Returns whether the key has the index's type."""
+        """Returns whether the expiry of one of the key's fields could affect the index."""
+        if not passes_filter(self._keyspace, index.definition, key):
+            index.delete(key)
+            return True
         try:
             document = read_indexed(self._keyspace, index.definition, key)
         except CommandError as error:

@@ -1,6 +1,9 @@
+from pyroaring import BitMap
+
 from shards.modules.search.fields.vocabulary import Vocabulary
 from shards.modules.search.index.index import Index
 from shards.modules.search.query.limits import Deadline
+from shards.modules.search.query.nodes import Node
 from shards.modules.search.query.options import QueryOptions
 from shards.modules.search.schema.definition import Field
 
@@ -17,4 +20,5 @@ class Evaluator:
     text_fields: list[Vocabulary]
 
     def __init__(self, index: Index, options: QueryOptions, deadline: Deadline) -> None: ...
+    def count(self, node: Node, among: BitMap) -> int: ...
     def declared(self, name: bytes, kind: str | None = None) -> Field: ...

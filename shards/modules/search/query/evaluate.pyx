@@ -118,6 +118,11 @@ cdef class Evaluator:
                 self.scored_filters.add(<size_t><void *>node)
         return 0
 
+    def count(self, node, among):
+        """How many documents of `among` match a clause."""
+        cdef Match found = self.evaluate(node, among)
+        return 0 if found is None else len(found.ids)
+
     cdef Match evaluate(self, node, among):
         """The documents of `among` that match; None for a clause that has only stop words."""
         cdef Match found

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final, Literal
 
 if TYPE_CHECKING:
+    from shards.modules.search.expressions.parser import Expression
     from shards.modules.search.vectors.params import VectorParams
 
 FieldType = Literal["TAG", "NUMERIC", "GEO", "TEXT", "VECTOR"]
@@ -23,6 +24,13 @@ DEFAULT_STOP_WORDS: Final = frozenset(
     """a an and are as at be but by for if in into is it no not of on or such that the their then
     there these they this to was will with""".split()  # noqa: SIM905
 )
+
+
+def compile_filter(source: bytes) -> Expression:
+    """Raises CommandError."""
+    from shards.modules.search.expressions.parser import Expression
+
+    return Expression(source, {}, lenient=True)
 
 
 @dataclass(frozen=True)
@@ -94,6 +102,22 @@ class Definition:
         """The hash fields or JSON paths that indexing reads."""
         special = filter(None, (self.score_identifier, self.language_field))
         return frozenset((*special, *(field.identifier for field in self.fields)))
+
+    @cached_property
+    def condition(self) -> Expression | None:
+        """The compiled filter."""
+        return None if self.filter is None else compile_filter(self.filter)
+
+    @cached_property
+    def filter_inputs(self) -> dict[bytes, bytes]:
+        """The hash field or JSON path of each property. A hash's need not be in the schema."""
+        inputs = {}
+        for name in self.condition.properties if self.condition else ():
+            if (field := self.field(name)) is not None:
+                inputs[name] = field.identifier
+            elif not self.on_json:
+                inputs[name] = name
+        return inputs
 
     @cached_property
     def nullable(self) -> frozenset[bytes]:

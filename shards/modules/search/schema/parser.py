@@ -15,6 +15,7 @@ from shards.modules.search.schema.definition import (
     Definition,
     Field,
     FieldType,
+    compile_filter,
 )
 from shards.modules.search.vectors.params import parse_params
 
@@ -22,8 +23,9 @@ FIELDS_MAX: Final = 1024
 PREFIXES_MAX: Final = 1024
 STOPWORDS_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 1024
-WEIGHT_MAX: Final = 1_000_000_000
 """Of an index, an alias, a prefix, a field, a path or a stop word."""
+FILTER_BYTES_MAX: Final = 64 << 10
+WEIGHT_MAX: Final = 1_000_000_000
 QUOTED_BYTES_MAX: Final = 128
 
 INDEX_FLAGS: Final = {
@@ -33,14 +35,7 @@ INDEX_FLAGS: Final = {
     b"NOFIELDS": "no_fields",
     b"NOFREQS": "no_frequencies",
 }
-UNSUPPORTED_OPTIONS: Final = (
-    b"FILTER",
-    b"TEMPORARY",
-    b"LANGUAGE_FIELD",
-    b"PAYLOAD_FIELD",
-    b"INDEXALL",
-    b"ASYNC",
-)
+UNSUPPORTED_OPTIONS: Final = (b"PAYLOAD_FIELD", b"INDEXALL", b"ASYNC")
 FIELD_FLAGS: Final = {  # in the order of FT.INFO
     b"CASESENSITIVE": "case_sensitive",
     b"SORTABLE": "sortable",
@@ -79,9 +74,9 @@ def log_skipped(command: list[bytes], error: CommandError) -> None:
     )
 
 
-def checked_name(name: bytes, what: bytes) -> bytes:
-    if len(name) > NAME_BYTES_MAX:
-        raise CommandError(b"ERR %b is longer than %d bytes" % (what, NAME_BYTES_MAX))
+def checked_name(name: bytes, what: bytes, limit: int = NAME_BYTES_MAX) -> bytes:
+    if len(name) > limit:
+        raise CommandError(b"ERR %b is longer than %d bytes" % (what, limit))
     return name
 
 
@@ -104,13 +99,13 @@ class Words:
         self.at += found
         return found
 
-    def take(self, option: bytes) -> bytes:
+    def take(self, option: bytes, limit: int = NAME_BYTES_MAX) -> bytes:
         if not self:
             raise CommandError(
                 b"Bad arguments for %b: Expected an argument, but none provided" % option
             )
         self.at += 1
-        return checked_name(self.words[self.at - 1], b"The argument of " + option)
+        return checked_name(self.words[self.at - 1], b"The argument of " + option, limit)
 
     def take_counted(self, option: bytes, limit: int) -> tuple[bytes, ...]:
         count = parse_int64(self.take(option))
@@ -157,14 +152,27 @@ def parse_index_option(words: Words, options: dict[str, Any]) -> None:
         if score is None or not 0 <= score <= 1:
             raise CommandError(b"Invalid score: expected a number from 0 to 1")
         options["score"] = score
-    elif option == b"SCORE_FIELD":
-        options["score_field"] = words.take(option)
+    elif option in (b"SCORE_FIELD", b"LANGUAGE_FIELD"):
+        options[option.decode().lower()] = words.take(option)
+    elif option == b"FILTER":
+        options["filter"] = words.take(option, FILTER_BYTES_MAX)
+        compile_filter(options["filter"])
+    elif option == b"TEMPORARY":
+        options["idle_seconds_max"] = parse_idle_time(words.take(option))
     elif option == b"SKIPINITIALSCAN":
         options["skips_initial_scan"] = True
     elif option in UNSUPPORTED_OPTIONS:
         raise unsupported(b"FT.CREATE option " + option)
     else:
         raise CommandError(b"Unknown argument `%b`" % quoted(word))
+
+
+def parse_idle_time(word: bytes) -> int | None:
+    """As in Redis, -1 makes an ordinary index."""
+    seconds = parse_int64(word)
+    if seconds is None or seconds < -1:
+        raise CommandError(b"Bad arguments for TEMPORARY: expected a number of seconds")
+    return None if seconds == -1 else seconds
 
 
 def parse_language(word: bytes) -> str:

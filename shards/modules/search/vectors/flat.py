@@ -52,7 +52,9 @@ def _up_to(bound: float, owners: Integers, distances: Distances) -> dict[int, fl
     if len(distances) > FEW_ROWS:
         rows = (distances <= bound).nonzero()[0]
         rows = rows[distances[rows].argsort()]
-        pairs: Iterable[tuple[float, int]] = zip(distances[rows].tolist(), owners[rows].tolist(), strict=True)
+        pairs: Iterable[tuple[float, int]] = zip(
+            distances[rows].tolist(), owners[rows].tolist(), strict=True
+        )
     else:
         pairs = sorted(zip(distances.tolist(), owners.tolist(), strict=True))
     found: dict[int, float] = {}

@@ -1,0 +1,36 @@
+"""How long a shard's TEMPORARY indexes have been unused. router/worker/idle_indexes drops them."""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from shards.modules.search.index.index import Index
+
+
+class IdleTimes:
+    """A use only sets `Index.was_used`, and is dated by the next `expired`: late, never early."""
+
+    def __init__(self) -> None:
+        self._deadlines: dict[Index, float] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._deadlines)
+
+    def add(self, index: Index) -> None:
+        """Start the timer of an index, if it is temporary."""
+        if (seconds := index.definition.idle_seconds_max) is not None:
+            self._deadlines[index] = monotonic() + seconds
+            index.was_used = False
+
+    def discard(self, index: Index) -> None:
+        self._deadlines.pop(index, None)
+
+    def expired(self, *, is_suspended: bool) -> list[bytes]:
+        """The names of those whose time is up. Suspension restarts all timers. O(indexes)"""
+        now = monotonic()
+        for index in self._deadlines:
+            if index.was_used or is_suspended:
+                self.add(index)
+        return [index.definition.name for index, end in self._deadlines.items() if end < now]

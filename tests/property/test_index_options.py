@@ -1,0 +1,135 @@
+"""The options of FT.CREATE, stored synonyms, FT._RESTOREIFNX and FT.EXPLAIN, on one shard."""
+
+from random import Random
+
+import pytest
+
+from protocol.errors import CommandError
+from shards.execution.undo.undo import Undo
+from shards.modules.search.index import idle
+from shards.modules.search.schema.parser import parse_create
+from shards.modules.search.schema.serialized import restore_commands
+from tests.support.search import SearchShard, serialized_index
+
+SERIALIZED = (
+    f"FT.CREATE i PREFIX 2 a {'b' * 36} FILTER @n>1 LANGUAGE_FIELD l SCORE 0.5 TEMPORARY 500 "
+    "STOPWORDS 1 the SCHEMA t TEXT WEIGHT 2 x AS u TEXT NOSTEM g TAG SEPARATOR ; CASESENSITIVE "
+    "INDEXMISSING n NUMERIC SORTABLE UNF p GEO v VECTOR HNSW 8 TYPE FLOAT16 DIM 2 "
+    "DISTANCE_METRIC COSINE M 5 w VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC IP"
+)
+
+
+@pytest.fixture
+def shard():
+    return SearchShard()
+
+
+@pytest.mark.parametrize(
+    ("condition", "keys"),
+    [
+        ("@m<6", "ajl"),
+        ("@m!=5", "bkl"),
+        ("@m<'6'", "abjl"),
+        ("@u<8", "a"),
+        ("@g=='Ab'", "acj"),
+        ("!exists(@m)", "c"),
+        ("@u==7||@m==15", "abk"),
+        ("!@u", ""),
+        ("@b", "j"),
+        ("startswith(@__key,'a')", "a"),
+    ],
+)
+def test_a_filter_selects_the_documents(shard, condition, keys):
+    for fields in "a n 5 g Ab u 7", "b n 15 g x", "c g Ab u 10":
+        shard.ask("HSET " + fields)
+    shard.ask("JSON.SET j $", '{"n":5,"g":"Ab","u":7,"b":true}')
+    shard.ask("JSON.SET k $", '{"n":15,"g":["Ab","x"],"b":false}')
+    shard.ask("JSON.SET l $", '{"n":null}')
+    options = f'FILTER "{condition}" SCHEMA'
+    shard.ask(f"FT.CREATE h {options} n AS m NUMERIC g TAG SORTABLE")
+    shard.ask(f"FT.CREATE j ON JSON {options} $.n AS m NUMERIC $.g AS g TAG $.b AS b TAG")
+    assert shard.found("h") | shard.found("j") == set(keys)
+
+
+def test_a_filter_follows_writes_and_field_expiry(shard):
+    create = "FT.CREATE i FILTER !exists(@hidden) SCHEMA n TAG"
+    for line in create, "HSET a n 1", "HSET b n 1":
+        shard.ask(line)
+    assert shard.found("i") == {"a", "b"}
+    for line in "HSET a hidden 1", "HSET b hidden 1", "HPEXPIRE a 5 FIELDS 1 hidden":
+        shard.ask(line)
+    assert shard.found("i") == set()
+    shard.shard.now_ms += 6
+    assert shard.found("i") == {"a"}
+    for line in "FT.DROPINDEX i", create, "FT.DROPINDEX i DD":
+        shard.ask(line)
+    assert shard.ask("KEYS *") == [b"b"]
+
+
+def test_without_the_initial_scan_only_later_writes_count(shard):
+    shard.ask("FT.CREATE other SCHEMA n TAG")
+    shard.ask("HSET old n 1 m 1")
+    shard.ask("FT.CREATE i SKIPINITIALSCAN SCHEMA n TAG")
+    shard.ask("HSET new n 1 m 1")
+    shard.ask("FT.ALTER i SKIPINITIALSCAN SCHEMA ADD m TAG")
+    shard.ask("HSET newer n 1 m 1")
+    assert (shard.found("i"), shard.found("i", "@m:{1}")) == ({"new", "newer"}, {"newer"})
+    shard.ask("FT.ALTER i SCHEMA ADD k TAG")
+    assert shard.found("i", "@m:{1}") == {"old", "new", "newer"}
+
+
+def test_a_document_is_stemmed_in_its_own_language(shard):
+    shard.ask("FT.CREATE i LANGUAGE_FIELD l SCHEMA t TEXT")
+    for language, matches in ("klingon", []), ("German", [b"a"]), ("english", []):
+        shard.ask(f"HSET a t kindern l {language}")
+        assert shard.ask("FT.SEARCH i kinder LANGUAGE german NOCONTENT")[1:] == matches
+
+
+@pytest.mark.parametrize("use", ["FT.SEARCH i *", "HSET a n 1", "FT.INFO i", "as a replica"])
+def test_a_use_restarts_the_timer_of_a_temporary_index(shard, monkeypatch, use):
+    def idle_at(seconds):
+        monkeypatch.setattr(idle, "monotonic", lambda: seconds)
+        return shard.catalog and shard.catalog.idle_indexes()
+
+    idle_at(0)
+    shard.ask("FT.CREATE i TEMPORARY 10 SCHEMA n TAG")
+    shard.ask("FT.CREATE lasting SCHEMA n TAG")
+    assert (idle_at(9), idle_at(11)) == ([], [b"i"])
+    shard.shard.keyspace.replica = use == "as a replica"
+    shard.ask("DBSIZE" if shard.shard.keyspace.replica else use)
+    shard.settle()
+    assert idle_at(11) == []
+    shard.shard.keyspace.replica = False
+    assert (idle_at(20), idle_at(22)) == ([], [b"i"])
+
+
+def test_a_rollback_restores_the_synonyms(shard):
+    shard.ask("FT.CREATE i SCHEMA t TEXT")
+    shard.ask("FT.SYNUPDATE i 1 Boy")
+    shard.ask("FT.SYNUPDATE i 2 SKIPINITIALSCAN skipinitialscan boy")
+    undo = Undo(shard.shard.keyspace)
+    undo.begin()
+    shard.ask("FT.SYNUPDATE i 1 kid")
+    undo.put_back()
+    assert shard.ask("FT.SYNDUMP i") == [b"boy", [b"1", b"2"], b"skipinitialscan", [b"2"]]
+
+
+@pytest.mark.parametrize("version", [25, 26, 27])
+def test_a_serialized_index_is_restored_once(shard, version):
+    for _ in range(2):
+        assert shard.ask("FT._RESTOREIFNX SCHEMA", version, serialized_index(version)) == b"OK"
+    assert shard.catalog.find(b"al").definition == parse_create(SERIALIZED.encode().split())
+    assert shard.ask("FT.SYNDUMP i") == [b"boy", [b"1"], b"goat", [b"2"], b"kid", [b"1", b"2"]]
+
+
+def test_a_damaged_serialization_is_refused_or_valid():
+    rng, refused = Random(0), 0
+    for _ in range(2000):
+        payload = bytearray(serialized_index(27))
+        at = rng.randrange(len(payload))
+        payload[at : at + rng.choice([0, 1, 1, 1000])] = rng.randbytes(rng.randrange(3))
+        try:
+            parse_create(restore_commands([b"", b"SCHEMA", b"27", bytes(payload)])[0])
+        except CommandError:
+            refused += 1
+    assert 1000 < refused < 2000
