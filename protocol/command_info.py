@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from protocol.commands import Command, DeclarationError, F, Keys, Request, Response
-from protocol.modules import MODULE_CATEGORIES, module_of
+from protocol.modules import MODULE_CATEGORIES, module_category, module_of
 from protocol.reply import Reply
 
 # The flags that COMMAND shows; the others are for the server itself.
@@ -150,8 +150,8 @@ def categories_of(command: Command) -> list[str]:
         raise DeclarationError(f"{command.name}: unknown ACL category {', '.join(sorted(unknown))}")
     if not declared and not command.subcommands and command.group in GROUP_CATEGORIES:
         declared.add(GROUP_CATEGORIES[command.group])
-    if module := module_of(command.name):
-        declared.add(module.category)
+    if category := module_category(command.name):
+        declared.add(category)
     if F.WRITE in command.flags:
         declared.add("write")
     # A script may read without any key, so reading is not what is granted there.

@@ -40,6 +40,17 @@ DATA_TYPES: Final = (
         versions=(4,),
         length_command="BF.CARD",
     ),
+    DataTypeInfo(10, "MBbloomCF", "cuckoo", "shards.modules.cuckoo.native", versions=(4,)),
+    DataTypeInfo(11, "CMSk-TYPE", "cms", "shards.modules.cms.native", versions=(0,)),
+    DataTypeInfo(12, "TopK-TYPE", "topk", "shards.modules.topk.native", versions=(0,)),
+    DataTypeInfo(
+        13,
+        "trietype0",
+        "search",
+        "shards.modules.suggestions.native",
+        versions=(1, 2),
+        length_command="FT.SUGLEN",
+    ),
 )
 
 BY_NAME: Final = {info.name: info for info in DATA_TYPES}

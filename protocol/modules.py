@@ -16,18 +16,21 @@ class Module:
     name: str
     version: int
     """Of the Redis module whose replies it follows."""
-    prefix: str
-    """Of its commands' names."""
-    category: str
-    """Its commands' ACL category."""
+    categories: dict[str, str]
+    """The ACL category for each prefix of its commands' names."""
     files: tuple[str, ...]
     """The shared libraries that it stands in for, when a config file loads them."""
 
 
 MODULES: Final = (
-    Module("ReJSON", 80200, "JSON.", "json", ("rejson.so", "librejson.so", "libjson.so")),
-    Module("search", 80200, "FT.", "search", ("redisearch.so",)),
-    Module("bf", 80200, "BF.", "bloom", ("redisbloom.so",)),
+    Module("ReJSON", 80200, {"JSON": "json"}, ("rejson.so", "librejson.so", "libjson.so")),
+    Module("search", 80200, {"FT": "search"}, ("redisearch.so",)),
+    Module(
+        "bf",
+        80200,
+        {"BF": "bloom", "CF": "cuckoo", "CMS": "cms", "TOPK": "topk"},
+        ("redisbloom.so",),
+    ),
 )
 
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.HYBRID")
@@ -37,13 +40,24 @@ INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was bei
 BUILD_MASK_BITS: Final = 2048  # as in actors/ipc/page
 ANY_FIELD: Final = b"\0*"
 ANY_TEXT_FIELD: Final = b"\0TEXT"
-MODULE_CATEGORIES: Final = tuple(module.category for module in MODULES)
+MODULE_CATEGORIES: Final = tuple(name for module in MODULES for name in module.categories.values())
+
+
+def _prefix(command: str) -> str:
+    prefix, dot, _ = command.removeprefix("_").partition(".")
+    return prefix if dot else ""
 
 
 def module_of(command: str) -> Module | None:
     """The module of a command, given its name in upper case."""
-    name = command.removeprefix("_")
-    return next((module for module in MODULES if name.startswith(module.prefix)), None)
+    prefix = _prefix(command)
+    return next((module for module in MODULES if prefix in module.categories), None)
+
+
+def module_category(command: str) -> str | None:
+    """The ACL category of a module's command."""
+    module = module_of(command)
+    return module.categories[_prefix(command)] if module else None
 
 
 def index_bits(name: bytes) -> int:

@@ -23,8 +23,8 @@ VECTOR_SET_COMMANDS: Final = frozenset(
     }
 )
 SEARCH_COMMANDS: Final = (
-    *("config", "dictadd", "dictdel", "dictdump", "explain", "explaincli", "hybrid", "profile"),
-    *("spellcheck", "sugadd", "sugdel", "sugget", "suglen", "tagvals"),
+    *("dictadd", "dictdel", "dictdump", "explain", "explaincli", "hybrid", "profile"),
+    *("spellcheck", "tagvals"),
 )
 COMMANDS: Final = frozenset(
     {
@@ -39,7 +39,7 @@ COMMANDS: Final = frozenset(
         *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop")),
     }
 )
-CATEGORIES: Final = frozenset({"array", "cms", "cuckoo", "tdigest", "timeseries", "topk"})
+CATEGORIES: Final = frozenset({"array", "tdigest", "timeseries"})
 
 
 def data_type(command: str) -> str | None:

@@ -1,4 +1,4 @@
-"""Pipelined BF.ADD and BF.EXISTS in the default shape.
+"""Pipelined commands on Bloom filters and the other sketches, in the default shape.
 
     python -m bench.modules.bloom [--quick] [--redisbloom PATH/redisbloom.so]
 
@@ -21,11 +21,19 @@ DEPTH: Final = 16
 FILTERS: Final = 1000
 ITEM: Final = "item:__rand_int__:__rand_int__"
 KEYS: Final = {"1,000 filters": "filter:__rand_int__", "one filter": "large"}
+SKETCHES: Final = {  # each is stored under its prefix
+    "CF": ("RESERVE 10000000", "ADD", "EXISTS"),
+    "CMS": ("INITBYDIM 20000 5", "INCRBY 1", "QUERY"),
+    "TOPK": ("RESERVE 50 2000 7 0.925", "ADD", "QUERY"),
+}
 
 
 def reserve(server: Server) -> None:
     calls = [[b"FLUSHALL"], [b"BF.RESERVE", b"large", b"0.01", b"10000000"]]
     calls += [[b"BF.RESERVE", b"filter:%012d" % n, b"0.01", b"10000"] for n in range(FILTERS)]
+    for prefix, (creation, *_) in SKETCHES.items():
+        name, sizes = creation.split(maxsplit=1)
+        calls.append(f"{prefix}.{name} {prefix} {sizes}".encode().split())
     load.pipeline(server, [(b"".join(map(encode, calls)), len(calls))])
 
 
@@ -35,6 +43,9 @@ def measure(servers: dict[str, Server], requests: int, rounds: int) -> None:
         for name, key in KEYS.items()
         for command in ("BF.ADD", "BF.EXISTS")
     }
+    for prefix, (_, *calls) in SKETCHES.items():
+        for name, *rest in map(str.split, calls):
+            rows[f"{prefix}.{name}"] = [f"{prefix}.{name}", prefix, ITEM, *rest]
     samples: dict[tuple[str, str], list[load.Sample]] = {}
     for _ in range(rounds):
         for name, server in servers.items():
@@ -54,7 +65,7 @@ def measure(servers: dict[str, Server], requests: int, rounds: int) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Benchmark the Bloom filter commands.")
+    parser = argparse.ArgumentParser(description="Benchmark RedisBloom's commands.")
     parser.add_argument("--quick", action="store_true", help="few requests and one round")
     parser.add_argument("--redisbloom", metavar="PATH", help="the module to compare with")
     options = parser.parse_args()

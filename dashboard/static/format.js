@@ -60,4 +60,12 @@ export function clock(seconds) {
   return moment.toDateString() === new Date().toDateString() ? time : `${moment.toLocaleDateString()} ${time}`;
 }
 
-export const typeName = (type) => ({ "ReJSON-RL": "JSON", "MBbloom--": "Bloom filter" })[type] ?? type ?? "–";
+export const typeName = (type) =>
+  ({
+    "ReJSON-RL": "JSON",
+    "MBbloom--": "Bloom filter",
+    MBbloomCF: "Cuckoo filter",
+    "CMSk-TYPE": "Count-min sketch",
+    "TopK-TYPE": "Top-K",
+    trietype0: "Suggestions",
+  })[type] ?? type ?? "–";

@@ -26,6 +26,7 @@ ATTEMPTS: Final = 3
 BUSY_KEYS_MAX: Final = 10_000
 CLOCK_SKEW_MS_MAX: Final = 5000
 HYPERLOGLOG: Final = "HYLL"
+TOP_K: Final = "TopK-TYPE"
 FIELD_TTLS: Final = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO keyspace
 
 READS: Final = {  # the command for a value's length, and the one for its first elements
@@ -57,6 +58,7 @@ class Verifier:
         self._target = target
         self._link = link
         self._exact_expiry = all(source.version() >= (7, 0) for source in sources)
+        self._exact_top_k = all("shardis_version" in source.info("server") for source in sources)
         lines = (line for source in sources for line in source.info("keyspace").values())
         self._has_field_ttls = any(map(FIELD_TTLS.search, lines))
 
@@ -135,6 +137,12 @@ class Verifier:
             if values[key].type == "hash" and reply == []:  # all its fields have expired
                 values[key] = Value("none", -2, -2)
         others = BY_NAME.keys() - READS.keys()
+        if not self._exact_top_k:  # RedisBloom's random decay differs on every replica
+            others.remove(TOP_K)
+            sketches = [key for key, value in values.items() if value.type == TOP_K]
+            shapes = server.pipeline([("TOPK.INFO", key) for key in sketches])
+            for key, shape in zip(sketches, shapes, strict=True):
+                values[key].length = shape[:6] if isinstance(shape, list) else None  # the sizes
         _read_dumps(server, {key: value for key, value in values.items() if value.type in others})
         return values
 

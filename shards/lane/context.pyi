@@ -21,8 +21,14 @@ class Settings:
     bf_error_rate: float
     bf_expansion_factor: int
     bf_initial_size: int
+    cf_bucket_size: int
+    cf_expansion_factor: int
+    cf_initial_size: int
+    cf_max_expansions: int
+    cf_max_iterations: int
     stream_idmp_duration: int
     stream_idmp_maxsize: int
+    loads_aof: bool  # the running command comes from an AOF
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
     lazyfree_lazy_expire: bool

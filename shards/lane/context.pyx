@@ -42,8 +42,14 @@ class Settings:
         self.bf_error_rate = 0.01
         self.bf_expansion_factor = 2
         self.bf_initial_size = 100
+        self.cf_bucket_size = 2
+        self.cf_expansion_factor = 1
+        self.cf_initial_size = 1024
+        self.cf_max_expansions = 32
+        self.cf_max_iterations = 20
         self.stream_idmp_duration = 100
         self.stream_idmp_maxsize = 100
+        self.loads_aof = False
         self.active_expire = True
         self.skip_checksum_validation = False
         self.lazyfree_lazy_expire = False

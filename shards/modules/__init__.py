@@ -6,15 +6,23 @@ Every process imports a module's `commands`, which therefore imports third-party
 from types import ModuleType
 
 from shards.modules.bloom import commands as bloom
+from shards.modules.cms import commands as cms
+from shards.modules.cuckoo import commands as cuckoo
 from shards.modules.json import commands as json
 from shards.modules.json import query_commands as json_queries
 from shards.modules.json import update_commands as json_updates
 from shards.modules.search import admin_commands as search_admin
 from shards.modules.search import aggregate_commands as search_aggregate
 from shards.modules.search import commands as search
+from shards.modules.suggestions import commands as suggestions
+from shards.modules.topk import commands as topk
 
 FAMILIES: tuple[ModuleType, ...] = (
     bloom,
+    cuckoo,
+    cms,
+    topk,
+    suggestions,
     json,
     json_queries,
     json_updates,

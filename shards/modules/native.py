@@ -5,9 +5,13 @@ from __future__ import annotations
 from shards.commands import native as core
 from shards.lane.handler import NativeLane
 from shards.modules.bloom import filter as bloom
+from shards.modules.cms import native as cms
+from shards.modules.cuckoo import native as cuckoo
 from shards.modules.json import native as json
+from shards.modules.suggestions import native as suggestions
+from shards.modules.topk import native as topk
 
-LANES = (core, bloom, json)
+LANES = (core, bloom, cuckoo, cms, topk, suggestions, json)
 
 
 def register(lane: NativeLane) -> None:

@@ -20,7 +20,7 @@ from persistence.rdb.loader import RdbError
 from persistence.snapshot.snapshot import Snapshot
 from protocol.commands import F
 from protocol.datatypes import BY_NAME, DATA_TYPES, MODULE_TYPES, DataTypeInfo
-from protocol.modules import module_of
+from protocol.modules import module_category
 from protocol.reply import Reply
 from shardctl.common.client import Target
 from shardctl.main import main
@@ -121,7 +121,7 @@ def test_a_module_type_s_sample_has_all_its_writes(info: DataTypeInfo, sample: S
         command.name
         for command in TABLE.table
         if F.WRITE in command.flags and F.INTERNAL not in command.flags
-        if (module := module_of(command.name)) and module.category == info.category
+        if command.keys and module_category(command.name) == info.category
     }
     assert declared == {*sample.untested, *(one.split()[0] for one in sample.templates)}
 
@@ -373,6 +373,12 @@ def test_replicas_and_the_aof_follow_moves_and_cross_shard_commands(
         send(client, [*commands, *([one[0], f"{{c}}{one[1]}", *one[2:]] for one in commands)])
     assert finished(client, job)["state"] == "done"
     assert values(client) == values(client, "{c}") != wanted
+    merged, source = "{b}merged", f"{{a}}CMSk-TYPE:{LARGE}"
+    send(client, [["COPY", source, merged], ["EXPIRE", merged, 9999]])
+    count = int(ask(client, "CMS.QUERY", source, 100)[0])
+    ask(client, "CMS.MERGE", merged, 2, merged, source, "WEIGHTS", 1, 2)
+    assert int(ask(client, "CMS.QUERY", merged, 100)[0]) == 3 * count
+    assert int(ask(client, "TTL", merged)) > 0
     replicas.await_sync(server, other_server)
     assert replicas.call(other_server, "REPLICAOF", "NO", "ONE") == b"+OK\r\n"
 

@@ -109,4 +109,44 @@ SAMPLES = {
         "",
         untested=("BF.RESERVE", "BF.LOADCHUNK"),
     ),
+    "MBbloomCF": Sample(
+        lambda key, size: [
+            ["CF.RESERVE", key, size if size == SMALL else size * 20, "EXPANSION", 2],
+            ["CF.INSERT", key, "ITEMS", *map(item, range(size))],
+        ],
+        """
+        CF.ADD {k} {u}; CF.ADDNX {k} {n}; CF.INSERT {k} NOCREATE ITEMS {u} {n}
+        CF.INSERTNX {k} ITEMS x {u}; CF.DEL {k} item{n:036}; CF.DEL {k} x; CF.COMPACT {k}
+        """,
+        "",
+        untested=("CF.RESERVE", "CF.LOADCHUNK"),
+    ),
+    "CMSk-TYPE": Sample(
+        lambda key, size: [
+            ["CMS.INITBYDIM", key, 2 * size, 3],
+            ["CMS.INCRBY", key, *(word for n in range(size) for word in (n, n))],
+        ],
+        "CMS.INCRBY {k} {u} 1 x {n}",
+        "",
+        untested=("CMS.INITBYDIM", "CMS.INITBYPROB", "CMS.MERGE"),
+    ),
+    "TopK-TYPE": Sample(
+        lambda key, size: [
+            ["TOPK.RESERVE", key, 3 + size // 10, size, 2, "0.9"],
+            ["TOPK.ADD", key, *map(item, range(size))],
+        ],
+        "TOPK.INCRBY {k} {u} 1{n} x 3; TOPK.ADD {k} {u} item{n:036} x",
+        "",
+        untested=("TOPK.RESERVE",),
+    ),
+    "trietype0": Sample(
+        lambda key, size: [
+            ["FT.SUGADD", key, item(n), n, "PAYLOAD", "p" * n] for n in range(min(size, 300))
+        ],
+        """
+        FT.SUGADD {k} {u} {n}; FT.SUGADD {k} x 0.5 INCR PAYLOAD {u}; FT.SUGDEL {k} x
+        FT.SUGADD {k} item{n:036} -1; FT.SUGDEL {k} item{n:036}
+        """,
+        "",
+    ),
 }

@@ -3,8 +3,8 @@
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint32_t, uint64_t
 
-from protocol.buffer cimport Buffer, buffer_append
-from protocol.reply cimport Reply, insert_header, reply_header, reply_integer
+from protocol.buffer cimport Buffer
+from protocol.reply cimport Reply, insert_header, reply_header
 from shards.commands.arguments_native cimport fail
 from shards.commands.common_native cimport raise_wrong_type
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, EntryType, entry_pointer, entry_type
@@ -20,6 +20,7 @@ from shards.modules.bloom.chain cimport (
     chain_add, chain_append, chain_free, chain_has, chain_new, chain_write, layer_is_valid,
     plan_layer,
 )
+from shards.modules.sketch.handlers cimport reply_boolean
 from shards.types.datatype cimport ENCODING_MODULE
 from shards.views.view cimport View
 
@@ -132,15 +133,6 @@ cdef class Filter(View):
         if is_new or chain.items != before:
             effects_changed(
                 self.keyspace.store, &self.key, EVENT_NONE, is_new + chain.items - before)
-
-
-cdef inline void reply_boolean(int resp, Buffer *out, bint value) noexcept nogil:
-    if resp == 2:
-        reply_integer(out, value)
-    elif value:
-        buffer_append(out, b"#t\r\n", 4)
-    else:
-        buffer_append(out, b"#f\r\n", 4)
 
 
 cdef int exists(Shard *shard, const Argv *argv, Buffer *out) noexcept:

@@ -1,0 +1,1 @@
+"""Storage and handler code that the probabilistic types share."""

@@ -1,0 +1,1 @@
+"""Autocomplete dictionaries and the FT.SUG* commands."""

@@ -1,0 +1,1 @@
+"""Top-K sketches and the TOPK.* commands."""

@@ -1,0 +1,11 @@
+"""Cuckoo filters, count-min sketches and Top-K answer as RedisBloom does, across shards too."""
+
+from __future__ import annotations
+
+from tests.support.servers import Configuration
+from tests.support.sketch_calls import RECORDING, transcripts
+
+
+def test_replies_equal_those_recorded_from_redisbloom(server_pool):
+    server = server_pool.get(Configuration(shards=2))
+    assert list(transcripts(server.port)) == RECORDING.read_text().splitlines()

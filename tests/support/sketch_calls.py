@@ -1,0 +1,90 @@
+"""Seeded CF.*, CMS.* and TOPK.* calls, and the replies that RedisBloom gave to them.
+
+`python -m tests.support.sketch_calls PORT` records them, and flushes the server on that local port.
+Top-K decays always or never here, since RedisBloom's random numbers cannot be repeated.
+"""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from pathlib import Path
+from random import Random
+
+from tests.support.resp_client import RespClient
+
+RECORDING = Path(__file__).parents[1] / "data" / "sketch-replies.txt"
+
+
+def cuckoo_calls(draw, key, items):
+    options = [
+        *("BUCKETSIZE", draw.choice([1, 2, 3, 4, "x"])),
+        *("MAXITERATIONS", draw.choice([1, 5, 20])),
+        *("EXPANSION", draw.choice([0, 1, 1, 2, 3])),
+    ]
+    inserting = draw.choice([["CAPACITY", 8], ["NOCREATE"], ["NOCREATE"], ["X"], ["CAP", "x"]])
+    return [
+        *[("CF.RESERVE", key, draw.choice([8, 9, 30]), *options[draw.choice([0, 0, 2, 5]) :])] * 4,
+        *[(name, key, *inserting, "ITEMS", *items) for name in ("CF.INSERT", "CF.INSERTNX")],
+        *[(f"CF.{name}", key, items[0]) for name in ("ADD", "ADDNX", "EXISTS", "COUNT")],
+        *[("CF.DEL", key, items[0])] * 8,
+        *[(f"CF.{name}", key) for name in ("INFO", "DEBUG", "COMPACT")],
+        ("CF.MEXISTS", key, *items),
+        ("CF.SCANDUMP", key, draw.choice([0, 1, 1, "x"])),
+        ("CF.LOADCHUNK", key, draw.choice([0, 1, 2, 5, -1]), "ab"),
+    ]
+
+
+def count_min_calls(draw, key, items):
+    pairs = [word for item in items for word in (item, draw.randrange(50))]
+    weights = draw.choices([1, 1, 2, 0, -1, 1 << 40, "x"], k=2)
+    return [
+        ("CMS.INITBYDIM", key, draw.choice([20, 20, 20, 7, 0]), draw.choice([3, 3, 3, "x"])),
+        ("CMS.INITBYPROB", key, draw.choice(["0.1", "1"]), draw.choice(["0.125", "0.2", "0"])),
+        *[("CMS.INCRBY", key, *pairs)] * 2,
+        ("CMS.INCRBY", key, "a", 1, "b", draw.choice([-1, "x", 1 << 31])),
+        ("CMS.QUERY", key, *items),
+        ("CMS.INFO", key),
+        ("CMS.MERGE", key, 2, *draw.choices("abs", k=2)),
+        ("CMS.MERGE", key, 2, "a", "b", "WEIGHTS", *weights),
+    ]
+
+
+def top_k_calls(draw, key, items):
+    shape = draw.choice([1, 4, 9, 0]), draw.choice([5, 40]), draw.choice([1, 3, "x"])
+    return [
+        *[("TOPK.RESERVE", key, *shape, draw.choice([1, "1e-30", 2]))] * 2,
+        *[(f"TOPK.{name}", key, *items) for name in ("ADD", "ADD", "QUERY", "COUNT")],
+        ("TOPK.INCRBY", key, *(word for item in items for word in (item, draw.randrange(5)))),
+        ("TOPK.LIST", key, *draw.choice([[], ["WITHCOUNT"], ["withcount"], ["x"]])),
+        ("TOPK.INFO", key),
+    ]
+
+
+def calls(family, draw, count):
+    for _ in range(count):
+        key = draw.choice("aaaabbbbs")
+        items = ["é" * (n % 7) + str(n) for n in draw.choices(range(30), k=draw.randint(1, 9))]
+        yield ("DEL", "a") if draw.random() < 0.02 else draw.choice(family(draw, key, items))
+
+
+def transcript(call, seed):
+    """A line for each call, with long replies abbreviated."""
+    for family in (cuckoo_calls, count_min_calls, top_k_calls):
+        call("FLUSHALL")
+        call("SET", "s", "text")
+        for words in calls(family, Random(seed), 300):
+            reply = call(*words)
+            shown = repr(reply.replace(b"\r\n", b" ").strip())[2:-1]
+            yield f"{words[0]} {shown if len(shown) < 40 else zlib.crc32(reply)}"
+
+
+def transcripts(port):
+    for resp in (2, 3):
+        with RespClient(port) as client:
+            client.call("HELLO", resp)
+            yield from transcript(client.call, resp)
+
+
+if __name__ == "__main__":
+    RECORDING.write_text("".join(f"{line}\n" for line in transcripts(int(sys.argv[1]))))
