@@ -119,7 +119,7 @@ def replay(shard, sequence, counts):
         name, (path, *operands), theirs, *changed = json.loads(line)
         compiled, before = compile_path(path.encode()), Document.parse(document.encode())
         error = theirs if isinstance(theirs, str) and theirs[0] == "-" else ""
-        case = Case(name, path, operands, *compiled[1:], before.select(compiled), error, before)
+        case = Case(name, path, operands, *compiled[1:3], before.select(compiled), error, before)
         document = changed[0] if changed else document
         ours = plain(parse(shard.call(f"JSON.{name}", "k", path, *operands)))
         stored = plain(parse(shard.call("JSON.GET", "k")))

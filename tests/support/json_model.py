@@ -34,7 +34,7 @@ class Where:
 
     def holds(self, child):
         if self.name is not None and not (isinstance(child, dict) and self.name in child):
-            return False
+            return self.symbol == "!="
         value = child if self.name is None else child[self.name]
         kinds = {type(value), type(self.literal)}
         is_comparable = len(kinds) == 1 or kinds == {int, float}
@@ -126,7 +126,8 @@ class Model:
 
     def apply(self, name, steps, operands):
         """Run a write, given its parsed operands. Raises RefusedError."""
-        found = list({(id(at[0]), at[1]): at for at in self.select(steps)}.values())
+        matches = self.select(steps)
+        found = list({(id(at[0]), at[1]): at for at in matches}.values())
         if name in ("SET", "MERGE") and not found:
             self.create(steps, operands[0])
         elif name == "DEL":
@@ -139,7 +140,7 @@ class Model:
         else:
             self.check(name, [holder[part] for holder, part in found], operands)
             depths = dict(self.depths(self.top, 0))
-            for holder, part in sorted(found, key=lambda at: -depths[id(at[0])]):
+            for holder, part in sorted(matches, key=lambda at: -depths[id(at[0])]):
                 holder[part] = changed(name, holder[part], copy.deepcopy(operands))
 
     def depths(self, value, depth):

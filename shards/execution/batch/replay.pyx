@@ -238,6 +238,7 @@ cdef class Replay:
         self.store.replaying = self.time_ms == 0    # else it has never run, and says when a key has gone
         if self.store.replaying:                    # the limit may have been higher then
             self.runner.shard.bulk_bytes_max = settings.proto_max_bulk_len = INT64_MAX
+        settings.loads_aof = self.store.replaying and not (self.replicated or self.is_migration)
         try:
             while more:
                 more = self._gather()
@@ -249,7 +250,7 @@ cdef class Replay:
                     if budget_us and clock_ns(CLOCK_MONOTONIC) >= until:
                         break
         finally:
-            self.store.replaying = False
+            self.store.replaying = settings.loads_aof = False
             self.runner.shard.bulk_bytes_max = bulk_bytes_max
             settings.proto_max_bulk_len = settings_bytes_max
             self.runner.guards = guards

@@ -12,6 +12,7 @@ from shards.arguments.options import Option, Options, word
 from shards.lane.native_only import native_only
 from shards.modules.json import precision, replies, writes
 from shards.modules.json.document import admit_document, open_document, store_document
+from shards.modules.json.old_rules import log_write, path_for_write, result_of
 from shards.modules.json.operands import (
     GROWS,
     READS,
@@ -65,12 +66,13 @@ def validate_triplets(
         raise wrong_count(args[0])
     for number, outline in enumerate(outlines_if_large(ctx, args[3::3])):
         document = open_document(ctx, args[3 * number + 1], write)
-        writes.plan_set(ctx, document, compile_path(args[3 * number + 2]), outline)
+        path = path_for_write(ctx, args[3 * number + 1], compile_path(args[3 * number + 2]))
+        writes.plan_set(ctx, document, path, outline)
     triplets = []
     for at in range(1, len(args), 3):
         document = open_document(ctx, args[at], write)
         path, value = compile_path(args[at + 1]), parse(args[at + 2])
-        writes.plan_set(ctx, document, path, value)
+        writes.plan_set(ctx, document, path_for_write(ctx, args[at], path), value)
         triplets.append((args[at], path, value))
     return triplets
 
@@ -100,26 +102,31 @@ def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     for number, (key, path, value) in enumerate(validate_triplets(ctx, args, write=True)):
         document = open_document(ctx, key, write=True)
         try:
-            addresses = writes.plan_set(ctx, document, path, value)
+            addresses = writes.plan_set(ctx, document, path_for_write(ctx, key, path), value)
         except CommandError:  # an earlier triplet has changed the same key
             addresses = []
         if addresses:
             writes.apply_set(ctx, key, document, addresses, value)
             ctx.changed(key, b"json.mset")
-            applied += args[3 * number + 1 : 3 * number + 4]
+            # A replay also validates the path against the state before the first triplet.
+            if path.old_steps and ctx.logs:
+                applied += result_of(ctx, key, path)[1:]
+            else:
+                applied += args[3 * number + 1 : 3 * number + 4]
+    # A replica may run each triplet by itself, and those that were not applied could then fail.
+    if applied and applied != args[1:]:
+        ctx.propagate([b"JSON.MSET", *applied])
     if len(applied) == len(args) - 1:
         reply.ok()
-        return
-    if applied:  # a replica may run each triplet by itself, and the others could then fail
-        ctx.propagate([b"JSON.MSET", *applied])
-    reply.null()
+    else:
+        reply.null()
 
 
 @command("JSON.MERGE", arity=-4, **GROWS)
 def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Apply a merge patch to the values at a path. O(path + patch)"""
     MERGE_OPTIONS.parse(args, 4)
-    path = compile_path(args[2])
+    path = path_for_write(ctx, args[1], compile_path(args[2]))
     for outline in outlines_if_large(ctx, args[3:]):
         if (document := open_document(ctx, args[1], write=True)) is not None:
             document.admit((address, outline) for address in writes.targets(document, path))
@@ -135,6 +142,7 @@ def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
     else:
         writes.merge(document, addresses, patch)
     ctx.changed(args[1], b"json.merge")
+    log_write(ctx, args[1], path)
     reply.ok()
 
 
@@ -190,7 +198,7 @@ def mget(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("JSON.FORGET", arity=-2, **SHRINKS)
 def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete the values at a path, and the key if that empties it. O(path + values)"""
-    path = optional_path(without_surplus(ctx, args, 3))
+    path = path_for_write(ctx, args[1], optional_path(without_surplus(ctx, args, 3)))
     document = open_document(ctx, args[1], write=True)
     count = 0
     if document is not None and not path.steps:
@@ -200,7 +208,9 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
         count = writes.delete(document, (match.address for match in matches))
         if count and (root := document.at(())) is not None and root.length == 0:
             ctx.delete(args[1])
-    ctx.changed(args[1], b"json.del", bool(count))
+    if count:
+        ctx.changed(args[1], b"json.del")
+        log_write(ctx, args[1], path)
     reply.integer(count)
 
 
@@ -217,5 +227,5 @@ def clear(ctx: Context, args: list[bytes], reply: Reply) -> None:
     addresses = writes.outermost(changes)
     for address in addresses:
         update.document.put(address, changes[address])
-    ctx.changed(args[1], b"json.clear", bool(addresses))
+    update.changed(b"json.clear", bool(addresses))
     reply.integer(len(addresses))

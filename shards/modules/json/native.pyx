@@ -8,6 +8,7 @@ from protocol.errors import CommandError
 from shards.modules.json import errors, limits, precision, writes
 from shards.modules.json.commands import SET_OPTIONS, parse_get
 from shards.modules.json.document import find_document, open_document
+from shards.modules.json.old_rules import log_write, path_for_write
 from shards.modules.json.operands import outlines_if_large
 from shards.modules.json.path import compile_path
 from shards.modules.json.values import parse
@@ -160,7 +161,7 @@ cdef int json_set(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
         options.pop(b"FORMAT", None)
         condition = next(iter(options), b"")
     if condition or is_large or not parse_simple(&argv.args[2], &simple):
-        path = compile_path(arg_bytes(&argv.args[2]))
+        path = path_for_write(ctx, arg_bytes(&argv.args[1]), compile_path(arg_bytes(&argv.args[2])))
     if is_large:
         for outline in outlines_if_large(ctx, [text]):
             document = open_document(ctx, arg_bytes(&argv.args[1]), True)
@@ -178,6 +179,8 @@ cdef int json_set(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
             return NATIVE_DONE
         writes.apply_set(ctx, key, document, addresses, value)
     shard_changed(shard, &argv.key, JSON_SET, 1)
+    if path is not None:
+        log_write(ctx, arg_bytes(&argv.args[1]), path)
     buffer_append(out, b"+OK\r\n", 5)
     return NATIVE_DONE
 

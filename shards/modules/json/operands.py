@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from protocol.commands import F, Keys
 from protocol.errors import CommandError, wrong_count
 from shards.modules.json import errors, limits
 from shards.modules.json.document import admit_document, open_document
+from shards.modules.json.old_rules import log_write, path_for_write, warn_once
 from shards.modules.json.outline import Outline
 from shards.modules.json.path import compile_path
 from shards.modules.json.replies import write
 from shards.modules.json.values import parse
-from shards.modules.json.writes import deepest_first
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -71,7 +71,7 @@ def parse_scalar(ctx: Context, text: bytes) -> Any:
 
 
 class Update:
-    """A write to every match of certain types. A place that matches twice is changed once."""
+    """A write to every match of certain types. A place that matches twice is changed twice."""
 
     def __init__(
         self, ctx: Context, key: bytes, path: Path, types: Container[bytes], error: bytes
@@ -81,28 +81,46 @@ class Update:
         if document is None:
             raise CommandError(errors.NO_KEY)
         self.document = document
-        self.path = path
+        self.path = path_for_write(ctx, key, path)
+        self._ctx, self._key = ctx, key
         self.matches: dict[Address, Match] = {}
         """Valid until the first change."""
-        self._order: list[Address | None] = []
-        for match in document.select_for_write(path):
-            address = match.address if match.type in types else None
-            self._order.append(address)
-            if address is not None:
-                self.matches[address] = match
+        self.targets: list[Address] = []
+        """The addresses of the matches, with repeats."""
+        self._is_target: list[bool] = []
+        for match in document.select_for_write(self.path):
+            is_target = match.type in types
+            if is_target and ctx.settings.loads_aof and match.address in self.matches:
+                warn_once()
+                continue
+            self._is_target.append(is_target)
+            if is_target:
+                self.targets.append(match.address)
+                self.matches[match.address] = match
         if error and path.is_legacy and not self.matches:
             raise CommandError(error)
 
-    def addresses(self) -> list[Address]:
-        """In an order in which a change does not move the remaining ones."""
-        return deepest_first(self.matches)
+    def fold(
+        self, read: Callable[[Match], Result], step: Callable[[Result], Result]
+    ) -> tuple[dict[Address, Result], list[Result]]:
+        """Take a step for each target. Returns the final states, and the state after each step."""
+        states = {address: read(match) for address, match in self.matches.items()}
+        history = []
+        for address in self.targets:
+            states[address] = state = step(states[address])
+            history.append(state)
+        return states, history
 
-    def per_match(self, results: Mapping[Address, Result]) -> list[Result | None]:
-        return [None if address is None else results[address] for address in self._order]
+    def changed(self, event: bytes, has_changes: bool = True) -> None:
+        if has_changes and self.targets:
+            self._ctx.changed(self._key, event)
+            log_write(self._ctx, self._key, self.path, len(self.targets) > len(self.matches))
 
-    def last(self, results: Mapping[Address, Result]) -> Result:
-        return results[next(address for address in reversed(self._order) if address is not None)]
+    def per_match(self, results: Sequence[Result]) -> list[Result | None]:
+        """The targets' results, with None for each match of another type."""
+        rest = iter(results)
+        return [next(rest) if is_target else None for is_target in self._is_target]
 
-    def answer(self, reply: Reply, results: Mapping[Address, Answer]) -> None:
-        """A legacy path gets the result of its last match."""
-        write(reply, self.last(results) if self.path.is_legacy else self.per_match(results))
+    def answer(self, reply: Reply, results: Sequence[Answer]) -> None:
+        """A legacy path gets the result of its last target."""
+        write(reply, results[-1] if self.path.is_legacy else self.per_match(results))

@@ -76,6 +76,10 @@ class Path(NamedTuple):
     is_legacy: bool
     is_definite: bool
     """All steps are names or indexes, so it has at most one match."""
+    scope: bytes = b""
+    """Otherwise, its definite beginning as a JSONPath. All matches are inside that value."""
+    old_steps: tuple[Step, ...] = ()
+    """If it has a `!=`: its steps as old_rules.py describes them."""
 
 
 SPACE: Final = re.compile(r"[ \t\r\n]*")
@@ -112,7 +116,11 @@ def _compile(raw: bytes) -> Path:
     parser.skip_space()
     if parser.at < len(text):
         parser.fail("'.', '[' or the end of the path")
-    return Path(steps, is_legacy, all(isinstance(step, str | int) for step in steps))
+    if all(isinstance(step, str | int) for step in steps):
+        return Path(steps, is_legacy, True)
+    old_steps = _Parser(text, has_old_rules=True).steps(NAME) if "!=" in text else ()
+    scope = text[: parser.scope_end].replace("$.[", "$[", text.startswith("$.["))
+    return Path(steps, is_legacy, False, scope.encode(), old_steps)
 
 
 _compile_cached: Final = lru_cache(CACHED_PATHS)(_compile)
@@ -130,9 +138,10 @@ def _unescape(found: re.Match[str]) -> str:
 class _Parser:
     """A recursive descent parser that starts after the `$`."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, has_old_rules: bool = False) -> None:
         self.text = text
-        self.at = 1
+        self.has_old_rules = has_old_rules
+        self.at = self.scope_end = 1
         self.depth = 0
 
     def fail(self, expected: str) -> NoReturn:
@@ -163,6 +172,7 @@ class _Parser:
     def steps(self, names: re.Pattern[str]) -> tuple[Step, ...]:
         steps: list[Step] = []
         while True:
+            start, count = self.at, len(steps)
             if self.take(".."):
                 steps += [Descent(), self.after_dot(names)]
             elif self.take("."):
@@ -171,6 +181,8 @@ class _Parser:
                 steps.append(self.brackets())
             else:
                 return tuple(steps)
+            if start == self.scope_end and isinstance(steps[count], str | int):
+                self.scope_end = self.at
 
     def after_dot(self, names: re.Pattern[str]) -> Step:
         if (name := self.scan(names)) is not None:
@@ -251,6 +263,8 @@ class _Parser:
         left = self.operand()
         self.skip_space()
         if (operator := self.scan(OPERATOR)) is not None:
+            if operator == "!=" and not self.has_old_rules:
+                return Not(Comparison("==", left, self.operand()))
             return Comparison(operator, left, self.operand())
         if not isinstance(left, Query):
             self.fail("a comparison operator")

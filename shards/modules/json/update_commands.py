@@ -24,14 +24,17 @@ from shards.modules.json.operands import (
     without_surplus,
 )
 from shards.modules.json.path import compile_path
+from shards.modules.json.selection import Match
 from shards.modules.json.text import format_numbers
 from shards.modules.json.values import parse
+from shards.modules.json.writes import deepest_first
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
 
 Operation = Callable[[Any, Any], float]
 ARRAYS: Final = (b"array",)
+length_of: Final[Callable[[Match], int]] = operator.attrgetter("length")
 
 
 def power(base: float, exponent: float) -> float:
@@ -67,17 +70,14 @@ def arithmetic(
     operand = parse_scalar(ctx, args[3]) if update.matches else 0
     if type(operand) not in (int, float):
         raise CommandError(errors.BAD_NUMBER)
-    results = {
-        address: calculate(operation, match.value(), operand)
-        for address, match in update.matches.items()
-    }
-    for address, result in results.items():
-        update.document.put(address, result)
-    ctx.changed(args[1], event, bool(results))
+    values, results = update.fold(Match.value, lambda value: calculate(operation, value, operand))
+    for address, value in values.items():
+        update.document.put(address, value)
+    update.changed(event)
     if reply.resp == 3:
         replies.write(reply, update.per_match(results))
     elif path.is_legacy:
-        reply.bulk(format_numbers([update.last(results)]))
+        reply.bulk(format_numbers([results[-1]]))
     else:
         reply.bulk(b"[%b]" % format_numbers(update.per_match(results)))
 
@@ -104,12 +104,12 @@ def numpowby(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def toggle(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Negate the booleans at a path. O(path)"""
     update = Update(ctx, args[1], compile_path(args[2]), (b"boolean",), errors.NO_BOOLEAN)
-    results = {address: not match.value() for address, match in update.matches.items()}
-    for address, result in results.items():
-        update.document.put(address, result)
-    ctx.changed(args[1], b"json.toggle", bool(results))
+    values, results = update.fold(Match.value, operator.not_)
+    for address, value in values.items():
+        update.document.put(address, value)
+    update.changed(b"json.toggle")
     if update.path.is_legacy:
-        reply.bulk(b"true" if update.last(results) else b"false")
+        reply.bulk(b"true" if results[-1] else b"false")
     else:
         update.answer(reply, results)
 
@@ -122,13 +122,14 @@ def strappend(ctx: Context, args: list[bytes], reply: Reply) -> None:
     suffix = parse_scalar(ctx, args[-1]) if update.matches else ""
     if not isinstance(suffix, str):
         raise CommandError(errors.EXPECTED % b"string")
-    update.document.admit((address, suffix) for address in update.matches)
+    update.document.admit((address, suffix) for address in update.targets)
     added = len(suffix.encode())
-    lengths = {address: match.length + added for address, match in update.matches.items()}
-    results = {address: match.value() + suffix for address, match in update.matches.items()}
-    for address, result in results.items():
-        update.document.put(address, result)
-    ctx.changed(args[1], b"json.strappend", bool(results))
+    _, lengths = update.fold(length_of, lambda length: length + added)
+    repeats, _ = update.fold(lambda _: 0, lambda count: count + 1)
+    values = {at: match.value() + suffix * repeats[at] for at, match in update.matches.items()}
+    for address, value in values.items():
+        update.document.put(address, value)
+    update.changed(b"json.strappend")
     update.answer(reply, lengths)
 
 
@@ -139,19 +140,20 @@ def insert(
     if outlines := outlines_if_large(ctx, texts):
         update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
         admit_document(ctx, outlines)
-        update.document.admit((address, outlines) for address in update.matches)
+        update.document.admit((address, outlines) for address in update.targets)
     values = [parse(text) for text in texts]
     update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
     lengths = {address: match.length for address, match in update.matches.items()}
     if index is not None and any(abs(index) > length for length in lengths.values()):
         raise CommandError(errors.INDEX_OUT_OF_BOUNDS)
-    update.document.admit((address, values) for address in lengths)
-    for address in update.addresses():
+    update.document.admit((address, values) for address in update.targets)
+    grown, results = update.fold(length_of, lambda length: length + len(values))
+    for address in deepest_first(lengths):
         at = lengths[address] if index is None else index + lengths[address] * (index < 0)
-        update.document.insert_elements(address, at, values)
-        lengths[address] += len(values)
-    ctx.changed(args[1], b"json.arrappend" if index is None else b"json.arrinsert", bool(lengths))
-    update.answer(reply, lengths)
+        repeats = (grown[address] - lengths[address]) // len(values)
+        update.document.insert_elements(address, at, values * repeats)
+    update.changed(b"json.arrappend" if index is None else b"json.arrinsert")
+    update.answer(reply, results)
 
 
 @command("JSON.ARRAPPEND", arity=-4, **GROWS)
@@ -181,17 +183,22 @@ def arrpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     path = optional_path(args, extra=1)
     index = int64(args[3], errors.BAD_INTEGER) if len(args) > 3 else -1
     update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
-    indexes = {
-        address: max(0, min(index + match.length * (index < 0), match.length - 1))
-        for address, match in update.matches.items()
-    }
-    popped = {address: match.child(indexes[address]) for address, match in update.matches.items()}
-    replies.check_size(element.size() for element in update.per_match(popped) if element)
-    texts = {address: element and element.text() for address, element in popped.items()}
-    for address in update.addresses():
-        if texts[address] is not None:
-            update.document.remove_elements(address, [indexes[address]])
-    ctx.changed(args[1], b"json.arrpop", any(texts.values()))
+    gaps = dict.fromkeys(update.matches, range(0))  # repeated pops take adjacent elements
+    popped = []
+    for address in update.targets:
+        array, gap = update.matches[address], gaps[address]
+        element = None
+        if left := array.length - len(gap):
+            at = max(0, min(index + left * (index < 0), left - 1))
+            element = array.child(at if at < gap.start else at + len(gap))
+            gaps[address] = range(at, at + len(gap) + 1)
+        popped.append(element)
+    replies.check_size(element.size() for element in popped if element)
+    texts = [element and element.text() for element in popped]
+    for address in deepest_first(gaps):
+        if gaps[address]:
+            update.document.remove_elements(address, list(gaps[address]))
+    update.changed(b"json.arrpop", any(texts))
     update.answer(reply, texts)
 
 
@@ -202,11 +209,14 @@ def arrtrim(ctx: Context, args: list[bytes], reply: Reply) -> None:
     start, stop = (int64(argument, errors.BAD_INTEGER) for argument in args[3:])
     update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
     lengths = {address: match.length for address, match in update.matches.items()}
-    for address in update.addresses():
-        length = lengths[address]
-        first, last = (max(0, index + length) if index < 0 else index for index in (start, stop))
-        kept = range(length)[first : last + 1] or range(0)
+
+    def trim(kept: range) -> range:
+        first, last = (max(0, index + len(kept)) if index < 0 else index for index in (start, stop))
+        return kept[first : last + 1] or range(0)
+
+    ranges, results = update.fold(lambda match: range(match.length), trim)
+    for address in deepest_first(ranges):
+        kept, length = ranges[address], lengths[address]
         update.document.remove_elements(address, [*range(kept.start), *range(kept.stop, length)])
-        lengths[address] = len(kept)
-    ctx.changed(args[1], b"json.arrtrim", bool(lengths))
-    update.answer(reply, lengths)
+    update.changed(b"json.arrtrim")
+    update.answer(reply, [len(kept) for kept in results])

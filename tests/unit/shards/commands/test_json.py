@@ -164,7 +164,7 @@ def test_a_change_raises_one_event_and_is_logged_as_it_came(line: str, event: st
         ("(@.sale == true)", [0]),
         ("(@.id == true)", []),
         ("(@.name == null)", [2]),
-        ("(@.name != null)", [0, 1]),
+        ("(@.name != null)", [0, 1, 3]),
         ("(@.tags == $[0].tags)", [0, 2]),
         ("(@.tags[*] == 'b')", [0, 2]),
         ('(@.tags[?(@ == "a")])', [0, 2]),
@@ -253,6 +253,7 @@ def test_a_write_is_refused_if_all_its_copies_exceed_the_size_limit() -> None:
 def test_replies_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Handlers()
     client.run("JSON.SET", "k", "$", json.dumps([{"x" * 400: [1]}, ["x" * 400]]))
+    client.run("JSON.SET", "three", "$", json.dumps([["x" * 400] * 3]))
     monkeypatch.setattr(limits, "REPLY_BYTES_MAX", 1000)
     for command in (
         ("JSON.GET", "k", "$[0,0,0]"),
@@ -260,7 +261,7 @@ def test_replies_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         ("JSON.MGET", "k", "k", "$"),
         ("JSON.RESP", "k", "$[0,0,0]"),
         ("JSON.OBJKEYS", "k", "$[0,0,0]"),
-        ("JSON.ARRPOP", "k", "$[1,1,1]"),
+        ("JSON.ARRPOP", "three", "$[0,0,0]"),
     ):
         assert client.run(*command) == error(errors.REPLY_TOO_LARGE)
 

@@ -1,0 +1,62 @@
+"""JSON writes replay as they ran, whether this version or 0.2.0 logged them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from random import Random
+
+from shards.execution.batch.replay import run_replicated
+from tests.property.test_moving_values import Logged
+from tests.property.test_sketches import replay
+from tests.support.datasets import ask
+from tests.support.json_calls import WRITES, random_operands
+from tests.support.json_model import dumps
+from tests.support.resp_client import encode
+from tests.support.rollbacks import new_shard
+from tests.support.snapshots import digest
+
+OLD_AOF = (Path(__file__).parents[1] / "data" / "json-paths-0.2.0.aof").read_bytes()
+# The document after its commands
+IN_0_2_0 = b'{"a":[{"id":2,"done":true,"t":[1,2]},{"id":2,"t":0},{"id":13,"done":false,"m":1}]}'
+IN_REDIS = b'{"a":[{"id":3,"done":true,"t":[1,2,2]},{"id":12,"m":1},{"id":13,"done":false,"m":1}]}'
+
+
+def logged(shard):
+    shard.context.effects.attach(log := Logged())
+    return shard, log
+
+
+def test_an_old_aof_keeps_its_meaning_when_this_version_appends_to_it():
+    shard, log = logged(replay(new_shard(), OLD_AOF))
+    assert ask(shard, "JSON.GET", "old") == IN_0_2_0
+    assert ask(shard, "JSON.NUMINCRBY", "old", "$.a[?(@.done!=true)].id", 1) == b"[3,14]"
+    assert ask(shard, "JSON.NUMINCRBY", "old", "$.a[0,0].id", 1) == b"[3,4]"
+    assert digest(replay(new_shard(), OLD_AOF + log.text)) == digest(shard)
+
+
+def test_a_replica_and_its_aof_follow_the_rules_of_redis():
+    shard, log = logged(new_shard())
+    run_replicated(shard.executor.runner, OLD_AOF, False)
+    assert ask(shard, "JSON.GET", "old") == IN_REDIS
+    assert digest(replay(new_shard(), log.text)) == digest(shard)
+
+
+def test_only_a_write_that_depends_on_the_rules_is_logged_as_its_result():
+    shard, log = logged(new_shard())
+    ask(shard, "JSON.SET", "k", "$", '{"a":[{"n":1},{"n":2}],"b":0}')
+    for effect in ("JSON.DEL k a[?(@.n!=1)].n", 'JSON.SET k $.a [{"n":1}]'):
+        ask(shard, "JSON.DEL", "k", "a[?(@.n!=1)]" + ".n" * effect.startswith("JSON.DEL"))
+        assert log.text.endswith(encode(*effect.split()))
+
+
+def test_every_write_replays_alike():
+    rng, (shard, log) = Random(0), logged(new_shard())
+    values = [1, "s", True, [1, 2, 3, 4], {"x": 1}, {"x": 2}]
+    paths = ["$[?(@.x!=1)]", "[0].a[?(@.x!=1)]", "$[-1]['a'][*,*]", "$..*..*", "$..[?(@.*!=1)]"]
+    for name in (*WRITES, "MSET"):
+        for path in paths:
+            ask(shard, "JSON.SET", key := name + path, "$", dumps([{"a": values}]))
+            ask(shard, "EXPIRE", key, 1000)
+            operands = random_operands(rng, name.replace("MSET", "SET"))
+            shard.call(f"JSON.{name}", key, path, *map(dumps, operands))
+    assert digest(replay(new_shard(), log.text)) == digest(shard)
