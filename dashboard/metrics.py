@@ -26,6 +26,7 @@ from prometheus_client.registry import Collector
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from dashboard.figures import Look, percentiles_of
 from dashboard.replication_metrics import replication_metrics
+from dashboard.search_metrics import search_metrics
 from shardctl.common.client import ProtocolError
 from shardctl.common.escaping import printable
 from shardctl.common.figures import SERVING, Process, parse_fields, parse_info, process_name
@@ -243,6 +244,7 @@ class Scrape(Collector):
             "Replicas that have disconnected, and have neither returned nor been replaced.",
             len(look.info.get("lost_replicas", "").split()),
         )
+        yield from search_metrics(look.info)
         yield from self._databases()
         yield from self._commands()
         yield self._command_durations()

@@ -374,6 +374,21 @@ def test_commands_and_limits_have_redis_exporter_s_names(
     assert found["redis_config_io_threads"] == 1
 
 
+def test_metrics_include_searches(browser: Browser, client: RespClient) -> None:
+    timed = 'shardis_shard_command_duration_seconds_count{shard="0"}'
+    client.call("FT.CREATE", "shoes", "PREFIX", 1, "shoe:", "SCHEMA", "size", "NUMERIC")
+    client.call("HSET", "shoe:1", "size", 40)
+    before = scraped(browser)[timed]
+    client.pipeline([("FT.SEARCH", "shoes", "*")] * 20)
+    found = scraped(browser)
+    client.call("FT.DROPINDEX", "shoes")
+    assert found[timed] >= before + 20
+    assert found['redis_commands_latencies_usec_count{cmd="ft.search"}'] >= 20
+    assert not [name for name in found if 'cmd="shardis.' in name]
+    assert found['shardis_search_index_documents{index="shoes"}'] == 1
+    assert found["redis_search_number_of_indexes"] == 1
+
+
 def test_every_query_of_the_grafana_dashboard_has_its_metrics(
     browser: Browser, client: RespClient
 ) -> None:

@@ -253,7 +253,9 @@ async def command_histograms(admin: Admin, needed: Freshness) -> dict[str, Histo
         of_workers.complete(supervisor.workers, ask(supervisor.workers)),
         of_shards.complete(supervisor.shards, ask(supervisor.shards)),
     )
-    return merged_histograms([*workers, *shards, admin.histogram_figures()])
+    merged = merged_histograms([*workers, *shards, admin.histogram_figures()])
+    # A shard's part of a fan-out is included in the time that the worker has recorded.
+    return {name: times for name, times in merged.items() if not name.startswith("shardis.")}
 
 
 def cumulative(histogram: Histogram) -> list[tuple[int, int]]:

@@ -387,6 +387,11 @@ cdef class Runner:
             return ran
         if unlikely(call.flags & RUN_INTERNAL):
             # A worker's own command is part of one that is counted where it was split, errors included.
+            # Its share of a search still counts in this shard's latency.
+            if (unlikely(self.table.specs[call.id].place == PLACE_FANOUT) and self.latency_tracking
+                    and self.table.specs[call.id].flags & FLAG_INTERNAL
+                    and self.table.specs[call.id].flags & FLAG_READONLY):
+                histogram_record(self.histograms, call.id, <uint64_t>((now - self.begun) * self.ns_per_tick))
             self.begun = now
             return ran
         if unlikely(out.used > start and out.data[start] == c"-"):
