@@ -87,6 +87,12 @@ YES_NO_LOCAL: Final = Choice(("no", "yes", "local"))
 PORT: Final = Integer(0, 65535)
 COUNT: Final = Integer(0, LONG_MAX)  # a size_t in redis-server, with the bounds of a long
 SIZE: Final = Integer(0, LONG_MAX, memory=True, unsigned=True)
+SCORERS: Final = Choice(
+    (
+        *("bm25std", "bm25std.norm", "bm25std.tanh", "bm25"),
+        *("tfidf", "tfidf.docnorm", "dismax", "docscore"),
+    )
+)
 OWN: Final = (
     # Only this server has these; configs/shardis.conf explains each.
     Directive("io-workers", Integer(0, PROCESSES_MAX), "0", clamp=(0, WORKERS_MAX)),
@@ -124,10 +130,26 @@ NEWER: Final = (
     Directive("bf-error-rate", Probability(cap=0.25), "0.01"),
     Directive("bf-expansion-factor", Integer(0, 32768), "2"),
     Directive("bf-initial-size", Integer(1, 1 << 30), "100"),
+    Directive("cf-bucket-size", Integer(1, 255), "2"),
+    Directive("cf-expansion-factor", Integer(0, 32768), "1"),
+    Directive("cf-initial-size", Integer(2, 1 << 30), "1024"),
+    Directive("cf-max-expansions", Integer(1, 65536), "32"),
+    Directive("cf-max-iterations", Integer(1, 65535), "20"),
     Directive("cluster-databases", Integer(1), "1"),
     Directive("hide-user-data-from-log", Bool(), "no"),
     Directive("max-new-connections-per-cycle", Integer(1, 1000), "10"),
     Directive("max-new-tls-connections-per-cycle", Integer(1, 1000), "1"),
+    Directive("search-bm25std-tanh-factor", Integer(1, 10000), "4"),
+    Directive("search-cursor-max-idle", Integer(1, LONG_MAX), "300000"),
+    Directive("search-default-dialect", Integer(1, 4), "1"),
+    Directive("search-default-scorer", SCORERS, "bm25std"),
+    Directive("search-index-cursor-limit", COUNT, "128"),
+    Directive("search-max-aggregate-results", COUNT, "1000000", clamp=(0, 1_000_000)),
+    Directive("search-max-prefix-expansions", Integer(1, LONG_MAX), "200"),
+    Directive("search-max-search-results", COUNT, "1000000", clamp=(0, 1_000_000)),
+    Directive("search-min-prefix", Integer(1, LONG_MAX), "2"),
+    Directive("search-on-timeout", Choice(("fail", "return", "return-strict")), "fail"),
+    Directive("search-timeout", COUNT, "5000"),
     Directive("stream-idmp-duration", Integer(1, 86400), "100"),
     Directive("stream-idmp-maxsize", Integer(1, 10000), "100"),
     Directive("tls-auth-clients-user", Choice(("CN", "URI", "off")), "off"),

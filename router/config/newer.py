@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from router.config.kinds import Integer
+from router.config.module_options import MODULE_DIRECTIVES_WITHOUT_EFFECT
 from router.config.pending import NOT_NEEDED, Pending, harmless, refuses
 
 ALIASES_74: Final = {
@@ -60,12 +61,10 @@ TUNING: Final = """
 CLIENT_ADDRESS: Final = (
     "a separate address for clients is not supported; use cluster-announce-hostname"
 )
-SEARCH_SETTINGS: Final = (
-    "search-* directives are not supported; set DIALECT and TIMEOUT in each query instead"
-)
 
 WITHOUT_EFFECT: Final[dict[str, Pending]] = {
     **dict.fromkeys(TUNING.split(), harmless(NOT_NEEDED)),
+    **MODULE_DIRECTIVES_WITHOUT_EFFECT,
     "cluster-announce-client-ipv4": refuses(CLIENT_ADDRESS, ""),
     "cluster-announce-client-ipv6": refuses(CLIENT_ADDRESS, ""),
     "cluster-announce-client-port": refuses(CLIENT_ADDRESS, "0"),

@@ -24,7 +24,8 @@ from router.config.directives import (
 )
 from router.config.key_groups import IN_CLUSTER_MODE, configured_groups
 from router.config.kinds import Directory, Rewritten, ValueRefused
-from router.config.newer import ALIASES_74, KINDS_74, SEARCH_SETTINGS, SUBSTITUTES, WITHOUT_EFFECT
+from router.config.module_options import directives_in
+from router.config.newer import ALIASES_74, KINDS_74, SUBSTITUTES, WITHOUT_EFFECT
 from router.config.pending import NOT_ACTED_ON
 from router.config.reader import read_lines
 from router.config.rewriter import rewrite_file
@@ -56,6 +57,7 @@ class Config:
     given: set[str] = field(default_factory=set)  # directives that were loaded, or set later
     files: list[str] = field(default_factory=list)  # every file read, includes too
     options: set[str] = field(default_factory=set)  # directives set on the command line
+    module_options: set[str] = field(default_factory=set)  # directives named by `loadmodule`
     changed: set[str] = field(default_factory=set)  # directives set at run time
     loaded: dict[str, Any] = field(default_factory=dict)  # values as last loaded or rewritten
     opens_log: bool = True  # loading checks `logfile` by creating it
@@ -138,8 +140,6 @@ class Config:
             "loadmodule": len(arguments) >= 1,
             "sentinel": True,
         }
-        if name.startswith("search-"):
-            raise ValueRefused(SEARCH_SETTINGS)
         if not fits.get(name, False):
             if "." in name and name not in LINES_ONLY:
                 raise ValueRefused(
@@ -152,9 +152,11 @@ class Config:
             if arguments:
                 raise ValueRefused("sentinel directive while not in sentinel mode")
             return
-        if name == "loadmodule" and _is_built_in(arguments[0]):
-            if arguments[1:]:
-                raise ValueRefused("this module is built in, and takes no arguments")
+        if name == "loadmodule" and (module := _built_in(arguments[0])):
+            for directive, value in directives_in(module, arguments[1:]):
+                self.module_options.add(directive)
+                if directive not in self.given:  # as in Redis, the directive wins
+                    self._load_words([directive, value])
             self.remarks.append(f"{arguments[0]} is not loaded; using the built-in module")
             return
         if name == "loadmodule" and os.path.basename(arguments[0]) in SKIPPED_MODULES:
@@ -320,7 +322,7 @@ class Config:
         """The value that needs no line in a file; None: every value needs one."""
         if Mark.OUR_DEFAULT in directive.marks and directive.name in self.given:
             return None
-        return directive.default_value()
+        return None if directive.name in self.module_options else directive.default_value()
 
 
 def set_failed(name: str, reason: str) -> SetError:
@@ -328,8 +330,8 @@ def set_failed(name: str, reason: str) -> SetError:
     return SetError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 
 
-def _is_built_in(path: str) -> bool:
-    return any(os.path.basename(path) in module.files for module in MODULES)
+def _built_in(path: str) -> str | None:
+    return next((one.name for one in MODULES if os.path.basename(path) in one.files), None)
 
 
 def _refusal(directive: Directive, value: Any) -> str:

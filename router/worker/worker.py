@@ -29,6 +29,7 @@ from protocol.commands import Command
 from protocol.errors import STUCK
 from protocol.replica_mode import enforced_maxmemory
 from protocol.scan_pages import reset_scan_stats, scan_stats
+from protocol.search_settings import SEARCH
 from protocol.slots import key_slot
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
@@ -359,6 +360,7 @@ class Worker(Host):
     def _apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
         self._refresh_guard()
+        SEARCH.update(changes)
         apply_diagnosis(changes)
         self.connections.apply(changes)
         self.coordinator.orders_events = orders_events(self.settings)

@@ -7,6 +7,7 @@ from typing import Any
 from actors.ipc.boot import Boot
 from actors.system.diagnosis import apply_diagnosis
 from protocol.replica_mode import enforced_maxmemory
+from protocol.search_settings import SEARCH
 from sessions.stats.slowlog import Monitor
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
@@ -48,6 +49,7 @@ class LiveConfig:
 
     def apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
+        SEARCH.update(changes)
         apply_diagnosis(changes)
         self.values.update(changes)
         self.appendonly.apply(changes)

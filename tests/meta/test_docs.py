@@ -111,7 +111,7 @@ def test_each_directive_and_command_has_its_page(tmp_path: Path) -> None:
     }
     shown = [command for command in full_table() if F.INTERNAL not in command.flags]
     assert {path.name for path in (pages / "commands").iterdir()} == set(map(site.page_of, shown))
-    listed = set(re.findall(r"`([a-z_-]+)`\]?", (pages / "directives.md").read_text()))
+    listed = set(re.findall(r"`([a-z0-9_-]+)`\]?", (pages / "directives.md").read_text()))
     assert {directive.name for directive in DIRECTIVES} | set(LINES_ONLY) <= listed
     page = (pages / "commands" / "lset.md").read_text()
     for part in ("LSET key index element", "**arity**: 4", "O(N)", "refuses an index beyond 32"):

@@ -11,10 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from protocol.search_settings import SEARCH
 from shards.modules.search.query import limits
 
-CURSORS_MAX = 128
-"""Of one index. Together they may take `limits.RESULT_BYTES_MAX`."""
 BLOCK_ROWS = 256
 ID_LIMIT = 2**53  # exact in JavaScript
 
@@ -92,8 +91,8 @@ class Cursors:
     def open(self, cursor: Cursor) -> int:
         """Add a cursor, and return its id. Raises CommandError. O(cursors)"""
         self.expire()
-        if len(self._open) >= CURSORS_MAX:
-            raise limits.exceeded("open cursors of an index", CURSORS_MAX)
+        if len(self._open) >= SEARCH.index_cursor_limit:
+            raise limits.exceeded("open cursors of an index", SEARCH.index_cursor_limit)
         if self.memory() + cursor.size > limits.RESULT_BYTES_MAX:
             raise limits.exceeded("bytes in the cursors of an index", limits.RESULT_BYTES_MAX)
         cursor_id = 1 + secrets.randbelow(ID_LIMIT - 1)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
 from protocol.errors import CommandError
+from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.reducers import parse_reducer
 from shards.modules.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
 from shards.modules.search.aggregate.table import ALL_FIELDS, Name
@@ -24,7 +25,6 @@ PROPERTIES_MAX = 64
 """Of one SORTBY or GROUPBY, and the reducers of one GROUPBY."""
 SORTED_ROWS_DEFAULT = 10
 CURSOR_COUNT_DEFAULT = 1000
-CURSOR_IDLE_MS_MAX = 300_000
 
 KEY, SCORE = b"__key", b"__score"
 NORMALIZING_SCORERS = ("BM25STD.NORM", "BM25STD.TANH")
@@ -37,7 +37,7 @@ class CursorOptions:
     """The arguments of WITHCURSOR."""
 
     count: int = CURSOR_COUNT_DEFAULT
-    idle_ms: int = CURSOR_IDLE_MS_MAX
+    idle_ms: int = field(default_factory=lambda: SEARCH.cursor_max_idle)
 
 
 class Layout(NamedTuple):
@@ -235,8 +235,8 @@ class Plan:
     @staticmethod
     def _cut(step: Arrange, count: int) -> None:
         step.end = step.start + count
-        if step.end > limits.RESULTS_MAX:
-            raise CommandError(b"ERR LIMIT exceeds maximum of %d" % limits.RESULTS_MAX)
+        if step.end > SEARCH.max_aggregate_results:
+            raise CommandError(b"ERR LIMIT exceeds maximum of %d" % SEARCH.max_aggregate_results)
 
     def _take_cursor(self, arguments: Arguments) -> None:
         self.cursor = CursorOptions()
@@ -244,8 +244,8 @@ class Plan:
             if arguments.take(b"COUNT"):
                 self.cursor.count = arguments.count() or CURSOR_COUNT_DEFAULT
             elif arguments.take(b"MAXIDLE"):
-                idle_ms = arguments.count() or CURSOR_IDLE_MS_MAX
-                self.cursor.idle_ms = min(idle_ms, CURSOR_IDLE_MS_MAX)
+                idle_ms = arguments.count() or SEARCH.cursor_max_idle
+                self.cursor.idle_ms = min(idle_ms, SEARCH.cursor_max_idle)
             else:
                 return
 

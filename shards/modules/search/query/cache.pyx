@@ -3,6 +3,7 @@
 Entries depend on no index, user or parameter value.
 """
 
+from protocol.search_settings import SEARCH
 from shards.modules.search.query.options import SearchOptions
 from shards.modules.search.query.parser import Parser
 
@@ -74,6 +75,7 @@ def search_options(list args not None):
         size += len(<bytes>word) + 1
     if size > TEXT_BYTES_MAX:
         return SearchOptions.parse(args)
+    words.append(SEARCH.version)
     key = tuple(words)
     options = option_lists.entries.get(key)
     if options is not None:

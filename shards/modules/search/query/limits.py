@@ -29,7 +29,6 @@ RESULTS_MAX = 1_000_000
 RETURNED_FIELDS_MAX = 4096
 RESULT_BYTES_MAX = 256 << 20
 """Of the content that one shard returns for one query."""
-DEFAULT_TIMEOUT_MS = 5000
 ITEMS_PER_CHECK = 1024
 T = TypeVar("T")
 

@@ -6,9 +6,10 @@ import math
 from dataclasses import dataclass, field
 
 from protocol.errors import CommandError
+from protocol.search_settings import SEARCH
 from shards.modules.search.query import limits, nodes, predicates
 from shards.modules.search.query.scanner import inclusive, shown, to_number
-from shards.modules.search.query.scoring import DEFAULT_SCORER, DEFAULT_TANH_FACTOR, SCORERS
+from shards.modules.search.query.scoring import SCORERS
 from shards.modules.search.schema.definition import LANGUAGES
 
 DIALECTS = range(1, 5)
@@ -78,13 +79,13 @@ class QueryOptions:
     params: dict[bytes, bytes] = field(default_factory=dict)
     params_at: list[int] = field(default_factory=list)
     """Where the pairs of each PARAMS start in the arguments."""
-    dialect: int = 1
+    dialect: int = field(default_factory=lambda: SEARCH.default_dialect)
     verbatim: bool = False
     no_stop_words: bool = False
     language: str | None = None
-    scorer: str = DEFAULT_SCORER
-    tanh_factor: int = DEFAULT_TANH_FACTOR
-    timeout_ms: int = limits.DEFAULT_TIMEOUT_MS
+    scorer: str = field(default_factory=lambda: SEARCH.default_scorer)
+    tanh_factor: int = field(default_factory=lambda: SEARCH.bm25std_tanh_factor)
+    timeout_ms: int = field(default_factory=lambda: SEARCH.timeout)
     slop: int = -1
     in_order: bool = False
     in_keys: list[bytes] | None = None
@@ -169,7 +170,7 @@ class SearchOptions(QueryOptions):
     sort_by: bytes | None = None
     descending: bool = False
     offset: int = 0
-    count: int = 10
+    count: int = field(default_factory=lambda: min(10, SEARCH.max_search_results))
     highlight: Highlight | None = None
     summarize: Summarize | None = None
 
@@ -227,8 +228,10 @@ class SearchOptions(QueryOptions):
                 self.descending = not cursor.take(b"ASC") and cursor.take(b"DESC")
             case b"LIMIT":
                 self.offset, self.count = cursor.count(), cursor.count()
-                if self.offset + self.count > limits.RESULTS_MAX:
-                    raise CommandError(b"ERR LIMIT exceeds maximum of %d" % limits.RESULTS_MAX)
+                if self.offset + self.count > SEARCH.max_search_results:
+                    raise CommandError(
+                        b"ERR LIMIT exceeds maximum of %d" % SEARCH.max_search_results
+                    )
             case b"HIGHLIGHT":
                 self.highlight = Highlight(cursor.values() if cursor.take(b"FIELDS") else [])
                 if cursor.take(b"TAGS"):

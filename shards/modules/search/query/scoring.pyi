@@ -1,7 +1,6 @@
 from collections.abc import Iterable, Sequence
 from typing import Any, TypeAlias
 
-DEFAULT_SCORER: str
 DEFAULT_TANH_FACTOR: int
 SCORERS: tuple[str, ...]
 B: float

@@ -5,7 +5,6 @@ from libc.math cimport floor, log, log2, tanh
 
 from protocol.buffer cimport buffer_append, buffer_free
 
-DEFAULT_SCORER = "BM25STD"
 DEFAULT_TANH_FACTOR = 4
 SCORERS = (
     "BM25STD", "BM25STD.NORM", "BM25STD.TANH", "BM25", "TFIDF", "TFIDF.DOCNORM", "DISMAX",

@@ -29,7 +29,6 @@ from router.config import (
 )
 from router.config.directives import BY_NAME, LINES_ONLY, OWN
 from router.config.kinds import memory_bytes, memory_text
-from router.config.newer import SEARCH_SETTINGS
 from router.config.pending import MODULES
 from router.config.rewriter import MARK, rewritten
 from router.config.words import quote_word, split_words
@@ -116,9 +115,10 @@ def test_a_file_and_arguments_are_read_in_order() -> None:
         ("nosuch 1", "Bad directive or wrong number of arguments"),
         ("port", "wrong number of arguments"),
         ("loadmodule x.so", MODULES),
-        ("loadmodule rejson.so ARG", "this module is built in, and takes no arguments"),
+        ("loadmodule rejson.so ARG", "unknown module argument 'ARG'"),
         ("my.setting 1", MODULES),
-        ("search-default-dialect 2", SEARCH_SETTINGS),
+        ("search-ext-load x.so", "search extensions are not supported"),
+        ("loadmodule redisearch.so TIMEOUT", "the module argument 'TIMEOUT' needs a value"),
         ("port 1 2", "wrong number of arguments"),
         ("port 70000", "argument must be between 0 and 65535 inclusive"),
         ('dir "a', "Unbalanced quotes in configuration line"),

@@ -1,0 +1,33 @@
+"""The search-* directives that queries follow, in every process that parses one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, Final
+
+
+@dataclass(slots=True)
+class SearchSettings:
+    """Fields are named after their directives."""
+
+    bm25std_tanh_factor: int = 4
+    cursor_max_idle: int = 300_000  # ms
+    default_dialect: int = 1
+    default_scorer: str = "BM25STD"
+    index_cursor_limit: int = 128
+    max_aggregate_results: int = 1_000_000
+    max_search_results: int = 1_000_000
+    timeout: int = 5000  # ms; 0: none
+    version: int = 0
+    """Grows with every change, for caches of parsed queries."""
+
+    def update(self, changes: Mapping[str, Any]) -> None:
+        for field in fields(self):
+            value = changes.get("search-" + field.name.replace("_", "-"))
+            if value is not None:
+                setattr(self, field.name, value.upper() if isinstance(value, str) else value)
+                self.version += 1
+
+
+SEARCH: Final = SearchSettings()

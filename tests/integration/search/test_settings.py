@@ -1,0 +1,56 @@
+"""FT.CONFIG and the search-* directives take effect in every process."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.datasets import ask
+from tests.support.servers import Configuration
+
+
+@pytest.fixture
+def client(server_pool):
+    with server_pool.get(Configuration(shards=2)).client() as client:
+        before = ask(client, "FT.CONFIG", "GET", "*")
+        ask(client, "FT.CREATE", "i", "SCHEMA", "t", "TEXT")
+        for key, text in ("a", "red"), ("b", "red red shoe"), ("c", "hat"):
+            ask(client, "HSET", key, "t", text)
+        yield client
+        ask(client, "FT.DROPINDEX", "i", "DD")
+        for pair in before:
+            ask(client, "FT.CONFIG", "SET", *pair)
+
+
+def test_both_names_share_one_value(client):
+    ask(client, "FT.CONFIG", "SET", "timeout", 100)
+    ask(client, "FT.CONFIG", "SET", "FORK_GC_RUN_INTERVAL", 5)
+    for pair in ("TIMEOUT", "x"), ("NO_SUCH", 1), ("EXTLOAD", "x.so"), ("DEFAULT_DIALECT", 5):
+        assert client.call("FT.CONFIG", "SET", *pair).startswith(b"-")
+    assert ask(client, "CONFIG", "GET", "search-timeout")[1] == b"100"
+    assert client.call("FT.CONFIG", "GET", "TIMEOUT") == b"*1\r\n*2\r\n+TIMEOUT\r\n$3\r\n100\r\n"
+    client.call("HELLO", 3)
+    assert client.call("FT.CONFIG", "GET", "TIMEOUT") == b"%1\r\n+TIMEOUT\r\n$3\r\n100\r\n"
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "text"), [("DIALECT", 2, "-shoe red"), ("SCORER", "DISMAX", "red")]
+)
+def test_a_default_acts_like_the_option(client, option, value, text):
+    query = "FT.SEARCH", "i", text, "WITHSCORES"
+    before = ask(client, *query)
+    ask(client, "FT.CONFIG", "SET", f"DEFAULT_{option}", value)
+    assert ask(client, *query) == ask(client, *query, option, value) != before
+
+
+@pytest.mark.parametrize("name", ["SEARCH", "AGGREGATE"])
+def test_the_result_limit(client, name):
+    ask(client, "FT.CONFIG", "SET", f"MAX{name}RESULTS", 2)
+    ask(client, f"FT.{name}", "i", "*", "LIMIT", 1, 1)
+    assert b"exceeds maximum of 2" in client.call(f"FT.{name}", "i", "*", "LIMIT", 1, 2)
+
+
+def test_the_cursor_limit(client):
+    ask(client, "CONFIG", "SET", "search-index-cursor-limit", 1)
+    query = "FT.AGGREGATE", "i", "*", "WITHCURSOR", "COUNT", 1
+    ask(client, *query)
+    assert b"limit of 1 open cursors" in client.call(*query)
