@@ -25,7 +25,7 @@ from router.table import full_table
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
 DEPLOY = ROOT / "deploy" / "README.md"
-ROW = re.compile(r"^\| `([a-z_-]+)` \| (.+) \|$", re.MULTILINE)
+ROW = re.compile(r"^\| `([a-z0-9_-]+)` \| (.+) \|$", re.MULTILINE)
 UPWARDS = re.compile(r"\[([^\]]+)\]\((\.\./[^)]*)\)")
 HEADING = re.compile(r"^#+ (.+)$")
 SETTING = re.compile(r"^(?:# )?([a-z][a-z_-]+) (?!.*[.:;]$).*$")
@@ -45,6 +45,7 @@ CHAPTERS = {
         "json",
         "search",
         "bloom",
+        "sketches",
     ),
     "Administration": (
         *("configuration", "sizing", "memory", "persistence"),
