@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from protocol.numbers import parse_int64
@@ -42,15 +42,25 @@ class Reduction:
     weights: Args = field(default_factory=list)
     options: Args = field(default_factory=list)
     """For both the partial and the final command."""
+    second: Args = field(default_factory=list)
+    """If one value is not enough: like `store`, for a further partial result. `remainder` then
+    replaces that result, which it gets as its first source."""
+    remainder: Args = field(default_factory=list)
     needs_integers: bool = False
     """It adds scores, whose rounding would otherwise depend on the order."""
     limit: int = 0
     """It counts common members, up to this number."""
 
-    def partial(self, destination: bytes, indexes: Sequence[int]) -> Args:
-        """The command that combines these sources."""
+    def partials(self, scratch: bytes, indexes: Sequence[int]) -> list[list[Args]]:
+        """For each partial result of these sources, the commands that leave it in `scratch`."""
         count = [b"%d" % len(indexes)] if ZSET in self.kinds else []
-        return [*self.store, destination, *count, *self._operands(indexes, ())]
+        operands = [*count, *self._operands(indexes, ())]
+        results = [[[*self.store, scratch, *operands]]]
+        if self.second:
+            results.append(
+                [[*self.second, scratch, *operands], [*self.remainder, scratch, scratch, *operands]]
+            )
+        return results
 
     def final(self, indexes: Sequence[int], partials: Container[int]) -> Args:
         """The call with only these sources, some of which now hold partial results."""
@@ -72,11 +82,13 @@ def sketches(args: Args, first: int, store: bytes) -> Reduction:
 def bitmaps(args: Args, first: int) -> Reduction | None:
     operator = args[1].upper()
     keeps_first = operator in (b"DIFF", b"DIFF1", b"ANDOR") and len(args) > first + 1
-    if not keeps_first and operator not in (b"AND", b"OR", b"XOR"):
-        return None
     kinds = frozenset({MISSING, STRING, SKETCH})
-    store = [b"BITOP", b"OR" if keeps_first else operator]
-    return Reduction(kinds, store, args[:first], args[first:], keeps_first=keeps_first)
+    union = Reduction(kinds, [b"BITOP", b"OR"], args[:first], args[first:], keeps_first=keeps_first)
+    if operator == b"ONE":  # the bits that are set at least once, and those set at least twice
+        return replace(union, second=[b"BITOP", b"ONE"], remainder=[b"BITOP", b"DIFF1"])
+    if operator in (b"AND", b"XOR"):
+        return replace(union, store=[b"BITOP", operator])
+    return union if keeps_first or operator == b"OR" else None
 
 
 def sets(args: Args, first: int, store: bytes, *, keeps_first: bool = False) -> Reduction:

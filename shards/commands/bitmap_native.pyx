@@ -27,7 +27,8 @@ from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, TYPE_STRING, Entry, Key, entry_string, entry_type, store_clear,
     store_open_string, store_read, store_set_string, store_write,
 )
-from shards.keyspace.store cimport FORM_RAW
+from shards.keyspace.store cimport FORM_RAW, store_find, store_is_expired, store_set_blob
+from shards.memory.blob cimport Blob, blob_new
 
 cdef extern from *:
     bint add_overflows "__builtin_add_overflow"(int64_t, int64_t, int64_t *) noexcept nogil
@@ -254,6 +255,8 @@ cdef void add_source(int kind, Buffer *result, Buffer *mask, const char *data,
                      size_t n) noexcept nogil:
     """Add a source after the first. `mask` is their OR; for ONE, the bits that were seen twice."""
     cdef size_t i
+    cdef char *seen
+    cdef char *repeated
     if kind == BITOP_AND:
         combine(OPERATION_AND, result, data, n)
     elif kind == BITOP_OR:
@@ -262,8 +265,9 @@ cdef void add_source(int kind, Buffer *result, Buffer *mask, const char *data,
         combine(OPERATION_XOR, result, data, n)
     elif kind == BITOP_ONE:
         pad(mask, n)
+        seen, repeated = result.data, mask.data     # as locals, so that the loop is vectorized
         for i in range(min(n, result.used)):
-            mask.data[i] |= result.data[i] & data[i]
+            repeated[i] |= seen[i] & data[i]
         combine(OPERATION_OR, result, data, n)
     else:
         combine(OPERATION_OR, mask, data, n)
@@ -280,7 +284,26 @@ cdef void finish(int kind, Buffer *result, Buffer *mask) noexcept nogil:
         combine(OPERATION_AND, result, mask.data, mask.used)
 
 
+cdef Blob *new_result(Shard *shard, const Argv *argv) noexcept:
+    """A blob as long as the longest source of a BITOP; NULL if one of them is not a string."""
+    cdef Key key
+    cdef Entry *entry
+    cdef char scratch[24]
+    cdef size_t n, longest = 0
+    cdef uint32_t i
+    for i in range(3, argv.argc):
+        key_at(shard, &argv.args[i], &key)
+        entry = store_find(shard.store, &key)
+        if entry != NULL and not store_is_expired(shard.store, entry):
+            if entry_type(entry) != TYPE_STRING:
+                return NULL
+            entry_string(entry, scratch, &n)
+            longest = max(longest, n)
+    return blob_new(longest, longest, False)
+
+
 cdef int bitop(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef Blob *blob = NULL      # owns the bytes of a large result, which then never grows
     cdef int kind = 0
     cdef Buffer result = Buffer(NULL, 0, 0), mask = Buffer(NULL, 0, 0)
     cdef Key key
@@ -310,12 +333,19 @@ cdef int bitop(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
                 return reply_wrong_type(out)
             data = entry_string(entry, scratch, &n)
         if i == 3:
+            blob = new_result(shard, argv) if n > shard.store.inline_bytes_max else NULL
+            if blob != NULL:
+                result = Buffer(<char *>blob.data, 0, blob.length)
             buffer_append(&result, data, n)
         else:
             add_source(kind, &result, &mask, data, n)
     finish(kind, &result, &mask)
     buffer_free(&mask)
-    if result.used:
+    if blob != NULL:
+        result.data = NULL
+        store_set_blob(shard.store, &argv.key, blob, EXPIRE_NONE)
+        shard_changed(shard, &argv.key, EVENT_SET, 1)
+    elif result.used:
         store_set_string(shard.store, &argv.key, result.data, result.used, EXPIRE_NONE, FORM_RAW)
         shard_changed(shard, &argv.key, EVENT_SET, 1)
     elif store_clear(shard.store, &argv.key):

@@ -41,7 +41,7 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Inside INTO, run commands that store into its key, and reply as LEND does for each result.
 
     Arguments: that key, then for each command the source that its result replaces, its number of
-    arguments, and these.
+    arguments, and these. Consecutive commands for one source are steps towards one result.
     """
     scratch, at = args[1], 2
     results: list[bytes | int] = []
@@ -51,6 +51,9 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
         ctx.runner.run_arguments(args[at + 2 : end], outcome)
         if (raw := outcome.take()).startswith(b"-"):
             raise AssertionError(f"a partial result failed: {raw!r}")
+        at = end
+        if args[at : at + 1] == [source]:
+            continue
         set_usage(ctx, scratch, usage(ctx, source))
         if isinstance(parcel := lend(ctx, scratch), bytes):
             results.append(parcel)
@@ -58,7 +61,6 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
             ctx.transaction.lent[source] = parcel
             results.append(ctx.keyspace.memory_usage(ctx.database, scratch) or 0)
         ctx.delete(scratch)
-        at = end
     reply.array(len(results))
     for result in results:
         if isinstance(result, bytes):

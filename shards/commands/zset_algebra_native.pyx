@@ -382,12 +382,14 @@ cdef void subtract(const Store *store, const Query *query, Result *result) noexc
                 break
         else:
             find(store, result, &item, True)
+    cdef size_t left = result.count
     for i in range(1, larger):
         memset(&reader, 0, sizeof(reader))
-        while next_item(&query.sources[i], &reader, &item):
+        while left and next_item(&query.sources[i], &reader, &item):
             member = find(store, result, &item, False)
-            if member != NULL:
+            if member != NULL and not isnan(member.score):
                 member.score = NAN
+                left -= 1
 
 
 cdef void evaluate(Shard *shard, const Argv *argv, Query *query, Operation operation, Event event,

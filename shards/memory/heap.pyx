@@ -9,6 +9,13 @@ from shards.memory.allocation cimport (
     mallopt,
 )
 
+cdef extern from "<malloc.h>":
+    const int M_MMAP_THRESHOLD
+
+cdef enum:
+    # Above the chunks that shards exchange, which would otherwise page-fault each time.
+    MAPPED_BYTES_MIN = 256 << 10
+
 cdef extern from *:
     """
     #include <dlfcn.h>
@@ -55,6 +62,7 @@ def tune_allocator() -> None:
     mallopt(M_MXFAST, 0)
     mallopt(M_TRIM_THRESHOLD, -1)
     mallopt(M_ARENA_MAX, 1)
+    mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES_MIN)
 
 
 def trim_memory() -> None:

@@ -171,7 +171,8 @@ cdef bint decode_hash_pack(Store *store, uint32_t database, bint ziplist, Reader
     pack = read_pack(hash.pool, reader, ziplist, &count)
     if pack == NULL:
         return False
-    if is_missing(reader, count) or count & 1 or has_repeats(store, pack, True):
+    if is_missing(reader, count) or count & 1 or (
+            not reader.exact and has_repeats(store, pack, True)):
         listpack_free(hash.pool, pack)
         return False
     hash.encoding = ENCODING_LISTPACK

@@ -150,7 +150,7 @@ cdef bint decode_set_listpack(Store *store, uint32_t database, Reader *reader,
     cdef uint8_t *p
     if pack == NULL:
         return False
-    if is_missing(reader, count) or has_repeats(store, pack, False):
+    if is_missing(reader, count) or (not reader.exact and has_repeats(store, pack, False)):
         listpack_free(pool, pack)
         return False
     decoded.encoding = ENCODING_LISTPACK

@@ -196,11 +196,13 @@ cdef bint decode_zset_pack(Store *store, uint32_t database, bint ziplist, Reader
     cdef double score = 0, last = -INFINITY, result
     cdef bint sorted_already = True, sound = True
     begin_zset(store, database, &set)
-    if reader.exact:
-        set.entries_max = set.value_max = INT64_MAX
     pack = read_pack(set.pool, reader, ziplist, &count)
     if pack == NULL:
         return False
+    if reader.exact:        # from another shard, so it is sorted and has no repeats
+        decoded.encoding = ENCODING_LISTPACK
+        decoded.value = pack
+        return True
     sound = (not is_missing(reader, count) and not count & 1
              and not has_repeats(store, pack, True))
     p = listpack_first(pack) if sound else NULL

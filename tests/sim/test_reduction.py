@@ -118,7 +118,7 @@ def test_each_shard_sends_one_partial_result(load, size, call):
     for key in DAYS:
         pair.both(load[0], key, *load[1:])
     pair.check(*call, *DAYS)
-    assert pair.world.network.bytes < 7 * size  # each crosses two links
+    assert pair.world.network.bytes < 9 * size  # each crosses two links, as may the first source
 
 
 @pytest.mark.parametrize("shared", [3, 3000])

@@ -14,7 +14,7 @@ from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.reply cimport Reply
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport key_slot
-from protocol.table cimport KEYS_NONE, CommandSpec, takes
+from protocol.table cimport EXTRACT_MIGRATE, KEYS_NONE, CommandSpec, takes
 from protocol.value_checks cimport reads_value
 from router.worker.dispatch.batches cimport Batches
 from router.worker.dispatch.move_guard cimport some_move_is_blocked, targets_used
@@ -264,11 +264,13 @@ cdef class Member:
         for i in range(queue.count):
             header = queue.header(i)
             spec = &self.dispatcher.table.specs[header.id]
-            fits = spec.place == PLACE_SHARD and (header.key_offset or spec.flags & FLAGS_KEYLESS)
-            if not fits and not is_stateless(self, spec, raw):
-                return False
             command = add(self, header.id, raw[:header.length])
             if command is None:
+                return False
+            # The queued header has no key if the command has too many to route.
+            fits = spec.place == PLACE_SHARD and spec.extractor != EXTRACT_MIGRATE and (
+                command.header.key_offset or spec.flags & FLAGS_KEYLESS)
+            if not fits and not is_stateless(self, spec, raw):
                 return False
             command.role = IN_EXEC if i + 1 < queue.count else ENDS_EXEC
             raw += header.length

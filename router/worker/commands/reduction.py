@@ -2,10 +2,10 @@
 
 Each other shard replaces some of its sources with partial results, in one round trip:
 
-- It *trims* a long source of an intersection or a difference to the members of the *bound*, the
-  source that the result is a subset of.
-- It *folds* the rest into one value, if the command has a Reduction. That value takes the name of
-  the first of them, and the others are dropped from the command.
+- If the command has a Reduction, it *folds* its sources into one value. That value takes the name
+  of the first of them, and the others are dropped from the command.
+- It *trims* long sources of an intersection or a difference to the members of the *bound*, the
+  source that the result is a subset of: together if it can fold them, or else one by one.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from itertools import compress
 from typing import Final, NamedTuple
 
 from protocol.knobs import knob
-from protocol.reductions import KINDS, SET, Reduction
+from protocol.reductions import KINDS, SET, Args, Reduction
 from protocol.run_flags import NO_TOUCH, QUIET
 from protocol.strategies import Compute, Selection
 from router.worker.transactions.async_transaction import ABSENT, Step
@@ -36,6 +36,9 @@ SAMPLE_MIN: Final = 64
 SAMPLE_MAX: Final = 1 << 15
 SAMPLE_GROWTH: Final = 8
 NOT_A_MEMBER: Final = frozenset({b":0\r\n", b"$-1\r\n", b"_\r\n"})
+
+Partials = dict[bytes, list[Args]]
+"""For each source that is replaced, the commands that compute its replacement."""
 
 
 class Operand(NamedTuple):
@@ -116,8 +119,9 @@ class Sources:
         steps: list[Step] = []
         for shard in compress(partials, partials.values()):
             request = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
-            for key, call in partials[shard].items():
-                request += key, b"%d" % len(call), *call
+            for key, calls in partials[shard].items():
+                for call in calls:
+                    request += key, b"%d" % len(call), *call
             steps.append((shard, request))
         answers = await transaction.run(steps, QUIET | NO_TOUCH) if steps else []
         for (shard, _), answer in zip(steps, answers, strict=True):
@@ -142,27 +146,42 @@ class Sources:
         self._count_lookups(spared + found)
         self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
 
-    def _trims(self, indexes: list[int], scratch: bytes) -> dict[bytes, list[bytes]]:
-        """The command that trims each of these sources, where that pays."""
+    def _trims(self, indexes: list[int], scratch: bytes) -> Partials:
+        """Trim one shard's sources, if that is worth copying the bound there."""
         strategy, operands, bound = self.strategy, self.operands, self.bound
         kinds = KINDS.get(strategy.type)
-        if not kinds or scratch == bound or any(operands[k].kind not in kinds for k in self.keys):
+        if not kinds or scratch == bound:
             return {}
+        if not self.reduction and any(operands[key].kind not in kinds for key in self.keys):
+            return {}
+        indexes = [at for at in indexes if self.keys[at] != bound and operands[self.keys[at]].size]
         keys = [self.keys[at] for at in indexes]
-        keys = [key for key in keys if operands[key].members > 2 * operands[bound].members]
-        # Scores are added in the order of the sources' lengths, which trimming changes.
-        adds = strategy.type == b"zset" and strategy.selective is Selection.INTERSECTION
-        if adds or sum(operands[key].size for key in keys) < REDUCED_BYTES_MIN:
-            keys = [key for key in keys if operands[key].size >= LARGE_BYTES]
-        if strategy.type == b"set":
-            return {key: [b"SINTERSTORE", scratch, bound, key] for key in keys}
+        is_set, subtracts = strategy.type == b"set", strategy.selective is Selection.DIFFERENCE
+        long = 2 * operands[bound].members
+        is_worth = sum(operands[key].size for key in keys) > REDUCED_BYTES_MIN
+        if self.reduction and is_worth and len(keys) > 1 and (is_set or subtracts):
+            lengths = [operands[key].members for key in keys]
+            if (sum(lengths) if subtracts else min(lengths)) <= long:
+                return {}
+            self.dropped.update(indexes[1:])
+            if not subtracts:
+                return {keys[0]: [[b"SINTERSTORE", scratch, bound, *keys]]}
+            # What they remove from the bound is the bound without what they leave.
+            steps = [bound, *keys], [bound, scratch]
+            if is_set:
+                return {keys[0]: [[b"SDIFFSTORE", scratch, *step] for step in steps]}
+            return {keys[0]: [[b"ZDIFFSTORE", scratch, b"%d" % len(step), *step] for step in steps]}
+        keys = [k for k in keys if operands[k].members > long and operands[k].size >= LARGE_BYTES]
+        if is_set:
+            return {key: [[b"SINTERSTORE", scratch, bound, key]] for key in keys}
         # The bound is shorter and so comes first, where infinity times 0 counts as 0.
-        return {k: [b"ZINTERSTORE", scratch, b"2", bound, k, b"WEIGHTS", b"0", b"1"] for k in keys}
+        weights = b"WEIGHTS", b"0", b"1"
+        return {key: [[b"ZINTERSTORE", scratch, b"2", bound, key, *weights]] for key in keys}
 
     async def _add_folds(
         self,
         remote: dict[int, list[int]],
-        partials: dict[int, dict[bytes, list[bytes]]],
+        partials: dict[int, Partials],
         scratch: bytes,
     ) -> None:
         reduction, keys = self.reduction, self.keys
@@ -173,6 +192,7 @@ class Sources:
         groups: dict[int, list[int]] = {}
         for shard, indexes in remote.items():
             free = [at for at in indexes if keys[at] != first and keys[at] not in partials[shard]]
+            free = [at for at in free if at not in self.dropped]
             if sum(sizes[at] + KEY_COST_BYTES for at in free) >= REDUCED_BYTES_MIN:
                 # One missing source has the same effect as many.
                 self.dropped.update([at for at in free if not sizes[at]][1:])
@@ -185,9 +205,12 @@ class Sources:
             if not all(map(integer, await self.shards.transaction.look(checks))):
                 return
         for shard, indexes in groups.items():
-            partials[shard][keys[indexes[0]]] = reduction.partial(scratch, indexes)
-            self.folded.add(indexes[0])
-            self.dropped.update(indexes[1:])
+            results = reduction.partials(scratch, indexes)
+            names = [keys[at] for at in indexes[: len(results)]]
+            if len(set(names)) == len(results):
+                partials[shard].update(zip(names, results, strict=True))
+                self.folded.add(indexes[0])
+                self.dropped.update(indexes[len(results) :])
 
     async def _copy(self, keys: Iterable[bytes], to: int) -> None:
         transaction, operands = self.shards.transaction, self.operands

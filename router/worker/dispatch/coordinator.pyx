@@ -163,9 +163,11 @@ cdef int64_t read_number(Slice *rest, char kind) except? -1:
     return number
 
 
-cdef Slice flatten(Output *output) noexcept:
-    """Join a reply's blocks and its tail."""
+cdef Slice flatten(Output *output, bint is_last) noexcept:
+    """Join a reply's blocks and its tail. The last reply may stay in its only block."""
     if unlikely(output.first != NULL):
+        if is_last and output.first.next == NULL and output.tail.used == 0:
+            return Slice(output.first.data, output.first.size)
         output_seal(output)
         buffer_reserve(&output.tail, output_bytes(output))
         while output.first != NULL:
@@ -570,7 +572,8 @@ cdef class Transaction:
 
     cdef int parse(self, Participant *participant) except -1:
         """Validate a reply while its sender is known, and locate its elements. O(elements)"""
-        cdef Slice rest = flatten(&participant.output)
+        cdef Slice rest = flatten(
+            &participant.output, self.phase == PHASE_ONLY and self.policy != POLICY_FAN_OUT)
         cdef Item *item = participant.first
         cdef int64_t time_ms, found
         cdef uint16_t database = self.run.database
@@ -731,7 +734,7 @@ cdef class Transaction:
             self.debts = None
         self.phase = PHASE_RELEASE
         for participant in self.participants[:self.count]:
-            size += participant.output.tail.used
+            size += output_bytes(&participant.output)
             if uncommitted and participant.watches:
                 self.batches.host.unwatch(session, participant.shard)
             if participant.locked:

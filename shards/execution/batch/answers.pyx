@@ -244,6 +244,7 @@ cdef int send_large_reply(Answers answers, size_t start) except -1:
     """Move the last reply, which begins at `start`, to the bulk link."""
     cdef Peer peer = peer_of(answers, answers.out_link)
     cdef size_t n = answers.out.used - start
+    cdef char *memory
     answers.out.used = start
     if answers.run.flags & RUN_REPLY_OFF:
         return 0
@@ -252,6 +253,12 @@ cdef int send_large_reply(Answers answers, size_t start) except -1:
         answers.close_part(PART_PARKED, False)
         (<PartHeader *>(answers.out.data + answers.part_at)).flags |= PART_OVERSIZE
         answers.open_part(&answers.run)
+    elif n > max(start, <size_t>OUT_KEEP_BYTES):    # copy what precedes it instead
+        memory = answers.out.data
+        answers.out = Buffer(NULL, 0, 0)
+        buffer_append(&answers.out, memory, start)
+        send_bulk(answers, peer, memory + start, n, release_memory, memory)
+        continue_after_bulk(answers, peer, n)
     else:
         send_bulk_copy(answers, peer, answers.out.data + start, n)
         continue_after_bulk(answers, peer, n)
