@@ -113,6 +113,13 @@ from shards.types.registry cimport data_types, registered_types
 from shards.types.scoretree cimport zset_rules_default
 
 
+cdef extern from *:
+    """
+    #define shardis_keep_call() __asm__ volatile("")
+    """
+    # GCC takes a function that only prefetches for pure, and drops the calls to it in this file.
+    void keep_call "shardis_keep_call"() noexcept nogil
+
 cdef enum:
     PREFETCHED = 32             # keys of which the places are fetched together
     WASTE_BYTES_MAX = 32            # an allocation is reused with that much left over
@@ -509,6 +516,7 @@ cdef void store_prefetch_table(Store *store, const Key *key) noexcept nogil:
     cdef Database *database = store.databases[key.database]
     if likely(database != NULL):
         prefetch(database.keys[key.slot])
+        keep_call()
 
 
 cdef void store_prefetch_bucket(Store *store, const Key *key) noexcept nogil:
@@ -519,6 +527,7 @@ cdef void store_prefetch_bucket(Store *store, const Key *key) noexcept nogil:
     table = database.keys[key.slot]
     if likely(table != NULL):
         prefetch(table_buckets(table) + (key.hash & table.mask))
+        keep_call()
 
 
 cdef void store_prefetch_entry(Store *store, const Key *key) noexcept nogil:
@@ -538,6 +547,7 @@ cdef void store_prefetch_entry(Store *store, const Key *key) noexcept nogil:
         if (buckets[i] & 0xFFFFF) == tag:
             prefetch(bucket_entry(buckets[i]))
             prefetch(<char *>bucket_entry(buckets[i]) + 40)
+            keep_call()
             return
         i = (i + 1) & table.mask
 

@@ -628,6 +628,7 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction,
     cdef uint32_t i
     transaction.committed = True
     note_write(parks)
+    prefetch_commands(parks.store, run.database, headers, run.commands, raw)
     # One record, also if nothing changes: a log without it shows that the part never ran.
     effects_begin(parks.store, run.database, NULL, 0, 0, transaction.number)
     try:
