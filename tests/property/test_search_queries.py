@@ -7,6 +7,7 @@ import zlib
 import pytest
 
 from protocol.errors import CommandError
+from shards.modules.search.index.access import View
 from shards.modules.search.index.index import Index
 from shards.modules.search.query import contenders, evaluate, excerpts, limits, measures
 from shards.modules.search.query.merge import merge
@@ -17,36 +18,25 @@ from shards.modules.search.query.search import Search, survey
 from shards.modules.search.schema.parser import parse_create
 from tests.support.resp_client import parse
 from tests.support.search_model import SCHEMA, bm25_scores, random_document, random_query
+from tests.support.shard import Shard
 
 
 def words(*args):
     return [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
 
 
-class Part:
-    """One shard's view of its hashes."""
-
-    def __init__(self):
-        self.index = Index(parse_create(words("FT.CREATE", "index", *SCHEMA.split())))
-        self.visible = self.index.live
-        self.hashes = {}
-
-    def put(self, key, document):
-        self.hashes[key] = dict(zip(words(*document), words(*document.values()), strict=True))
-        self.index.put(key, {name: [value] for name, value in self.hashes[key].items()})
-
-    def load(self, doc_id):
-        return self.hashes[self.index.keys[doc_id]]
-
-    def values(self, doc_id, name):
-        return [self.load(doc_id)[name]] if name in self.load(doc_id) else []
-
-
 class Shards:
+    """Indexes that each have some of the hashes of one keyspace."""
+
     def __init__(self, count, documents):
-        self.parts = [Part() for _ in range(count)]
+        self.shard = Shard()
+        definition = parse_create(words("FT.CREATE", "index", *SCHEMA.split()))
+        indexes = [Index(definition) for _ in range(count)]
+        self.parts = [View(self.shard.context, index, index.live) for index in indexes]
         for key, document in documents.items():
-            self.parts[zlib.crc32(key) % count].put(key, document)
+            self.shard.call("HSET", key, *words(*sum(document.items(), ())))
+            values = {name.encode(): words(value) for name, value in document.items()}
+            indexes[zlib.crc32(key) % count].put(key, values)
 
     def search(self, *args, surveyed=False):
         command = words("FT.SEARCH", "index", *args)

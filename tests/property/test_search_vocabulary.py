@@ -67,6 +67,7 @@ def test_postings_and_stems_match_the_model(seed):
             found = vocabulary.documents(vocabulary.inflections(root), among)
             assert found == by_stem[root] & among
     assert len(vocabulary) == 0
+    assert vocabulary.memory() <= 24 * 1400  # only the records of the ids remain
 
 
 @pytest.fixture(scope="module")

@@ -28,9 +28,9 @@ def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
 
 def needs_survey(args: list[bytes]) -> bool:
     """Whether to take two rounds."""
-    from shards.modules.search.query import survey
+    from shards.modules.search.query.survey import needs_survey as decide
 
-    return survey.needs_survey(args)
+    return decide(args)
 
 
 def start(ctx: Context, args: list[bytes], resp: int) -> Search:

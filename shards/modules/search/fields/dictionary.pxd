@@ -35,6 +35,7 @@ cdef class Dictionary:
     cdef Buffer signatures      # uint64_t, by number
 
     cdef uint32_t find(self, bytes text, uint8_t variant) except? 0     # 0 if absent. O(1)
+    cdef int warm(self, list texts) except -1       # prefetch what `find` will read for these
     cdef list variants(self, bytes text)                                # O(1)
     cdef uint32_t add(self, bytes text, uint8_t variant) except 0       # a new one. O(log N)
     cdef void remove(self, uint32_t number) noexcept                    # O(log N)
@@ -43,7 +44,7 @@ cdef class Dictionary:
     # Both return at most `limit` numbers, never that of the empty text, and call `check` regularly.
     cdef list matching(self, list segments, Py_ssize_t limit, check)    # in order
     cdef list similar(self, bytes word, int distance, Py_ssize_t limit, check)
-    cdef size_t memory(self) noexcept
+    cdef size_t memory(self) noexcept               # without the slots of free numbers
     # Free up to so many allocations, and return whether more remain. Nothing else may follow.
     cdef bint dispose(self, size_t steps) noexcept
     cdef int check(self) except -1

@@ -16,6 +16,7 @@ cdef enum:
     PAGE_TERMS_MAX = 124
     BYTES_PER_CHECK = 1 << 15   # of the terms that are compared between two calls of `check`
     PREFETCH_DISTANCE = 8
+    WARMED_TERMS_MAX = 512
 
 cdef struct Page:               # never empty; sorted by (text, variant)
     uint32_t count
@@ -61,9 +62,12 @@ cdef inline uint32_t *bucket_of(Dictionary self, uint32_t code) noexcept:
 
 
 cdef inline void link(Dictionary self, uint32_t number) noexcept:
-    cdef uint32_t *bucket = bucket_of(self, entry_of(self, number).hash)
-    entry_of(self, number).next = bucket[0]
-    bucket[0] = number
+    """Append it, so that the older and probably more frequent terms stay first."""
+    cdef uint32_t *reference = bucket_of(self, entry_of(self, number).hash)
+    while reference[0]:
+        reference = &entry_of(self, reference[0]).next
+    entry_of(self, number).next = 0
+    reference[0] = number
 
 
 cdef void add_bucket(Dictionary self) noexcept:
@@ -233,6 +237,14 @@ cdef class Dictionary:
             number = entry.next
         return number
 
+    cdef int warm(self, list texts) except -1:
+        cdef Py_ssize_t at, count = min(len(texts), <Py_ssize_t>WARMED_TERMS_MAX)
+        for at in range(count):
+            prefetch(bucket_of(self, <uint32_t>hash(texts[at])))
+        for at in range(count):
+            prefetch(entry_of(self, bucket_of(self, <uint32_t>hash(texts[at]))[0]))
+        return 0
+
     cdef list variants(self, bytes text):
         cdef uint32_t code = <uint32_t>hash(text), number = bucket_of(self, code)[0]
         cdef list found = []
@@ -328,8 +340,8 @@ cdef class Dictionary:
         return found
 
     cdef size_t memory(self) noexcept:
-        return (self.pool.bytes + self.entries.used + self.buckets.used + self.pages.used
-                + self.signatures.used)
+        cdef size_t slot = sizeof(Entry) + sizeof(uint32_t) + self.has_patterns * sizeof(uint64_t)
+        return self.pool.bytes + self.pages.used + self.count * slot
 
     cdef bint dispose(self, size_t steps) noexcept:
         for _ in range(steps):

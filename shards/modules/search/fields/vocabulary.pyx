@@ -160,6 +160,15 @@ cdef void clear_document(Vocabulary self, Document *document) noexcept:
     memset(document, 0, sizeof(Document))
 
 
+cdef int reset_tables(Vocabulary self) except -1:
+    """There must be no terms. Otherwise the tables keep their free slots for reuse."""
+    self.dictionary = Dictionary(has_patterns=True)
+    self.stems = Dictionary(has_patterns=False)
+    buffer_free(&self.terms)
+    buffer_free(&self.first_inflections)
+    return 0
+
+
 cdef bint dispose(Vocabulary self, size_t steps) noexcept:
     """Free about so many allocations, and return whether more remain."""
     cdef size_t done = 0
@@ -203,8 +212,7 @@ cdef class Vocabulary:
         self.counts_repeats = counts_repeats
         self.stop_words = stop_words
         self.languages = []
-        self.dictionary = Dictionary(has_patterns=True)
-        self.stems = Dictionary(has_patterns=False)
+        reset_tables(self)
         self.bitmaps = {}
         self.high_frequencies = {}
 
@@ -233,6 +241,7 @@ cdef class Vocabulary:
         cdef array held = clone(NO_IDS, room, False)
         cdef uint32_t *numbers = held.data.as_uints
         for texts in values:
+            self.dictionary.warm(texts)
             for text in texts:
                 number = self.dictionary.find(text, variant)
                 if number == 0:
@@ -261,6 +270,8 @@ cdef class Vocabulary:
         for at in range(tally(self, numbers.data.as_uints, document.size)):
             unlink(self, numbers.data.as_uints[at], doc_id)
         clear_document(self, document)
+        if self.dictionary.count == 0 and self.terms.used:
+            reset_tables(self)
 
     cpdef list exact(self, bytes text):
         """The terms with this text: at most one for each language. O(1)"""
@@ -314,10 +325,11 @@ cdef class Vocabulary:
         return BitMap() if found is None else found
 
     def memory(self):
-        """Bytes. Only those of the bitmaps are estimated. O(1)"""
+        """Bytes in use, which excludes free term slots. Bitmaps are estimated. O(1)"""
         cdef size_t bitmaps = len(self.bitmaps), ids = self.forward.used // sizeof(Document)
         return (self.pool.bytes + self.dictionary.memory() + self.stems.memory()
-                + self.terms.used + self.first_inflections.used + self.forward.used
+                + min(self.terms.used, self.dictionary.count * sizeof(Term))
+                + self.stems.count * sizeof(uint32_t) + self.forward.used
                 + bitmaps * BITMAP_BYTES + min(2 * self.bitmap_postings, bitmaps * ids // 8)
                 + len(self.high_frequencies) * HIGH_FREQUENCY_BYTES)
 

@@ -71,13 +71,18 @@ cdef inline bint find_word(Part *part, const Target *target, const uint32_t *num
     return False
 
 
+cdef inline int check_if_due(Positions self) except -1:
+    if self.work > WORDS_PER_CHECK:
+        self.work = 0
+        self.check()
+    return 0
+
+
 cdef int advance(Positions self, Part *part) except -1:
     """Move to the part's next position. Returns whether there is one."""
     cdef const Target *target
     cdef const FieldText *text
-    if self.work > WORDS_PER_CHECK:
-        self.work = 0
-        self.check()
+    check_if_due(self)
     self.work += self.parts.used // sizeof(Part)    # a caller may visit each between two calls
     while part.target < part.end_target:
         target = <Target *>self.targets.data + part.target
@@ -116,8 +121,39 @@ cdef void prefetch_document(Positions self, uint32_t id) noexcept:
     for field in self.fields:
         document = document_of(<Vocabulary>field, id)
         if document != NULL:
-            for line in range(min(document.size * document.plane_count // CACHE_LINE_BYTES, 7) + 1):
+            for line in range(min(document.size // CACHE_LINE_BYTES, 6) + 2):
                 prefetch(planes_of(document) + line * CACHE_LINE_BYTES)
+
+
+cdef inline bint has_pair(const Document *document, uint8_t first, uint8_t second) noexcept:
+    """Whether two adjacent numbers end in these bytes. Without a branch, the loop is vectorized."""
+    cdef const uint8_t *low = planes_of(document)
+    cdef uint8_t found = 0
+    cdef size_t at
+    for at in range(1, document.size):
+        found |= (low[at - 1] == first) & (low[at] == second)
+    return found
+
+
+cdef bint may_start_phrase(Positions self) noexcept:
+    """Rules out most documents in which the second part never directly follows the first."""
+    cdef const Part *parts = <Part *>self.parts.data
+    cdef const Target *targets = <Target *>self.targets.data
+    cdef const uint32_t *numbers = <uint32_t *>self.numbers.data
+    cdef const Document *document
+    cdef size_t one = 0, other = parts[1].first_target
+    while one < parts[0].end_target and other < parts[1].end_target:
+        if targets[other].field < targets[one].field:
+            other += 1
+            continue
+        document = (<FieldText *>self.texts.data)[targets[one].field].document
+        if targets[other].field == targets[one].field and document != NULL:
+            self.work += document.size
+            if targets[one].count > 1 or targets[other].count > 1 or has_pair(
+                    document, numbers[targets[one].first], numbers[targets[other].first]):
+                return True
+        one += 1
+    return False
 
 
 cdef int has_window(Positions self, int64_t span, bint in_order) except -1:
@@ -212,6 +248,7 @@ cdef close_together(list fields, list parts, among, int64_t slop, bint in_order,
     cdef Positions positions = Positions(
         fields, parts, check, slop + 1 if phrase and slop < VALUE_DISTANCE else 0)
     cdef int64_t span = slop + len(parts) - 1 if slop >= 0 else INT64_MAX
+    cdef bint is_exact = phrase and in_order and slop == 0
     cdef array found = among.to_array()
     cdef uint32_t *ids = found.data.as_uints
     cdef size_t at, kept = 0, count = len(found)
@@ -220,6 +257,8 @@ cdef close_together(list fields, list parts, among, int64_t slop, bint in_order,
             prefetch_document(positions, ids[at + PREFETCH_DISTANCE])
         open_document(positions, ids[at])
         ids[kept] = ids[at]
-        kept += has_window(positions, span, in_order)
+        check_if_due(positions)
+        if not is_exact or may_start_phrase(positions):
+            kept += has_window(positions, span, in_order)
     resize(found, kept)
     return BitMap(found, optimize=False)

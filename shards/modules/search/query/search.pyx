@@ -11,9 +11,8 @@ from shards.modules.search.fields.ordering import (
     first_by_field, first_by_values, leaders, page_keys,
 )
 from shards.modules.search.query.cache import search_options
-from shards.modules.search.query.content import all_fields, distance_text, field_text, field_value
-from shards.modules.search.query.excerpts import Excerpts
-from shards.modules.search.query.limits import RESULT_BYTES_MAX, exceeded
+from shards.modules.search.query.content import field_value
+from shards.modules.search.query.results import ResultLoader
 from shards.modules.search.query.run import Matches
 from shards.modules.search.query.scanner import shown
 from shards.modules.search.query.scoring import Scorer
@@ -21,9 +20,10 @@ from shards.modules.search.query.scoring import Scorer
 cimport cython
 from libc.stdint cimport int64_t
 
-from protocol.buffer cimport Buffer, buffer_free
-from protocol.reply cimport insert_header, reply_bulk, reply_null
 from shards.modules.search.query.merge cimport Page
+
+cdef enum:
+    ROWS_PER_CHECK = 64
 
 
 def survey(view, list args not None):
@@ -47,10 +47,8 @@ cdef class Search:
     cdef dict distances
     cdef bytes sort_by
     cdef object sort_field      # its index, if that has the values
-    cdef object excerpts
+    cdef object loader
     cdef Page page
-    cdef Buffer content         # of the current document
-    cdef size_t room            # for the content of this and all later documents
 
     def __cinit__(self, view, list args not None, int resp):
         self.view = view
@@ -58,7 +56,6 @@ cdef class Search:
         self.found = found = Matches(view, args[2], options)
         self.check, self.distances = found.deadline.check, found.distances
         self.sort_by = options.sort_by
-        self.room = RESULT_BYTES_MAX
         cdef int64_t start = options.offset, count = options.count
         self.page = Page(
             start=start, end=start + count if count else 0,
@@ -73,11 +70,7 @@ cdef class Search:
                 raise CommandError(b"Property `%b` not loaded nor in schema" % shown(self.sort_by))
             if declared.type == "NUMERIC" or (declared.sortable and declared.type != "GEO"):
                 self.sort_field = view.index.fields[self.sort_by]
-        if options.highlight or options.summarize:
-            self.excerpts = Excerpts(found, options)
-
-    def __dealloc__(self):
-        buffer_free(&self.content)
+        self.loader = ResultLoader(view, found, options, resp)
 
     def survey(self):
         """What lets the shards return fewer rows: statistics, the first sort values, or None."""
@@ -101,10 +94,12 @@ cdef class Search:
             if self.page.by_score or self.page.with_scores:
                 features, statistics = found.features(ids), found.statistics()
             for doc_id in ids:
-                self.check()
-                rows.append((
-                    <double>distances.get(doc_id, 0.0), keys[doc_id], self.sort_value(doc_id),
-                    features.get(doc_id), self.load(doc_id) if self.page.with_content else b""))
+                key = keys[doc_id]
+                content = self.loader.load(doc_id, key) if self.page.with_content else b""
+                rows.append((<double>distances.get(doc_id, 0.0), key, self.sort_value(doc_id),
+                             features.get(doc_id), content))
+                if len(rows) % ROWS_PER_CHECK == 0:
+                    self.check()
         self.check()
         header = (<char *>&self.page)[:sizeof(Page)]
         # Version 2 does not search for repeated objects.
@@ -142,48 +137,3 @@ cdef class Search:
                 self.sort_field, index.keys, found.ids, count, self.page.descending))
         values = [self.sort_value(doc_id) for doc_id in found.deadline.checked(found.ids)]
         return BitMap(first_by_values(values, index.keys, found.ids, count, self.page.descending))
-
-    cdef bytes load(self, doc_id):
-        """A document's returned fields, as a RESP map."""
-        cdef dict fields, distances = {name: distance_text(by_id[doc_id])
-                                       for name, by_id in self.distances.items() if doc_id in by_id}
-        cdef size_t count = 0
-        returned, dialect = self.options.returned, self.options.dialect
-        self.content.used = 0
-        if returned is None:
-            fields = all_fields(self.view, doc_id, dialect)
-            if self.page.by_value:
-                for value in field_text(self.view, doc_id, self.sort_by, dialect):
-                    fields = {self.sort_by: value} | fields
-            if distances:           # they come first, and hide fields of the same name
-                fields = distances | fields | distances
-            for name, value in fields.items():
-                self.write_field(name, name, value)
-            return self.as_map(len(fields))
-        if self.sort_by in returned:    # as in Redis, it comes first
-            returned = {self.sort_by: None} | returned
-        for name, source in returned.items():
-            for value in ([distances[source]] if source in distances
-                          else field_text(self.view, doc_id, source, dialect)):
-                self.write_field(name, source, value)
-                count += 1
-        return self.as_map(count)
-
-    cdef int write_field(self, bytes name, bytes source, bytes value) except -1:
-        reply_bulk(&self.content, name, len(name))
-        if value and self.excerpts is not None:
-            value = self.excerpts.rewrite(source, value)
-        if value is None:
-            reply_null(&self.content, self.page.resp)
-        else:
-            reply_bulk(&self.content, value, len(value))
-        if self.content.used > self.room:
-            raise exceeded("bytes in a result", RESULT_BYTES_MAX)
-        return 0
-
-    cdef bytes as_map(self, size_t count):
-        self.room -= self.content.used
-        insert_header(&self.content, 0, count if self.page.resp == 3 else 2 * count)
-        if self.page.resp == 3:
-            self.content.data[0] = b"%"
-        return self.content.data[:self.content.used]

@@ -1,0 +1,9 @@
+from shards.modules.search.index.access import View
+from shards.modules.search.query.options import SearchOptions
+from shards.modules.search.query.run import Matches
+
+class ResultLoader:
+    """Loads the documents of one FT.SEARCH."""
+
+    def __init__(self, view: View, found: Matches, options: SearchOptions, resp: int) -> None: ...
+    def load(self, doc_id: int, key: bytes) -> bytes: ...
