@@ -2,7 +2,8 @@
 
     python -m bench.fleet [--only subscriptions,consumers] [--shards 3] [--workers 2]
 
-Each row is the median CPU time of all the server's processes.
+Each row is the median CPU time of all the server's processes. If it has to poll for its end, the
+cost of the same polls on the idle server is subtracted.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ class Fleet:
     def __init__(self, server: Server) -> None:
         self.server = server
         self.connections = ExitStack()
+        self.polls: list[str] = []
         self.samples: dict[str, list[float]] = defaultdict(list)
 
     def connect(self, count: int) -> list[socket.socket]:
@@ -50,20 +52,29 @@ class Fleet:
             read_replies(link, 1)
         return links
 
+    def poll(self, command: str) -> bytes:
+        time.sleep(POLL_SECONDS)
+        return exchange(self.server.port, encoded([command]))
+
     def wait_for(self, command: str, expected: str) -> None:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while time.monotonic() < deadline:
-            time.sleep(POLL_SECONDS)
-            if f"{expected}\r\n".encode() in exchange(self.server.port, encoded([command])):
+            self.polls.append(command)
+            if f"{expected}\r\n".encode() in self.poll(command):
                 return
         raise ServerFailed(f"{command} never reported {expected}")
 
     @contextmanager
     def timing(self, row: str) -> Iterator[None]:
         pids = process.tree(self.server.roots[0])
-        before = sum(map(process.own_cpu_seconds, pids))
+        self.polls.clear()
+        start = sum(map(process.own_cpu_seconds, pids))
         yield
-        self.samples[f"{row}, ms"].append(1e3 * (sum(map(process.own_cpu_seconds, pids)) - before))
+        end = sum(map(process.own_cpu_seconds, pids))
+        for command in self.polls:
+            self.poll(command)
+        polling = sum(map(process.own_cpu_seconds, pids)) - end
+        self.samples[f"{row}, ms"].append(1e3 * (end - start - polling))
 
 
 def encoded(commands: Iterable[str]) -> bytes:
