@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from protocol.replies import replies
@@ -128,3 +130,31 @@ def test_a_write_at_any_step_of_blocking_wakes_the_reader(read, write, expected)
         assert expected in reader.replies
 
     each_seed(scaled(24, 240), run)
+
+
+def test_readers_that_arrive_together_keep_their_own_streams_and_errors():
+    world = with_groups(volatile_world(1))
+    together(world, ("XADD", B, "1-1", "f", "v"))
+    new, old = [("XREAD", "BLOCK", 0, "STREAMS", A, B, "$", id) for id in ("$", 0)]
+    unknown = "XREADGROUP", "GROUP", "other", *read_group("c")[3:]
+    clients = together(world, new, new, old, old, unknown, unknown)
+    together(world, ("XADD", B, "2-1", "f", "v"))
+    found = [re.findall(rb"\d-1|NOGROUP", client.replies) for client in clients]
+    assert found == [[b"2-1"]] * 2 + [[b"1-1"]] * 2 + [[b"NOGROUP"]] * 2
+    assert_forgotten(world)
+
+
+def test_all_consumers_that_arrive_together_give_up_on_a_stuck_shard():
+    world = with_groups(volatile_world(1))
+    host = world.workers[0].host
+    world.shards[0].stop(world.clock.now_us + 1_000_000)
+    clients = [Connection(world, number).send(read_group(number)) for number in (1, 2, 3)]
+
+    def declare_stuck():
+        host.dispatcher.set_stuck({0})
+        host.transactions.give_up()
+        world.workers[0].wake()
+
+    world.clock.after(1000, declare_stuck)
+    assert_forgotten(world)
+    assert [client.replies[:1] for client in clients] == [b"-"] * 3

@@ -13,7 +13,8 @@ from router.worker.commands.plans import LOOKED_AT, merge_streams
 from router.worker.transactions.merge import bulk, first_error, is_error, is_null
 from shards.views.stream import read_id
 
-from libc.stdint cimport int32_t, int64_t, uint16_t
+cimport cython
+from libc.stdint cimport int32_t, int64_t, uint16_t, uint64_t
 
 from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
 from protocol.envelope cimport RUN_KEYS, RUN_LOCKS, RUN_RELEASE, RUN_WAIT
@@ -33,13 +34,17 @@ cdef enum:
     YIELDS_MAX = 8      # to those clients, whose worker may be stopped
 
 
-def attempt(Request request not None, bint is_replicated, dict recording not None):
-    """recording: the links, by shard, on which SHARDIS.ORDER has been sent."""
+def attempt(Request request not None, bint is_replicated, dict recording not None,
+            dict probes not None):
+    """recording: the links, by shard, on which SHARDIS.ORDER has been sent.
+
+    probes: by first key, the latest Probe that is still unanswered.
+    """
     if request.strategy == CROSS_FIRST_NON_EMPTY:
         return pop(request)
     if request.strategy == CROSS_MOVE:
         return move(request, is_replicated, recording)
-    return read(request)
+    return read(request, probes)
 
 
 cdef dict end_one_shots(Request request):
@@ -286,51 +291,123 @@ cdef bytes merged(Request request, list replies):
     return None if is_null(reply) else reply
 
 
-cdef bytes consumer_of(Request request):
-    cdef Py_ssize_t at = 1
-    consumer = b""
-    while at + 2 < request.keys_at:
+cdef Py_ssize_t consumer_index(Request request) except -1:
+    """0 if it has none."""
+    cdef Py_ssize_t at = 1, found = 0
+    while request.takes and at + 2 < request.keys_at:
         option = request.args[at].upper()
         if option == b"GROUP":
-            consumer = request.args[at + 2]
+            found = at + 2
         at += 3 if option == b"GROUP" else 1 if option == b"NOACK" else 2
-    return consumer
+    return found
 
 
-def block_if_caught_up(Request request):
+@cython.final
+cdef class Probe:
+    """Asks the shards whether a read would block. Until it is sent, equal reads can share it."""
+
+    cdef Request leader
+    cdef list followers
+    cdef list args              # with any consumer's name; `resolve` replaces each `$`
+    cdef Py_ssize_t consumer_at
+    cdef dict indexes           # of the keys in `args`, by shard
+    cdef dict commands          # by shard
+    cdef uint64_t messages      # `messages_sent` when it was queued
+    cdef bint is_caught_up
+
+    cdef int start(self, Request request) except -1:
+        cdef list args = request.args[:], head = args[:request.keys_at], indexes, keys, ids
+        cdef Py_ssize_t at, count = len(request.keys)
+        self.leader, self.followers, self.indexes, self.commands = request, [], {}, {}
+        self.args, self.consumer_at = args, consumer_index(request)
+        for at in range(request.keys_at, request.keys_at + count):
+            (<list>self.indexes.setdefault(request.shard_of(args[at]), [])).append(at)
+        request.require(self.indexes)
+        for shard, indexes in self.indexes.items():
+            keys, ids = [args[at] for at in indexes], [args[at + count] for at in indexes]
+            self.commands[shard] = [b"SHARDIS.XPEEK", b"%d" % len(keys), request.group or b"", b"",
+                                    *keys, *head, *keys, *ids]
+        self.messages = self.messages_sent()
+        return send_one_shots(request, 4, self.commands)
+
+    cdef uint64_t messages_sent(self) except? 0:
+        cdef uint64_t count = 0
+        for shard in self.indexes:
+            count += self.leader.dispatcher.shards[<int32_t>shard].messages
+        return count
+
+    cdef bint covers(self, Request request) except -1:
+        if (request.caller.database != self.leader.caller.database
+                or request.keys_at != self.leader.keys_at or self.messages != self.messages_sent()):
+            return False
+        if self.consumer_at:
+            self.args[self.consumer_at] = request.args[self.consumer_at]
+        return request.args == self.args
+
+    cdef bint resolve(self) except -1:
+        """Turn the commands into those that block. False if a shard has data or an error."""
+        cdef bytes reply
+        cdef list command, ids
+        for shard, reply in end_one_shots(self.leader).items():
+            _, found, line = reply.partition(b"\r\n+")
+            if not found:
+                return False
+            command, ids = self.commands[shard], line.split()
+            command[0] = b"SHARDIS.XBLOCKGROUP" if self.leader.takes else b"SHARDIS.XBLOCK"
+            if ids:
+                command[len(command) - len(ids):] = ids
+                for at, id in zip(self.indexes[shard], ids):
+                    self.args[at + len(self.leader.keys)] = id
+        return True
+
+    cdef int64_t register(self, Request request) except -1:
+        cdef list command
+        request.require(self.commands)
+        if self.consumer_at:
+            for shard, command in self.commands.items():
+                command[3] = request.args[self.consumer_at]
+                command[4 + len(<list>self.indexes[shard]) + self.consumer_at] = command[3]
+        else:
+            request.args = self.args
+        return begin_registration(request, 4, self.commands)
+
+    def resume_followers(self):
+        cdef Request request
+        followers, self.followers = self.followers, []
+        for request in followers:
+            on_answered, request.on_answered = request.on_answered, None
+            on_answered()
+
+
+def block_if_caught_up(Request request, dict probes):
     """Join the wait queues without holding locks, so that readers do not wait for each other.
 
-    False if a stream has something to read, or an error. The first round trip has no side effects,
-    because no consumer may be created unless every stream has the group.
+    False if a stream has something to read, or an error. The probe comes first because no consumer
+    may be created unless every stream has the group.
     """
-    cdef list args = request.args[:], head = args[:request.keys_at], indexes, command, keys, ids
-    cdef dict by_shard = {}, commands = {}
-    cdef Py_ssize_t at, count = len(request.keys)
-    cdef bytes reply
-    for at in range(request.keys_at, request.keys_at + count):
-        (<list>by_shard.setdefault(request.shard_of(args[at]), [])).append(at)
-    request.require(by_shard)
-    group, consumer = request.group or b"", consumer_of(request)
-    for shard, indexes in by_shard.items():
-        keys, ids = [args[at] for at in indexes], [args[at + count] for at in indexes]
-        commands[shard] = [
-            b"SHARDIS.XPEEK", b"%d" % len(keys), group, consumer, *keys, *head, *keys, *ids]
-    send_one_shots(request, 4, commands)
-    yield
-    for shard, reply in end_one_shots(request).items():
-        at = reply.find(b"\r\n+")
-        if at < 0:
+    cdef Probe probe = probes.get(request.keys[0])
+    if probe is not None and probe.covers(request):
+        probe.followers.append(request)
+        yield
+        if not probe.is_caught_up:
             return False
-        command = commands[shard]
-        command[0] = b"SHARDIS.XBLOCKGROUP" if request.takes else b"SHARDIS.XBLOCK"
-        if not request.takes:
-            ids = reply[at + 3:].split()
-            command[len(command) - len(ids):] = ids
-            for at, id in zip(by_shard[shard], ids):
-                args[at + count] = id
-    request.args = args
-    request.require(by_shard)
-    queued_ns = begin_registration(request, 4, commands)
+        queued_ns = probe.register(request)
+    else:
+        probe = Probe.__new__(Probe)
+        probe.start(request)
+        probes[request.keys[0]] = probe
+        try:
+            yield
+            if not probe.resolve():
+                return False
+            queued_ns = probe.register(request)
+            probe.is_caught_up = True
+            probe.resume_followers()
+        finally:                # also when the attempt is aborted
+            if probes.get(request.keys[0]) is probe:
+                del probes[request.keys[0]]
+            if probe.followers:
+                request.dispatcher.host.blocked.call_soon(probe.resume_followers)
     yield
     return end_registration(request, queued_ns) is None
 
@@ -343,9 +420,9 @@ cdef bint may_block_unlocked(Request request) except -1:
     )) and len(request.args) == request.keys_at + 2 * len(request.keys)
 
 
-def read(Request request):
+def read(Request request, dict probes):
     if may_block_unlocked(request):
-        if (yield from block_if_caught_up(request)):
+        if (yield from block_if_caught_up(request, probes)):
             return None
     return (yield from (read_group(request) if request.takes else read_streams(request)))
 

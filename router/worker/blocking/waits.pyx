@@ -153,7 +153,8 @@ cdef class Wait(Request):
                 self.leave()
                 blocked.host.spawn(self._run_stepwise())
                 return 0
-            self.steps = attempt(self, self.dispatcher.coordinator.replicated, blocked.recording)
+            self.steps = attempt(
+                self, self.dispatcher.coordinator.replicated, blocked.recording, blocked.probes)
             next(self.steps)
             self.on_answered = self._step
         except Exception as error:
@@ -489,6 +490,7 @@ cdef class BlockedClients:
     cdef object queued              # deque of waits whose attempts have yet to start
     cdef set valid_options          # see Wait.options
     cdef dict recording             # see attempts.attempt
+    cdef dict probes                # likewise
     cdef public bytes held          # slots paused for a migration, a byte for each; or None
     cdef readonly dict displaced    # wait -> whether it has been requeued
     cdef public object on_released  # displaced waits may go on
@@ -510,7 +512,7 @@ cdef class BlockedClients:
         self.attempts_max = ATTEMPTS_MAX
         self.queued = deque()
         self.valid_options = set()
-        self.recording = {}
+        self.recording, self.probes = {}, {}
 
     def call_soon(self, function, *args):
         self.loop.call_soon(function, *args)
