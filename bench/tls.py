@@ -55,7 +55,8 @@ def main() -> None:
     arguments = parser.parse_args()
     divisor, rounds = (5, 3) if arguments.quick else (1, 5)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        files, servers = make_certificate(folder), {}
+        files = make_certificate(folder)
+        servers: dict[str, Server] = {}
         for name in ("shardis", "Redis"):
             port = free_port()
             tls = ("--tls-port", str(port), *files)

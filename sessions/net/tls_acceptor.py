@@ -57,7 +57,7 @@ class TlsAcceptor:
 
     def take(self, connection: socket.socket, peer: Any) -> None:
         """Start a handshake at the next unread byte of a non-blocking socket. Raises OSError."""
-        stream = self.context and TlsStream(self.context, connection.fileno())
+        stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         if stream is None or self._admission.admit(connection) is not None:
             connection.close()  # an error reply would cost a handshake
             return
