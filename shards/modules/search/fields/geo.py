@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from itertools import compress
 from typing import Any
 
 from pyroaring import BitMap
 
 from protocol.numbers import parse_double
 from shards.kernels import geohash
+from shards.modules.search.arrays.columns import gather
 from shards.modules.search.fields.columns import scalars
 from shards.modules.search.fields.points import PointIndex, Points
 from shards.modules.search.schema.definition import Definition, Field
@@ -40,6 +42,8 @@ class GeoIndex(PointIndex):
 
     def prepare(self, values: list[Any]) -> Points:
         """The distinct positions. Raises ValueError for anything else."""
+        if len(values) == 1 and not isinstance(values[0], list):
+            return (position(values[0]),)
         return tuple(dict.fromkeys(map(position, scalars(values))))
 
     def near(
@@ -52,8 +56,12 @@ class GeoIndex(PointIndex):
             among = among & BitMap().union(
                 *(BitMap(self.pairs.between(start, end - 1)) for start, end in areas)
             )
-        found = BitMap()
-        for count, doc_id in enumerate(among):
+        found, ids = BitMap(), (among & self.docs).to_array()
+        for start in range(0, len(ids), STEP):
+            check()
+            some = ids[start : start + STEP]
+            found.update(list(compress(some, map(shape.within, gather(self.first, some)))))
+        for count, doc_id in enumerate((among & self.several_ids) - found):
             if not count % STEP:
                 check()
             if any(map(shape.within, self.points(doc_id))):

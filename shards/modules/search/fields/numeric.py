@@ -31,6 +31,8 @@ class NumericIndex(PointIndex):
 
     def prepare(self, values: list[Any]) -> Points:
         """The distinct numbers. Raises ValueError for anything else."""
+        if len(values) == 1 and not isinstance(values[0], list):
+            return (number(values[0]),)
         return tuple(dict.fromkeys(map(number, scalars(values))))
 
     def between(self, low: float, high: float, among: BitMap) -> BitMap:

@@ -29,7 +29,8 @@ class PointIndex:
         if not prepared:
             return
         self.docs.add(doc_id)
-        self.first = grown(self.first, doc_id, GAP)
+        if doc_id >= len(self.first):
+            self.first = grown(self.first, doc_id, GAP)
         self.first[doc_id] = prepared[0]
         if len(prepared) > 1:
             self.several[doc_id] = prepared

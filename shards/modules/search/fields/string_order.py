@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING
 
 from protocol.knobs import knob
 from shards.modules.search.arrays.columns import Coded, take
-from shards.modules.search.arrays.selection import leading
+from shards.modules.search.arrays.selection import bisect_strings, leading
 
 if TYPE_CHECKING:
     from pyroaring import BitMap
@@ -36,7 +36,7 @@ class StringOrder:
 
     def _locate(self, string: bytes) -> tuple[int, int]:
         block = bisect_right(self._bounds, string)
-        return block, bisect_left(self._blocks[block], string, key=self._strings.__getitem__)
+        return block, bisect_strings(self._blocks[block], self._strings, string)
 
     def find(self, string: bytes) -> int | None:
         """The id of a string. O(log N)"""

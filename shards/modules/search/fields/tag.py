@@ -8,7 +8,7 @@ from pyroaring import BitMap
 
 from shards.modules.search.fields.columns import SortKeys, scalars
 from shards.modules.search.fields.vocabulary import Vocabulary
-from shards.modules.search.fields.words import fold, within_limit
+from shards.modules.search.fields.words import INDEXED_BYTES_MAX, fold, within_limit
 from shards.modules.search.schema.definition import Definition, Field
 
 Prepared = tuple[list[bytes], bytes | None]
@@ -41,6 +41,9 @@ class TagIndex:
     def prepare(self, values: list[Any]) -> Prepared:
         """Split values into tags. Raises ValueError for a JSON number or object."""
         field = self.field
+        if len(values) == 1 and self._is_one_tag(value := values[0]):
+            tag = self.normalize(value)
+            return [tag], (value if field.unf else tag) if field.sortable else None
         texts = within_limit([as_text(value) for value in scalars(values)])
         tags = dict.fromkeys(
             self.normalize(tag.strip())
@@ -53,6 +56,15 @@ class TagIndex:
         if field.sortable and texts:
             sort_key = texts[0] if field.unf else self.normalize(texts[0])
         return [] if field.no_index else list(tags), sort_key
+
+    def _is_one_tag(self, value: object) -> bool:
+        """Whether a hash value is indexed without splitting or trimming, as most are."""
+        return (
+            type(value) is bytes
+            and 0 < len(value) == len(value.strip()) <= INDEXED_BYTES_MAX
+            and value.find(self.field.separator) < 0
+            and not self.field.no_index
+        )
 
     def add(self, doc_id: int, prepared: Prepared) -> None:
         """O(log N) per tag"""
@@ -80,3 +92,4 @@ class TagIndex:
     def check(self) -> None:
         """Assert the invariants. O(N log N)"""
         self.vocabulary.check()
+        self.sort_keys.check()
