@@ -5,7 +5,7 @@ import os
 import random
 import statistics
 import struct
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 import pytest
 
@@ -302,6 +302,16 @@ def test_large_values_are_filtered_a_few_at_a_time(monkeypatch):
     monkeypatch.setattr(limits, "RESULT_BYTES_MAX", 10_000)
     pipeline = "LOAD 1 z FILTER contains(@z,'7') GROUPBY 0 REDUCE COUNT 0 AS n"
     assert server("*", pipeline) == (1, [{"n": b"10"}])
+    pipeline = "LOAD 1 z APPLY upper(@z) AS y FILTER @__key=='doc:7'"
+    assert server("*", pipeline)[0] == 1
+
+
+def test_groups_of_several_keys_are_ordered_by_each(rng):
+    documents = corpus(rng)
+    counts = Counter((d.get("name", "~").lower(), d["n"]) for d in documents.values())
+    _, rows = Server(3, documents)("*", "GROUPBY 2 @name @n REDUCE COUNT 0 AS count")
+    found = [(((r["name"] or b"~").decode(), int(r["n"])), int(r["count"])) for r in rows]
+    assert found == sorted(counts.items())
 
 
 def test_only_the_rows_of_the_page_are_loaded(monkeypatch):

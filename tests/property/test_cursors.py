@@ -109,6 +109,15 @@ def test_concurrent_readers_get_different_pages(order):
     assert [row["__key"] for row in named(taken) + later] == KEYS[10:]
 
 
+def test_a_read_skips_a_limited_number_of_deleted_pages():
+    server = create(2)
+    _, cursor = start(server, f"LOAD 1 __key {SORTED}", 1)
+    for key in KEYS[:30]:
+        server.write("DEL", key)
+    assert server.call("FT.CURSOR", "READ", "i", cursor) == [[60], cursor]
+    assert [row["__key"] for row in rest(server, cursor)] == KEYS[30:]
+
+
 def test_a_cursor_that_does_not_fit_is_refused_and_none_evicts():
     server = create(1, padding=10_000)
     context = server.shards[0].context

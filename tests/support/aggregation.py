@@ -5,7 +5,7 @@ import zlib
 from protocol.errors import CommandError
 from protocol.merges import merge_fan_out
 from tests.support.resp_client import parse
-from tests.support.shard import Shard
+from tests.support.shard import Shard, call_in
 
 
 def encode(word):
@@ -44,10 +44,10 @@ class Shards:
 
     def _reply(self, name, args):
         if len(self.shards) == 1:
-            return self.shards[0].call(*args)
+            return call_in(self.shards[0].context, *args)
         strategy = self.shards[0].context.table[name].cross
         if not strategy.rounds.when(args):
-            replies = [shard.call(strategy.partial, *args[1:]) for shard in self.shards]
+            replies = [call_in(shard.context, strategy.partial, *args[1:]) for shard in self.shards]
             return merge_fan_out(strategy, args, replies)
         exchange, replies = strategy.rounds.start(args, 2), None
         while True:
@@ -56,6 +56,7 @@ class Shards:
             except StopIteration as stop:
                 return stop.value
             self.before_round(request)
-            replies = [one.call(*request) for one in self.shards[: 1 if is_first_only else None]]
+            asked = self.shards[:1] if is_first_only else self.shards
+            replies = [call_in(shard.context, *request) for shard in asked]
             if errors := [reply for reply in replies if reply.startswith(b"-")]:
                 return errors[0]

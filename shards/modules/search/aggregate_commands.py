@@ -26,12 +26,12 @@ def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
     is_query = not isinstance(subject, bytes)
     find_index(ctx, subject[1] if is_query else subject)  # a shard without one imports nothing
 
-    from shards.modules.search.aggregate import hybrid_plan, operations, table
+    from shards.modules.search.aggregate import operations, plan_cache, table
 
     if not is_query:
         return table.pack(operations.ON_CURSORS[name](ctx, subject, *arguments))
     args = list(subject)
-    view, plan = open_query(ctx, args), hybrid_plan.parse_plan(args)
+    view, plan = open_query(ctx, args), plan_cache.parse_plan(args)
     return table.pack(operations.ON_QUERIES[name](view, plan, *arguments))
 
 
@@ -83,11 +83,13 @@ def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
 
 def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
     """Finish an aggregation in one round."""
-    from shards.modules.search.aggregate import merge, plan
+    from shards.modules.search.aggregate import merge, plan_cache
 
     try:
         parts = results(replies)
-        return merge.encode(merge.finish(plan.Plan(args), parts), merge.Part(*parts[0]).resp)
+        return merge.encode(
+            merge.finish(plan_cache.parse_plan(args), parts), merge.Part(*parts[0]).resp
+        )
     except CommandError as error:
         return b"-%b\r\n" % error.message
 
@@ -96,10 +98,10 @@ def needs_rounds(args: list[bytes]) -> bool:
     """Whether an aggregation has a cursor, or is cheaper in several rounds."""
     if ROUND_KEYWORDS.isdisjoint(map(bytes.upper, args)):
         return False
-    from shards.modules.search.aggregate import plan, rounds
+    from shards.modules.search.aggregate import plan_cache, rounds
 
     try:
-        return rounds.needs_rounds(plan.Plan(args))
+        return rounds.needs_rounds(plan_cache.parse_plan(args))
     except CommandError:  # the shards report it
         return False
 

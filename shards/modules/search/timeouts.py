@@ -16,7 +16,7 @@ def timeout_seconds(args: list[bytes]) -> float:
 
 def query_options(args: list[bytes]) -> QueryOptions:
     """Of any query, or of a shard's part of one. Raises CommandError."""
-    from shards.modules.search.aggregate.hybrid_plan import parse_plan
+    from shards.modules.search.aggregate.plan_cache import parse_plan
     from shards.modules.search.query.options import SearchOptions
 
     is_aggregate = args[0].upper().endswith((b"AGGREGATE", b"HYBRID"))

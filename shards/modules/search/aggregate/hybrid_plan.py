@@ -7,6 +7,7 @@ import re
 from itertools import chain
 
 from protocol.errors import CommandError
+from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.plan import KEY, SCORE, SORTED_ROWS_DEFAULT, Plan, listed
 from shards.modules.search.aggregate.steps import Arrange, Group
 from shards.modules.search.expressions.literals import shown
@@ -26,11 +27,6 @@ INTEGERS = (b"K", b"EF_RUNTIME", b"WINDOW", b"BATCH_SIZE")
 POLICIES = {b"ADHOC": b"ADHOC_BF", b"ADHOC_BF": b"ADHOC_BF", b"BATCHES": b"BATCHES"}
 PARAMETER = re.compile(rb"\$\w+")
 PUNCTUATION = re.compile(rb"[^\w\x80-\xff]")
-
-
-def parse_plan(args: list[bytes]) -> Plan:
-    """Of an FT.AGGREGATE or an FT.HYBRID. Raises CommandError."""
-    return HybridPlan(args) if args[0].upper() == b"FT.HYBRID" else Plan(args)
 
 
 class HybridPlan(Plan):
@@ -54,6 +50,7 @@ class HybridPlan(Plan):
         self._is_cut = True
         super().__init__(args)
         self.options.dialect = max(self.options.dialect, DIALECT_MIN)
+        self.window = min(self.window, SEARCH.max_aggregate_results, limits.RESULTS_MAX)
         if len({KEY, *self.aliases()}) <= len(self.aliases()):
             raise CommandError(b"ERR Each YIELD_SCORE_AS needs a name of its own")
         if not (self.loads or self.loads_all):
@@ -187,7 +184,7 @@ class HybridPlan(Plan):
         names = (b"CONSTANT",) if method == b"RRF" else (b"ALPHA", b"BETA")
         has_count = bool(arguments) and arguments.args[arguments.at].isdigit()
         given = _pairs(listed(arguments), b"WINDOW", YIELD, *names) if has_count else {}
-        self.window = min(int(given.get(b"WINDOW", WINDOW_DEFAULT)), limits.RESULTS_MAX)
+        self.window = int(given.get(b"WINDOW", WINDOW_DEFAULT))
         self.constant = float(given.get(b"CONSTANT", RRF_CONSTANT_DEFAULT))
         if method == b"LINEAR":
             weights = [float(given[name]) for name in names if name in given]

@@ -7,12 +7,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from shards.modules.json.path import compile_path
 from shards.modules.search.aggregate.plan import KEY, Plan
 from shards.modules.search.aggregate.table import ALL_FIELDS, KEYS, Name, Table, budget_until
 from shards.modules.search.arrays.columns import MISSING, Coded, has_missing, narrowed, to_list
 from shards.modules.search.arrays.forms import Column, Rows
 from shards.modules.search.expressions.budget import Budget
+from shards.modules.search.expressions.nodes import apply
 from shards.modules.search.fields.ordering import sort_column
+from shards.modules.search.index.documents import find_json
 from shards.modules.search.index.keys import hash_column
 from shards.modules.search.query import content, limits
 
@@ -58,38 +61,56 @@ class Loader:
         elif self.is_indexed(name):
             column = sort_column(view.index.fields[source], ids)
             if plan.loads_all and isinstance(column, Coded):
-                column = _either(_from_all(table, name), to_list(column))
+                column = _either(self._from_all(table, name), to_list(column))
             if view.index.definition.on_json and has_missing(column):  # they may be null
-                column = self._collect(
-                    self._json(one, source, as_text) if value is MISSING else value
-                    for one, value in zip(ids, to_list(column), strict=True)
-                )
+                values = to_list(column)
+                keys = [
+                    k for k, v in zip(to_list(table[KEYS]), values, strict=True) if v is MISSING
+                ]
+                loaded = iter(self._json(keys, source, as_text))
+                column = narrowed([next(loaded) if one is MISSING else one for one in values])
         elif source == KEY:
             column = table[KEYS]
         elif view.index.definition.on_json:
-            column = self._collect(self._json(one, source, as_text) for one in ids)
+            column = narrowed(self._json(to_list(table[KEYS]), source, as_text))
         else:
-            field, keys = view.index.definition.field(source), to_list(table[KEYS])
-            identifier = field.identifier if field else source
-            column = self._collect(hash_column(view.ctx.keyspace, keys, identifier, MISSING))
+            field = view.index.definition.field(source)
+            column = narrowed(self._hash_field(table, field.identifier if field else source))
         if plan.loads_all and has_missing(column):
-            return _either(to_list(column), _from_all(table, name))
+            return _either(to_list(column), self._from_all(table, name))
         return column
 
-    def _collect(self, values: Iterable[Any]) -> Column:
-        return narrowed(self.budget.collect(values))
+    def _hash_field(self, table: Table, field: bytes) -> list[Any]:
+        keyspace = self.view.ctx.keyspace
+        return self.budget.collect(hash_column(keyspace, to_list(table[KEYS]), field, MISSING))
 
-    def _json(self, doc_id: int, source: bytes, as_text: bool) -> Any:
-        found: list[Any] = (
-            content.field_text(self.view, doc_id, source, self.plan.options.dialect)
-            if as_text
-            else content.field_value(self.view, doc_id, source)
-        )
-        return found[0] if found else MISSING
+    def _from_all(self, table: Table, name: bytes) -> list[Any]:
+        """What LOAD * has under a name, without loading the rest."""
+        if not self.view.index.definition.on_json:
+            return self._hash_field(table, name)
+        if name != b"$":
+            return [MISSING] * table.length
+        return [fields.get(name, MISSING) for fields in to_list(table[ALL_FIELDS])]
+
+    def _json(self, keys: list[bytes], source: bytes, as_text: bool) -> list[Any]:
+        """Each document's first match as a value, or all its matches as the text of an array."""
+        field, keyspace = self.view.index.definition.field(source), self.view.ctx.keyspace
+        if not (keys and (field or source.startswith(b"$"))):
+            return [MISSING] * len(keys)
+        path = compile_path(field.identifier if field else source)
+        documents = (find_json(keyspace, key) for key in keys)
+        matches = ([] if document is None else document.texts(path) for document in documents)
+        if as_text:
+            return self.budget.collect(
+                b"[%b]" % b",".join(one) if one else MISSING for one in matches
+            )
+        texts = self.budget.collect(one[0] if one else MISSING for one in matches)
+        return to_list(apply(b"", _json_value, [texts], self.budget))
 
 
-def _from_all(table: Table, name: bytes) -> list[Any]:
-    return [fields.get(name, MISSING) for fields in to_list(table[ALL_FIELDS])]
+def _json_value(encoded: Any) -> Any:
+    text, number = (MISSING, None) if encoded is MISSING else content.decode_json(encoded)
+    return text if number is None else number
 
 
 def _either(preferred: list[Any], others: list[Any]) -> Column:

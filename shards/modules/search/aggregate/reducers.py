@@ -217,9 +217,11 @@ def _distinct(count: int, groups: Rows, values: Column) -> State:
 
 
 def _count_values(count: int, groups: Rows, values: Column) -> Column:
-    if not isinstance(values, array):
-        values = [MISSING if value is None else value for value in to_list(values)]
-    return grouping.tally(groups, count, presence(values))
+    if isinstance(values, array):
+        return grouping.tally(groups, count, presence(values))
+    codes, firsts = grouping.distinct(values)
+    flags = [one is not None and one is not MISSING for one in to_list(take(values, firsts))]
+    return grouping.tally(groups, count, take(array("d", flags), codes))
 
 
 def _sample(

@@ -14,6 +14,7 @@ from typing import Any, TypeAlias, TypeVar
 from shards.modules.search.aggregate.cursors import BLOCK_ROWS, Page
 from shards.modules.search.aggregate.merge import Part, Request, Result, encode, finish
 from shards.modules.search.aggregate.plan import CursorOptions, Plan
+from shards.modules.search.aggregate.plan_cache import parse_plan
 from shards.modules.search.aggregate.steps import Arrange, Group
 from shards.modules.search.aggregate.table import (
     KEYS,
@@ -34,6 +35,8 @@ Steps: TypeAlias = Generator[tuple[Any, ...], list[Any], T]
 CURSOR_OPERATIONS = ("keep", "fetch", "advance")
 """Only the first shard runs these."""
 DEEP_PAGE_ROWS = 256
+SKIPPED_PAGES_MAX = 16
+"""Of deleted documents, after which a read returns an empty page and releases its lock."""
 KNN = re.compile(rb"=>\s*+\[")
 ALTERNATIVES = re.compile(rb"[|~*%]|w'")
 
@@ -59,7 +62,7 @@ def needs_rounds(plan: Plan) -> bool:
 
 def aggregate(args: list[bytes], resp: int) -> Steps[bytes]:
     """FT.AGGREGATE"""
-    plan = Plan(args)
+    plan = parse_plan(args)
     if plan.cursor is None:
         result, _ = yield from _query(plan, Request(loads_late=is_deep(plan)))
         return (yield from _reply(args, result, resp))
@@ -94,7 +97,9 @@ def keep(
 
 def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
     """FT.CURSOR READ. The cursor advances only once its page is ready."""
+    attempts = 0
     while True:
+        attempts += 1
         (fetched,) = yield "fetch", index, cursor_id, count
         page = Page(*fetched)
         (command, _, *rest), total, outputs = unpack(page.query)
@@ -108,13 +113,13 @@ def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
                 table = yield from load(args, table, outputs.values())
         else:
             request = Request(loads_late=True, page_rows=page.rows + 1, after=page.after)
-            result, _ = yield from _query(Plan(args), request)
+            result, _ = yield from _query(parse_plan(args), request)
             table, is_last = _slice(result.table, 0, page.rows), result.table.length <= page.rows
             after = None if is_last else _last_key(table)
         reply = yield from _reply(args, Result(total, table, outputs), resp)
         (is_ours,) = yield "advance", index, cursor_id, page.position, page.rows, after, is_last
         # Retry if another reader took this page, or if all its documents are gone.
-        if is_ours and (table.length or is_last):
+        if is_ours and (table.length or is_last or attempts > SKIPPED_PAGES_MAX):
             return _with_cursor(reply, 0 if is_last else cursor_id)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -19,10 +20,11 @@ from shards.modules.search.aggregate.table import (
     Name,
     Table,
     budget_until,
-    expanded,
+    compacted,
     joined,
     require_rows,
 )
+from shards.modules.search.arrays.columns import size
 from shards.modules.search.expressions.budget import TooLargeError
 from shards.modules.search.query.run import Matches
 
@@ -39,9 +41,10 @@ T = TypeVar("T")
 
 def survey(view: View, plan: Plan) -> Any:
     """This shard's statistics. Only the highest score, for BM25STD.NORM, needs its matches."""
-    if plan.options.scorer != "BM25STD.NORM":
-        plan.options.in_keys = []
-    return Matches(view, plan.query, plan.options).statistics()
+    options = plan.options
+    if options.scorer != "BM25STD.NORM":
+        options = replace(options, in_keys=[])
+    return Matches(view, plan.query, options).statistics()
 
 
 def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
@@ -77,9 +80,8 @@ class _Source:
             length, keys, states = step.accumulate(
                 self._chunks(found.ids, step.partial), self.budget
             )
-            columns: Any = [
-                [expanded(one, self.budget) for one in each] for each in (keys, *states)
-            ]
+            columns: Any = [[*map(compacted, each)] for each in (keys, *states)]
+            self.budget.require(size(columns))
         else:
             table = self._page() if is_page else self._rows(step)
             is_eager = request.page_rows <= EAGER_PAGE_ROWS if is_page else not request.loads_late
@@ -120,6 +122,8 @@ class _Source:
         tables: list[Table] = []
         while True:
             ids = self.index.key_order.first(self.found.ids, batch, after)
+            if not (self.local or self.plan.adds_scores):
+                return self.loader.table(ids)
             tables.append(self._candidates(BitMap(ids), step))
             if len(ids) < batch or sum(table.length for table in tables) >= count:
                 return step.candidates(joined(tables))

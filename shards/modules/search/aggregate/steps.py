@@ -10,16 +10,19 @@ from typing import Any, NamedTuple, TypeAlias
 
 from shards.modules.search.aggregate.reducers import Reducer, State, with_nulls
 from shards.modules.search.aggregate.table import Table, require_rows
+from shards.modules.search.arrays.arithmetic import calculate
 from shards.modules.search.arrays.columns import (
+    as_numbers,
     concatenate,
     has_lists,
+    inverse,
     row_range,
     size,
     take,
     to_list,
     where,
 )
-from shards.modules.search.arrays.forms import Column, Rows
+from shards.modules.search.arrays.forms import Column, Numbers, Rows
 from shards.modules.search.arrays.grouping import distinct, distinct_pairs
 from shards.modules.search.arrays.selection import leading
 from shards.modules.search.expressions.budget import Budget
@@ -185,10 +188,25 @@ class Group:
         for (name, reducer), state in zip(self.reducers.items(), groups.states, strict=True):
             budget.check()
             table[name] = reducer.result(groups.length, *state)
-        if not self.keys:
-            return table.ranked(row_range(0, groups.length))
-        keys = [(key, False) for key in groups.keys]
-        return table.ranked(leading(keys, groups.length, nulls_last=True))
+        return table.ranked(_sorted(groups))
+
+
+def _sorted(groups: Groups) -> Rows:
+    """Several keys are first combined into one number, which is much cheaper to sort by."""
+    if not groups.keys:
+        return row_range(0, groups.length)
+    combined, *others = groups.keys
+    for key in others:
+        scaled = calculate(b"*", _ranks(combined), float(groups.length))
+        combined = calculate(b"+", scaled, _ranks(key))
+    return leading([(combined, False)], groups.length, nulls_last=True)
+
+
+def _ranks(column: Column) -> Numbers:
+    """Each row's position among the column's distinct values."""
+    codes, firsts = distinct(column)
+    order = leading([(take(column, firsts), False)], len(firsts), nulls_last=True)
+    return take(as_numbers(inverse(order)), codes)
 
 
 def _number(keys: list[Column], length: int, budget: Budget) -> tuple[Rows, Rows]:

@@ -5,18 +5,32 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, TypeAlias
 
 import msgpack
 
-from shards.modules.search.arrays.columns import MISSING, concatenate, size, take, to_list
+from shards.modules.search.arrays.columns import (
+    MISSING,
+    Coded,
+    as_numbers,
+    concatenate,
+    expanded_size,
+    row_range,
+    size,
+    take,
+    to_list,
+)
 from shards.modules.search.arrays.forms import Column, Rows
+from shards.modules.search.arrays.grouping import distinct
 from shards.modules.search.expressions.budget import Budget
 from shards.modules.search.expressions.nodes import Frame
 from shards.modules.search.query import limits
 
 Name: TypeAlias = bytes | str | tuple[bytes]
 """A property; one of the constants below; or `(property,)` for its JSON text in dialect 3."""
+
+PACKER_BYTES_MAX = 256 << 10
 
 KEYS = "keys"
 """The documents' keys. In a shard, the column's codes are their ids."""
@@ -65,26 +79,34 @@ class Table:
     def ranked(self, rows: Rows) -> Table:
         """Some of the rows, whose order now breaks ties."""
         table = self.take(rows)
-        table.columns[RANK] = array("d", range(table.length))
+        table.columns[RANK] = as_numbers(row_range(0, table.length))
         return table
 
     def export(self, names: Iterable[Name]) -> dict[Name, Any]:
         """Some columns as arrays and lists, for `pack` or a reply. Raises CommandError."""
-        budget = Budget(self.budget.limit_bytes, self.budget.check)
-        return {name: expanded(self[name], budget) for name in dict.fromkeys(names)}
+        exported: dict[Name, Any] = {}
+        held = 0
+        for name in dict.fromkeys(names):
+            column = self[name]
+            self.budget.require(held := held + expanded_size(column, self.budget.limit_bytes))
+            exported[name] = to_list(column) if isinstance(column, Coded) else column
+        return exported
 
 
-def expanded(column: Any, budget: Budget) -> Any:
-    """A column without a dictionary. It stays charged to the budget, with all repetitions."""
-    if not isinstance(column, array):
-        column = budget.collect(to_list(column))
-    budget.held_bytes += size(column)
-    budget.require(0)
-    return column
+def compacted(column: Any) -> Any:
+    """A column for `pack`, which keeps only the part of its dictionary that it uses."""
+    if not isinstance(column, Coded):
+        return column
+    codes, firsts = distinct(column, is_exact=True)
+    if len(firsts) == len(column):
+        return to_list(column)
+    return {"codes": codes, "dictionary": to_list(take(column, firsts))}
 
 
 def restored(column: Any) -> Any:
-    """A column after `unpack`, which turns lists into tuples."""
+    """An exported or compacted column after `unpack`, which turns lists into tuples."""
+    if isinstance(column, dict):
+        return Coded(column["codes"], list(column["dictionary"]))
     return list(column) if isinstance(column, tuple) else column
 
 
@@ -130,9 +152,17 @@ def _decode(code: int, data: bytes) -> Any:
 _PACKED_MISSING = msgpack.ExtType(0, b"")
 
 
+@cache
+def _packer() -> Any:
+    """Reused, because a new one allocates a large buffer."""
+    return msgpack.Packer(default=_encode)
+
+
 def pack(message: object) -> bytes:
     """MessagePack with arrays and MISSING, for another process of this server."""
-    packed: bytes = msgpack.packb(message, default=_encode)
+    packed: bytes = _packer().pack(message)
+    if len(packed) > PACKER_BYTES_MAX:  # its buffer never shrinks
+        _packer.cache_clear()
     return packed
 
 

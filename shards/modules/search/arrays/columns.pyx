@@ -88,6 +88,16 @@ def row_range(Py_ssize_t start, Py_ssize_t end):
     return rows
 
 
+def as_numbers(array rows not None):
+    """Row numbers as a column."""
+    cdef Py_ssize_t i, length = len(rows)
+    cdef const uint32_t *at = rows_of(rows, length, -1)
+    cdef array numbers = new_numbers(length)
+    for i in range(length):
+        numbers.data.as_doubles[i] = at[i]
+    return numbers
+
+
 def gather(source, array rows not None):
     """Elements of a buffer of doubles or uint32. Those beyond its end are GAP or 0."""
     cdef Py_ssize_t i, stored, length = len(rows)
@@ -117,7 +127,9 @@ def gather(source, array rows not None):
 def take(column, array rows not None):
     """Some rows of a column, or some elements of an array of row numbers."""
     if type(column) is Coded:
-        return Coded(gather(column.codes, rows), column.dictionary, column.is_borrowed)
+        taken = Coded(gather(column.codes, rows), column.dictionary, column.is_borrowed)
+        # A few rows must not keep a large dictionary alive.
+        return taken if column.is_borrowed or is_compact(taken) else to_list(taken)
     return to_list(Coded(rows, column)) if type(column) is list else gather(column, rows)
 
 
@@ -145,6 +157,19 @@ def narrowed(list values not None):
     return numbers
 
 
+cdef bint is_compact(column) except -1:
+    return type(column) is Coded and len(column.dictionary) <= len(column)
+
+
+cdef Coded with_joint_dictionary(list columns):
+    cdef list codes = [], dictionary = []
+    for column in columns:
+        start = len(dictionary)
+        dictionary += column.dictionary
+        codes.append(gather(row_range(start, len(dictionary)), column.codes))
+    return Coded(concatenate(codes), dictionary)
+
+
 def concatenate(columns):
     """One or more columns, or arrays of row numbers, end to end."""
     cdef list filled = [column for column in columns if len(column)]
@@ -152,6 +177,8 @@ def concatenate(columns):
         return filled[0] if filled else columns[0]
     first = filled[0]
     forms = {id(one.dictionary if type(one) is Coded else type(one)) for one in filled}
+    if len(forms) > 1 and all([is_compact(column) for column in filled]):
+        return with_joint_dictionary(filled)
     if len(forms) > 1 or type(first) is list:
         return [value for column in filled for value in <list>to_list(column)]
     if type(first) is Coded:
@@ -254,6 +281,20 @@ cdef Py_ssize_t size_of(value) except -1:
 def size(value):
     """The approximate bytes of a value, a column or a container of them."""
     return size_of(value)
+
+
+def expanded_size(column, Py_ssize_t room):
+    """A column's bytes without a dictionary. Counting stops once they exceed `room`."""
+    cdef Reader reader
+    cdef Py_ssize_t i, total = 0
+    if isinstance(column, array):
+        return size_of(column)
+    reader = reader_of(column)
+    for i in range(reader.length):
+        total += size_of(<object>object_at(&reader, i))
+        if total > room:
+            break
+    return total
 
 
 def collect(values, Py_ssize_t room, check):

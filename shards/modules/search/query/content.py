@@ -53,11 +53,16 @@ def _load(
         return []
     if as_array:
         return [(b"[%b]" % b",".join(texts), None)]
-    if (text := JSON_WORDS.get(texts[0], texts[0])) is None:
-        return [(None, None)]
+    return [decode_json(texts[0])]
+
+
+def decode_json(encoded: bytes) -> tuple[bytes | None, float | None]:
+    """A JSON value's text as replies show it and, if it is a number or a boolean, that number."""
+    if (text := JSON_WORDS.get(encoded, encoded)) is None:
+        return None, None
     if text.startswith(b'"'):
-        return [(json.loads(text).encode(errors="replace") if b"\\" in text else text[1:-1], None)]
-    return [(text, to_number(text))]
+        return json.loads(text).encode(errors="replace") if b"\\" in text else text[1:-1], None
+    return text, to_number(text)
 
 
 def all_fields(view: View, doc_id: int, dialect: int) -> dict[bytes, bytes]:

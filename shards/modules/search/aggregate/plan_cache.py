@@ -1,0 +1,33 @@
+"""Caches parsed pipelines, which are shared and must not be changed.
+
+Entries depend on no index, query string, user or parameter value.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from protocol.search_settings import SEARCH
+from shards.modules.search.aggregate.hybrid_plan import HybridPlan
+from shards.modules.search.aggregate.plan import Plan
+
+PLANS_MAX = 64
+PLAN_BYTES_MAX = 1024
+
+
+def parse_plan(args: list[bytes]) -> Plan:
+    """Of an FT.AGGREGATE or an FT.HYBRID. Raises CommandError."""
+    if args[0].upper() == b"FT.HYBRID":
+        return HybridPlan(args)
+    words = args[3:]
+    if len(words) + sum(map(len, words)) > PLAN_BYTES_MAX or b"PARAMS" in b" ".join(words).upper():
+        return Plan(args)
+    plan = Plan.__new__(Plan)
+    plan.__dict__ = _pipeline(SEARCH.version, *words).__dict__.copy()
+    plan.args, plan.query = args, args[2]
+    return plan
+
+
+@lru_cache(PLANS_MAX)
+def _pipeline(settings_version: int, *words: bytes) -> Plan:
+    return Plan([Plan.COMMAND, b"", b"", *words])
