@@ -1,11 +1,11 @@
 """Routes replicated commands to shards; see routing.pxd."""
 
+from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
 from protocol.errors import CommandError
 from protocol.requests import encode
 from protocol.strategies import Selection
-from replication.replica import search_commands
 from replication.replica.cluster_commands import NAMES, translate
 from replication.replica.errors import BadData, printable
 from replication.replica.framing import FRAMING

@@ -6,9 +6,11 @@ and EXEC runs only if EXEC is there. Annotations are skipped: recovery has alrea
 whatever must not run (persistence/aof/recovery).
 """
 
+from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
 from protocol.modules import module_of
+from protocol.reply import Reply
 from protocol.requests import encode
 
 cimport cython
@@ -305,6 +307,8 @@ cdef class Replay:
                 raise ReplayError("empty command", self.offset)
             id = self.table.lookup(raw, self.scanned.spans, self.scanned.argc)
             if unlikely(id < 0):
+                if self._run_translated():
+                    continue
                 self._refuse_unsupported(self.offset, b"")
                 name = PyBytes_FromStringAndSize(
                     raw + self.scanned.spans[0].offset,
@@ -348,16 +352,35 @@ cdef class Replay:
         return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
             and not spec.flags & FLAG_PROTECTED
 
+    cdef list _words(self, size_t at):
+        self._scan(at)
+        return [
+            PyBytes_FromStringAndSize(
+                self.data + at + self.scanned.spans[i].offset, self.scanned.spans[i].length)
+            for i in range(self.scanned.argc)
+        ]
+
+    cdef bint _run_translated(self) except -1:
+        """Apply or skip the next command if it is one of RediSearch's own."""
+        cdef list args = self._words(self.offset)
+        cdef size_t length = self.scanned.length
+        if args[0].upper() not in search_commands.NAMES:
+            return False
+        args = search_commands.translate(args)
+        if args is not None:
+            if not takes(&self.table.specs[self.table.lookup_list(args)], len(args)):
+                raise ReplayError(f"wrong number of arguments for '{args[0].decode()}'", self.offset)
+            self._run()
+            self.runner.context.database = self.database
+            self.runner.run_arguments(args, Reply(2))   # it logs its failure
+        self._advance(length)
+        return True
+
     cdef int _refuse_unsupported(self, size_t at, bytes error) except -1:
         """Stop at an unknown or failed command if skipping it would drop a newer server's data."""
         if not self.store.replaying:
             return 0
-        self._scan(at)
-        reason = command_refusal([
-            PyBytes_FromStringAndSize(
-                self.data + at + self.scanned.spans[i].offset, self.scanned.spans[i].length)
-            for i in range(self.scanned.argc)
-        ], error)
+        reason = command_refusal(self._words(at), error)
         if reason is not None:
             raise UnsupportedData(reason, at)
         return 0

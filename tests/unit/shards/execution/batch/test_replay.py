@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from persistence.aof.search_commands import APPLIED
 from shards.execution.batch.replay import Replay, ReplayError
 from tests.support.resp_client import encode
 from tests.support.shard import Shard
@@ -77,3 +78,14 @@ def test_a_logged_json_write_is_not_limited_by_the_cost_of_its_path(path: str) -
     shard.call("JSON.SET", "k", "$", "[" * 40 + "]" * 40)
     assert b"evaluation limit" in shard.call("JSON.CLEAR", "k", path)
     assert replay(shard, f"JSON.CLEAR k {path}").errors == 0
+
+
+def test_the_search_commands_in_an_aof_of_redis_8_are_applied_in_order() -> None:
+    shard = Shard()
+    assert all(name.decode() in shard.context.table for name in APPLIED)
+    lines = ["FT.CREATE old SCHEMA t TEXT", "_FT._DROPINDEXIFX old _FORCEKEEPDOCS"]
+    lines += ["_FT.DICTADD words a", "_FT._CREATEIFNX new SCHEMA t TEXT", "SET k v"]
+    replay = Replay(shard.executor.runner, b"".join(encode(*line.split()) for line in lines))
+    assert replay.step(0)
+    assert shard.call("FT._LIST") == encode("new")
+    assert shard.call("EXISTS", "k") == b":1\r\n"

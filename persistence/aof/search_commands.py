@@ -1,11 +1,9 @@
-"""The commands that a Redis primary with search propagates, and this server has no handler for."""
+"""The commands that RediSearch logs and replicates, and this server has no handler for."""
 
 from __future__ import annotations
 
 import logging
 from typing import Final
-
-from replication.replica.errors import printable
 
 APPLIED: Final = (
     *(b"FT.CREATE", b"FT._CREATEIFNX", b"FT.ALTER", b"FT._ALTERIFNX"),
@@ -22,9 +20,9 @@ logger = logging.getLogger("shardis")
 
 
 def translate(args: list[bytes]) -> list[bytes] | None:
-    """The command for all shards, if there is one."""
+    """Our equivalent of a command in NAMES, if there is one."""
     name = args[0].upper().removeprefix(b"_")
     if name in APPLIED:
         return [name, *args[1:]]
-    logger.warning("Skipped the primary's %s, which is not supported", printable(name))
+    logger.warning("Skipped Redis's %s, which is not supported", name.decode())
     return None
