@@ -133,3 +133,50 @@ def test_a_damaged_serialization_is_refused_or_valid():
         except CommandError:
             refused += 1
     assert 1000 < refused < 2000
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("*", "<WILDCARD>"),
+        ("the", "<empty>"),
+        ("@t:running", "@t:UNION {\n  @t:running\n  @t:+run(expanded)\n  @t:run(expanded)\n}"),
+        ('@t:"a b"', "@t:EXACT {\n  @t:a\n  @t:b\n}"),
+        ("kid", "UNION {\n  kid\n  ~1(expanded)\n  ~2(expanded)\n  +kid(expanded)\n}"),
+        ("ab*|*cd|w'a?b*'", "UNION {\n  PREFIX{ab*}\n  SUFFIX{*cd}\n  WILDCARD{a?b*}\n}"),
+        ("-%foo%", "NOT{\n  FUZZY{foo}\n}"),
+        ("@n:[(1 inf]", "NUMERIC {1.000000 < @n <= inf}"),
+        ("@n:[-inf (0]", "NUMERIC {-inf <= @n < 0.000000}"),
+        ("@p:[1 2 3 km]", "GEO p:{1.000000,2.000000 --> 3.000000 km}"),
+        ("@g:{a}=>{$weight:2}", "TAG:@g {\n  a\n} => { $weight: 2; }"),
+        (
+            "ismissing(@g)=>[KNN 3 @v $q EF_RUNTIME 5 AS d]",
+            "VECTOR {\n  ISMISSING{g}\n} => {K=3 nearest vectors to `$q` in vector index "
+            "associated with field @v, EF_RUNTIME = 5, yields distance as `d`}",
+        ),
+    ],
+)
+def test_explain_uses_the_notation_of_redis(shard, query, expected):
+    shard.ask("FT._RESTOREIFNX SCHEMA 27", serialized_index(27))
+    words = query, "DIALECT", 2, "PARAMS", 2, "q", "aaaa"
+    assert shard.ask("FT.EXPLAIN i", *words).decode() == expected + "\n"
+    assert shard.ask("FT.EXPLAINCLI i", *words) == [*expected.encode().split(b"\n"), b""]
+    assert shard.ask("FT.PROFILE i SEARCH QUERY", *words)[0] == [b"0"]
+
+
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        ("FT.EXPLAIN i @z:{a}", b"Unknown field"),
+        ("FT.TAGVALS i t", b"Not a tag field"),
+        ("FT.TAGVALS i z", b"No such field"),
+        ("FT.PROFILE i x QUERY a", b"No `SEARCH`"),
+        ("FT.PROFILE i SEARCH LIMITED QUERY", b"QUERY keyword"),
+        ("FT.PROFILE i AGGREGATE QUERY * WITHCURSOR", b"does not support cursor"),
+        ("FT.ALTER i SKIPINITIALSCAN SCHEMA ADD", b"missing"),
+        ("FT._RESTOREIFNX SCHEMA 28 x", b"version 28"),
+    ],
+)
+def test_bad_arguments_are_refused(shard, command, error):
+    shard.ask(SERIALIZED)
+    assert error in shard.ask(command)

@@ -346,6 +346,25 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
         redis.kill()
 
 
+@pytest.mark.parametrize("resp", [2, 3])
+def test_tag_values_and_profiles_cover_all_shards_but_only_readable_keys(server, client, resp):
+    client.pipeline([("HSET", f"doc:{n}", "n", n, "color", f"Red,c{n}") for n in range(12)])
+    client.call("HELLO", resp)
+    tags = sorted([b"red", *(b"c%d" % n for n in range(12))])
+    assert ask(client, "FT.TAGVALS", "docs", "color") == tags
+    for kind, *query in ("SEARCH", "@n:[1 5] @color:{red}"), ("AGGREGATE", "*", "LOAD", 1, "n"):
+        reply = ask(client, "FT.PROFILE", "docs", kind, "QUERY", *query)
+        result, profile = reply if resp == 2 else reply[1::2]
+        assert result == ask(client, "FT." + kind, "docs", *query)
+        assert (profile[::2], len(profile[1])) == ([b"Shards", b"Coordinator"], 3)
+        assert sum(int(shard[7][5]) for shard in profile[1]) == (5 if kind == "SEARCH" else 12)
+    run(server, "ACL SETUSER inspector reset on nopass ~doc:3 +ft.tagvals +ft.profile")
+    client.call("HELLO", 2, "AUTH", "inspector", "any")
+    assert ask(client, "FT.TAGVALS", "docs", "color") == [b"c3", b"red"]
+    reply = ask(client, "FT.PROFILE", "docs", "SEARCH", "QUERY", "*", "NOCONTENT")
+    assert reply[0] == [b"1", b"doc:3"]
+
+
 def test_migrate_recreates_indexes(server):
     keys = add_documents(server, range(30))
     run(server, EVERYTHING)
