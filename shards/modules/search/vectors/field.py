@@ -24,6 +24,8 @@ class VectorIndex:
     def __init__(self, params: VectorParams) -> None:
         self.params = params
         self._space = Space(params)
+        self._attributes: Mapping[str, bytes] | None = None  # of the last KNN query
+        self._tuning = parse_tuning(params, {}, knn=True)
         self._algorithm: Flat | Hnsw
         if params.algorithm == "HNSW":
             from shards.modules.search.vectors import hnsw  # only this loads usearch
@@ -77,10 +79,12 @@ class VectorIndex:
         The caller breaks ties by key, so that the result does not depend on the shard count.
         """
         vector = self._query(blob)
-        tuning = parse_tuning(self.params, attributes or {}, knn=True)
+        if attributes != self._attributes:
+            self._tuning = parse_tuning(self.params, attributes or {}, knn=True)
+            self._attributes = attributes
         if k <= 0:
             return []
-        probe = Probe(vector, k, math.inf, allowed, tuning, deadline)
+        probe = Probe(vector, k, math.inf, allowed, self._tuning, deadline)
         return list(self._algorithm.search(probe).items())
 
     def within(

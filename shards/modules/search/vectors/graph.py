@@ -148,7 +148,8 @@ class Graph:
             found = keys[0, : counts[0]].view(np.int64)
             kept = self._allowed(found, probe)
             if probe.k is not None:
-                enough = len(set(rows.owners[kept].tolist())) >= probe.k
+                owners = kept if live == len(rows.documents) else np.unique(rows.owners[kept])
+                enough = len(owners) >= probe.k
             else:
                 farthest = rows.measure(found[-1:], probe.vector, probe.deadline)
                 enough = bool((farthest > probe.radius + abs(probe.radius) * tuning.epsilon).any())

@@ -9,6 +9,12 @@ from libc.string cimport memcpy
 
 cdef extern from *:
     """
+    /* Scattered rows miss the cache. This overlaps the misses until the hardware takes over. */
+    static inline __attribute__((always_inline)) void prefetch_row(const void *row, size_t bytes) {
+        for (size_t at = 0; at < bytes && at < 4096; at += 64)
+            __builtin_prefetch((const char *)row + at, 0, 2);
+    }
+
     #if defined(__x86_64__)
     #include <immintrin.h>
     #include <math.h>
@@ -23,6 +29,7 @@ cdef extern from *:
     AVX2 static float graph_l2(const float *a, const float *b, size_t n) {
         __m256 sums[2] = {{0}};
         size_t i = 0;
+        prefetch_row(b, n * sizeof(float));
         for (; i + 16 <= n; i += 16) {
             __m256 low = _mm256_loadu_ps(a + i) - _mm256_loadu_ps(b + i);
             __m256 high = _mm256_loadu_ps(a + i + 8) - _mm256_loadu_ps(b + i + 8);
@@ -37,6 +44,7 @@ cdef extern from *:
     AVX2 static float graph_ip(const float *a, const float *b, size_t n) {
         __m256 sums[2] = {{0}};
         size_t i = 0;
+        prefetch_row(b, n * sizeof(float));
         for (; i + 16 <= n; i += 16) {
             sums[0] += _mm256_loadu_ps(a + i) * _mm256_loadu_ps(b + i);
             sums[1] += _mm256_loadu_ps(a + i + 8) * _mm256_loadu_ps(b + i + 8);
@@ -49,6 +57,7 @@ cdef extern from *:
     AVX2 static float graph_cosine(const float *a, const float *b, size_t n) {
         __m256 abs[2] = {{0}}, aas[2] = {{0}}, bbs[2] = {{0}};
         size_t i = 0;
+        prefetch_row(b, n * sizeof(float));
         for (; i + 16 <= n; i += 16) {
             __m256 a0 = _mm256_loadu_ps(a + i), a1 = _mm256_loadu_ps(a + i + 8);
             __m256 b0 = _mm256_loadu_ps(b + i), b1 = _mm256_loadu_ps(b + i + 8);
@@ -73,6 +82,7 @@ cdef extern from *:
     static uintptr_t find_graph_metric(int number) { return 0; }
     #endif
     """
+    void prefetch_row(const void *row, size_t bytes) noexcept nogil
     uintptr_t find_graph_metric(int number) noexcept nogil
 
 
@@ -94,19 +104,25 @@ def is_finite(bytes blob not None, size_t element_bytes, uint16_t exponent):
     return True
 
 
+cdef const char *find_row(list pages, size_t page_rows, size_t row_bytes, size_t row) except NULL:
+    cdef Py_buffer page
+    if row // page_rows >= <size_t>len(pages):
+        raise IndexError(row)
+    PyObject_GetBuffer(pages[row // page_rows], &page, PyBUF_SIMPLE)
+    cdef const char *found = <const char *>page.buf + row % page_rows * row_bytes
+    PyBuffer_Release(&page)     # a page never moves
+    return found
+
+
 def gather(list pages not None, size_t page_rows, size_t row_bytes, const int64_t[::1] rows):
     """The concatenation of some rows. O(their size)"""
     cdef bytes gathered = PyBytes_FromStringAndSize(NULL, rows.shape[0] * row_bytes)
-    cdef Py_buffer page
-    cdef size_t i, row
-    for i in range(<size_t>rows.shape[0]):
-        row = rows[i]
-        if row // page_rows >= <size_t>len(pages):
-            raise IndexError(rows[i])
-        PyObject_GetBuffer(pages[row // page_rows], &page, PyBUF_SIMPLE)
+    cdef Py_ssize_t i
+    for i in range(rows.shape[0]):
+        if i + 1 < rows.shape[0]:
+            prefetch_row(find_row(pages, page_rows, row_bytes, rows[i + 1]), row_bytes)
         memcpy(PyBytes_AS_STRING(gathered) + i * row_bytes,
-               <const char *>page.buf + row % page_rows * row_bytes, row_bytes)
-        PyBuffer_Release(&page)
+               find_row(pages, page_rows, row_bytes, rows[i]), row_bytes)
     return gathered
 
 

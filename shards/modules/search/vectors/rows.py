@@ -53,6 +53,7 @@ class Rows:
         self.documents: dict[int, tuple[int, ...]] = {}  # the rows of each
         self.owners: Integers = np.empty(16, np.int64)
         self.page_rows = max(1, min(PAGE_BYTES_MAX // space.blob_bytes, PAGE_ROWS_MAX))
+        self._gather_rows = max(1, min(GATHER_BYTES_MAX // space.blob_bytes, 4096))
         self._pages: list[mmap.mmap] = []
 
     @property
@@ -128,14 +129,15 @@ class Rows:
 
     def measure(self, rows: Integers, query: Vectors, deadline: Deadline) -> Distances:
         """The distances of scattered rows. O(their size)."""
-        space = self.space
-        step = max(1, min(GATHER_BYTES_MAX // space.blob_bytes, 4096))
-        measured = np.empty(len(rows))
-        for at in range(0, len(rows), step):
-            deadline.check()
-            gathered = gather(self._pages, self.page_rows, space.blob_bytes, rows[at : at + step])
-            measured[at : at + step] = space.measure(space.matrix(gathered), query)
-        return space.distances(measured)
+        space, step = self.space, self._gather_rows
+        if len(rows) > step:
+            pieces = (rows[at : at + step] for at in range(0, len(rows), step))
+            return np.concatenate([self.measure(piece, query, deadline) for piece in pieces])
+        deadline.check()
+        if not len(rows):
+            return np.empty(0)
+        gathered = gather(self._pages, self.page_rows, space.blob_bytes, rows)
+        return space.distances(space.measure(space.matrix(gathered), query))
 
     def scan(
         self, query: Vectors, allowed: AbstractBitMap | None, deadline: Deadline

@@ -41,13 +41,14 @@ class Space:
     def __init__(self, params: VectorParams) -> None:
         self.params = params
         self.dtype = np.dtype(STORED_AS[params.type])
+        self._row_type = np.dtype((self.dtype, (params.dim,)))
         self.blob_bytes = params.blob_bytes
         self._kernel = KERNELS[params.metric]
         self._options = {"dtype": "bf16"} if params.type == "BFLOAT16" else {}
 
     def matrix(self, buffer: Any) -> Vectors:
         """View concatenated blobs as rows, without copying them."""
-        return np.frombuffer(buffer, self.dtype).reshape(-1, self.params.dim)
+        return np.frombuffer(buffer, self._row_type)
 
     def validate(self, blob: bytes) -> bytes:
         """Return `blob`, or raise ValueError if it is not a vector of this space."""
