@@ -33,7 +33,7 @@ MODULES: Final = (
     ),
 )
 
-QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.HYBRID")
+QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.PROFILE", "FT.HYBRID")
 """The commands that read documents through the index in their first argument."""
 NO_CURSOR: Final = b"ERR Cursor not found"
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"

@@ -22,10 +22,7 @@ VECTOR_SET_COMMANDS: Final = frozenset(
         *("vrandmember", "vrange", "vrem", "vsetattr", "vsim"),
     }
 )
-SEARCH_COMMANDS: Final = (
-    *("dictadd", "dictdel", "dictdump", "explain", "explaincli", "hybrid", "profile"),
-    *("spellcheck", "tagvals"),
-)
+SEARCH_COMMANDS: Final = ("dictadd", "dictdel", "dictdump", "spellcheck")
 COMMANDS: Final = frozenset(
     {
         *ARRAY_COMMANDS,

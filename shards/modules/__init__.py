@@ -14,6 +14,7 @@ from shards.modules.json import update_commands as json_updates
 from shards.modules.search import admin_commands as search_admin
 from shards.modules.search import aggregate_commands as search_aggregate
 from shards.modules.search import commands as search
+from shards.modules.search import inspect_commands as search_inspect
 from shards.modules.suggestions import commands as suggestions
 from shards.modules.topk import commands as topk
 
@@ -29,4 +30,5 @@ FAMILIES: tuple[ModuleType, ...] = (
     search,
     search_admin,
     search_aggregate,
+    search_inspect,
 )
