@@ -120,7 +120,15 @@ def logged_as_values(ctx: Context) -> Iterator[None]:
     for database, key in written.expired:
         ctx.effects.log_expiry_for_excluded(database, key)
     for database, key in written.keys:
+        log_value(ctx, key, database)
+
+
+def log_value(ctx: Context, key: bytes, database: int) -> None:
+    """Log a key's whole value. That is O(N), and in vain if replicas get a command instead."""
+    if ctx.effects.has_audience:
         ctx.propagate(as_restore(ctx, key, database), database)
+    else:
+        ctx.propagate_nothing()
 
 
 @command("SHARDIS.WITH", arity=-3, flags=WRITES)
@@ -305,8 +313,7 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
         ctx.clear(args[1])  # so that the key counts as a new one: somebody may wait for it
         ctx.transaction.takes_over = True
     ctx.transaction.borrowed.pop(args[1]).put(ctx, args[1])
-    if ctx.logs:  # it costs as much as the value is long
-        ctx.propagate(as_restore(ctx, args[1]))
+    log_value(ctx, args[1], ctx.database)
     for source in args[3:]:
         ctx.keyspace_events.announce(ctx.database, source, b"rename_from")
     ctx.changed(args[1], args[2])

@@ -648,6 +648,17 @@ cdef class Effects:
         """Whether records go to a replication stream."""
         return self.keyspace.store.listening & LISTEN_REPLICAS != 0
 
+    @property
+    def has_audience(self):
+        """Whether the AOF or a replica would get a command that is logged now."""
+        cdef const Consumer *consumer = self.state.consumers
+        while consumer != NULL:
+            if consumer.wants & LISTEN_RECORDS and not self.state.excluded & (
+                    AUDIENCE_REPLICAS if consumer.wants & LISTEN_REPLICAS else AUDIENCE_AOF):
+                return True
+            consumer = consumer.next
+        return False
+
     def only(self, uint8_t audience):
         """A context in which logged commands go to this audience at most."""
         return Restriction(self, AUDIENCE_ALL ^ audience)
