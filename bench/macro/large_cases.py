@@ -66,10 +66,10 @@ MONTH = Dataset(
     f"{DAYS} large keys",
     DAYS,
     (
-        ("PFADD h# #:{0}", DAYS, 5000),
+        ("PFADD dh# #:{0}", DAYS, 5000),
         ("SETBIT b# 4000000 1", DAYS, 0),
-        ("SADD s# own# m{0}", DAYS, 3000),
-        ("ZADD z# {0},m{0}", DAYS, 3000),
+        ("SADD ds# own# m{0}", DAYS, 3000),
+        ("ZADD dz# {0},m{0}", DAYS, 3000),
         ("SADD small m{0}", 1, 10),
     ),
 )
@@ -91,12 +91,12 @@ MANY = Dataset(
 
 _ALGEBRA = {
     "PFCOUNT": "h{0}",
-    "PFMERGE": "to h{0}",
+    "PFMERGE": "all h{0}",
     **dict.fromkeys(("SUNION", "SINTER", "SDIFF"), "s{0}"),
-    **dict.fromkeys(("SUNIONSTORE", "SINTERSTORE", "SDIFFSTORE"), "to s{0}"),
+    **dict.fromkeys(("SUNIONSTORE", "SINTERSTORE", "SDIFFSTORE"), "all s{0}"),
     **dict.fromkeys(("ZUNION", "ZINTER", "ZDIFF", "ZINTERCARD"), "# z{0}"),
-    **dict.fromkeys(("ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"), "to # z{0}"),
-    "ZUNIONSTORE WEIGHTS": "to # z{0} WEIGHTS 1.{0}",
+    **dict.fromkeys(("ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"), "all # z{0}"),
+    "ZUNIONSTORE WEIGHTS": "all # z{0} WEIGHTS 1.{0}",
     "SINTERCARD": "# s{0}",
     "SINTERCARD LIMIT": "# s{0} LIMIT 5",
 }
@@ -122,11 +122,12 @@ _ARGUMENTS = {
         "ZREMRANGEBYRANK half": "zset 0 9999",
     },
     MONTH: {
-        **_ALGEBRA,
-        **{f"BITOP {name}": f"{name} to b{{0}}" for name in ("OR", "DIFF", "ONE")},
-        **dict.fromkeys(("SINTER small", "SDIFF small"), "small s{0}"),
+        # With other key names, since workers remember which first keys fit no batch.
+        **{name: re.sub(r"\b([hsz]\{|all )", r"d\1", text) for name, text in _ALGEBRA.items()},
+        **{f"BITOP {name}": f"{name} dto b{{0}}" for name in ("OR", "DIFF", "ONE")},
+        **dict.fromkeys(("SINTER small", "SDIFF small"), "small ds{0}"),
         "MGET": "b{0}",
-        "UNLINK": "s{0}",
+        "UNLINK": "ds{0}",
     },
     MANY: {
         **_ALGEBRA,

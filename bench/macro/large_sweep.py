@@ -8,6 +8,7 @@ from __future__ import annotations
 import socket
 import statistics
 import time
+import zlib
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing
 from itertools import groupby, islice
@@ -34,8 +35,13 @@ SCRIPT = b"redis.call('MGET', unpack(KEYS)) return redis.call(unpack(ARGV))"
 FORMS: dict[str, Callable[[Args], list[Args]]] = {
     "alone": lambda args: [args],
     "EXEC": lambda args: [[b"MULTI"], [b"MGET", *OTHER_KEYS], args, [b"EXEC"]],
-    "script": lambda args: [[b"EVAL", SCRIPT, b"2", *OTHER_KEYS, *args]],
+    "script": lambda args: [[b"EVAL", script_for(args), b"2", *OTHER_KEYS, *args]],
 }
+
+
+def script_for(args: Args) -> bytes:
+    """Each case has its own script, since workers remember which scripts fit no batch."""
+    return b"%b -- %d" % (SCRIPT, zlib.crc32(b"".join(args)))
 
 
 class Client:
