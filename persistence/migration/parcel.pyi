@@ -29,7 +29,12 @@ def pack(ctx: Context, key: bytes, database: int | None = None) -> bytes:
 def unpack(ctx: Context, key: bytes, parcel: bytes) -> None:
     """Make a key of the context's database what `pack` was given elsewhere. O(n)"""
 
-def pack_small(ctx: Context, keys: list[bytes]) -> bytes:
+def pack_small(
+    ctx: Context,
+    keys: list[bytes],
+    large: list[bytes] | None = None,
+    fields: list[bytes] | None = None,
+) -> bytes:
     """Keys with their parcels, for `unpack_small`; of large ones the names alone. O(n)"""
 
 def set_aside(ctx: Context, keys: Iterable[bytes]) -> dict[bytes, bytes]:

@@ -21,7 +21,9 @@ from persistence.migration.piece_log cimport PieceLog
 from persistence.rdb.core_types cimport CoreType, core_type
 from persistence.rdb.decode cimport decode_piece, decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded, Growing
-from persistence.rdb.encode cimport COMPRESS_NOT, RDB_HASH_LISTPACK, RDB_STRING, encode_length
+from persistence.rdb.encode cimport (
+    COMPRESS_NOT, RDB_HASH, RDB_HASH_LISTPACK, RDB_STRING, encode_length, encode_string,
+)
 from persistence.rdb.reader cimport Reader, read_length
 from persistence.rdb.values cimport encode_value, rdb_type
 from persistence.snapshot.frozen cimport (
@@ -39,14 +41,17 @@ from shards.keyspace.reaper cimport let_database_go
 from shards.keyspace.store cimport (
     FORM_RAW, FORM_SHORTEST, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE,
     REMOVED_EXPIRED, Database, Store, store_delete, store_find, store_is_expired, store_pool,
-    store_prefetch_all, store_remove, store_set_blob, store_set_string, store_set_value,
+    store_entry_footprint, store_prefetch_all, store_remove, store_set_blob, store_set_string,
+    store_set_value,
 )
 from shards.lane.effects cimport Consumer, effects_attach, effects_detach
 from shards.memory.allocation cimport pool_charge, pool_discharge
 from shards.memory.blob cimport Blob, blob_footprint, blob_new, blob_release
 from shards.types.datatype cimport Encoder
-from shards.types.kinds cimport ENCODING_LISTPACK, EntryType, TypeHooks
+from shards.types.hash cimport Hash, HashItem, hash_deadline, hash_get
+from shards.types.kinds cimport ENCODING_HT, ENCODING_LISTPACK, TYPE_HASH, EntryType, TypeHooks
 from shards.types.quicklist cimport PLAIN_BYTES_MIN, ListRules, Quicklist
+from shards.views.hash_entry cimport hash_load
 
 
 cdef packed struct Label:
@@ -65,6 +70,7 @@ cdef packed struct Labelled:    # before each key of many
 cdef enum:
     LARGE = 0xFFFFFFFF          # the bytes of a parcel that is left out
     PIECE_BYTES = 256 << 10     # of what is packed whole
+    PROJECTED_BYTES_MIN = 512   # a smaller collection is cheaper to copy whole
 
 
 cdef void start(Buffer *out, const Entry *entry, bint grows=False) noexcept nogil:
@@ -388,8 +394,37 @@ def pack(ctx, bytes key not None, database=None) -> bytes:
         buffer_free(&out)
 
 
-def pack_small(ctx, list keys not None) -> bytes:
-    """Keys with their parcels, for `unpack_small`; of large ones the names alone. O(n)"""
+cdef bint write_fields(Store *store, const Key *key, list fields, Buffer *out) except -1:
+    """Append a collection as a hash of only these fields; False if it has to be copied whole."""
+    cdef Entry *entry = store_find(store, key)
+    cdef list texts = [b"", b""]        # keeps the hash nonempty; no pattern can name this field
+    cdef bytes text
+    cdef HashItem item
+    cdef Hash hash
+    if (entry == NULL or entry_type(entry) == TYPE_STRING or store_is_expired(store, entry)
+            or store_entry_footprint(store, entry) < PROJECTED_BYTES_MIN):
+        return False
+    if entry_type(entry) == TYPE_HASH:
+        hash_load(store, key, entry, &hash)
+        for text in fields:
+            if hash_deadline(&hash, text, len(text)):
+                return False
+            if hash_get(&hash, text, len(text), &item):
+                texts += [text, item.value[:item.value_length]]
+    cdef Label label = Label(
+        entry_expire_ms(entry), entry_lru(entry), 0, 0, RDB_HASH, ENCODING_HT, False)
+    buffer_append(out, &label, sizeof(label))
+    encode_length(out, len(texts) // 2)
+    for text in texts:
+        encode_string(out, <const char *>text, len(text), COMPRESS_NOT)
+    return True
+
+
+def pack_small(ctx, list keys not None, list large=None, list fields=None) -> bytes:
+    """Keys with their parcels, for `unpack_small`; of large ones the names alone. O(n)
+
+    large: gets those names too. fields: only strings and these distinct hash fields will be read.
+    """
     cdef Keyspace keyspace = ctx.keyspace
     cdef uint32_t i, count = <uint32_t>len(keys)
     cdef Key *natives = <Key *>malloc(count * sizeof(Key))
@@ -409,8 +444,11 @@ def pack_small(ctx, list keys not None) -> bytes:
         buffer_append(&out, natives[i].data, natives[i].length)
         start = out.used
         labelled.number = LARGE
-        if write_parcel(keyspace, &natives[i], &out, True):
+        if ((fields is not None and write_fields(keyspace.store, &natives[i], fields, &out))
+                or write_parcel(keyspace, &natives[i], &out, True)):
             labelled.number = <uint32_t>(out.used - start)
+        elif large is not None:
+            large.append(keys[i])
         memcpy(out.data + at, &labelled, sizeof(labelled))
     free(natives)
     try:

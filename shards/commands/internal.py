@@ -212,10 +212,15 @@ def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk(ctx.scripts.lock_queries.copy(args[3:], int(args[1]), int(args[2])))
 
 
-@command("SHARDIS.GIVE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
+@command("SHARDIS.GIVE", arity=-3, flags=WRITES, keys=Keys(2, count_at=1, flags="RW ACCESS"))
 def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Give the parcels of all these keys but large ones. O(N)"""
-    reply.bulk(pack_small(ctx, args[1:]))
+    """Return the parcels of keys that SORT patterns refer to, then the names of large ones. O(N)
+
+    Arguments: the number of keys, the keys, and the hash fields that the patterns name.
+    """
+    end = 2 + int(args[1])
+    large: list[bytes] = []
+    reply.bulks([pack_small(ctx, args[2:end], large, args[end:]), *large])
 
 
 @command("SHARDIS.PROBE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))

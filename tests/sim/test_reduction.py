@@ -130,6 +130,17 @@ def test_a_count_stops_at_its_limit(shared):
     assert (pair.world.network.bytes < 10_000) == (shared >= 10)
 
 
+def test_sort_copies_only_the_fields_that_its_patterns_name():
+    pair = Pair()
+    pair.both("RPUSH", "ids", *range(13))
+    for number in range(6):
+        pair.both("HSET", f"row:{number}", "rank", -number, *["name", "x"] * (number % 2), *USERS)
+        pair.both("SADD", f"row:{number + 6}", *USERS)
+    gets = "GET", "row:*->name", "GET", "row:*->rank", "GET", "row:*", "GET", "#"
+    pair.check("SORT", "ids", "BY", "row:*->rank", *gets)
+    assert pair.world.network.bytes < 20_000
+
+
 @pytest.mark.parametrize("in_exec", [False, True])
 def test_a_read_of_many_streams(in_exec):
     pair, rng = Pair(), Random(1)

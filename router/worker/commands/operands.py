@@ -13,7 +13,6 @@ from functools import cache
 from protocol.commands import Command, F
 from protocol.errors import CommandError
 from protocol.key_specs import key_positions
-from protocol.probes import LARGE
 from protocol.reductions import Reduction
 from protocol.strategies import Compute
 from router.worker.commands.reduction import LARGE_BYTES, Operand, Sources, measure
@@ -82,12 +81,13 @@ def operands(
     return [args[at] for at in positions if at not in writes], args[max(writes)] if writes else None
 
 
-def has_patterns(shards: Shards, command: Command, args: list[bytes]) -> bool:
-    """These may pass over expired hash fields, which a replica would still find."""
+def pattern_fields(shards: Shards, command: Command, args: list[bytes]) -> set[bytes | None]:
+    """The hash field that each pattern of a SORT reads, or None if it reads a string."""
     if names_all_keys(command, args):
-        return False
+        return set()
     positions = shards.positions(command, args)
-    return any(split_pattern(arg) for at, arg in enumerate(args) if at not in positions)
+    patterns = (split_pattern(arg) for at, arg in enumerate(args) if at not in positions)
+    return {pattern[2] for pattern in patterns if pattern}
 
 
 async def run_at(
@@ -106,28 +106,30 @@ async def run_at(
     for key in found:
         groups.setdefault(shards.of(key), []).append(key)
     at_home = groups.pop(home, None)
+    fields = pattern_fields(shards, command, args)
     replies = await shards.look(
         *([b"EXISTS" if shards.of(key) == home else b"SHARDIS.LEND", key] for key in named),
         *(
-            [name, *keys]
+            [b"SHARDIS.GIVE", b"%d" % len(keys), *keys, *filter(None, fields)]
             for keys in groups.values()
-            for name in (b"SHARDIS.GIVE", b"SHARDIS.PROBE")
         ),
     )
     if at_home:  # so that they count as used, for late locks
         transaction.tell([(home, [b"SHARDIS.PROBE", *at_home])])
     values = dict(zip(named, replies, strict=False))
-    parcels, probes = replies[len(named) :: 2], replies[len(named) + 1 :: 2]
-    for keys, flags in zip(groups.values(), probes, strict=True):
-        for key in [key for key, flag in zip(keys, bulk(flags), strict=True) if flag & LARGE]:
+    parcels = []
+    for given in replies[len(named) :]:
+        small, *large = map(bulk, items(given))
+        parcels.append(small)
+        for key in large:
             (values[key],) = await shards.look([b"SHARDIS.LEND", key])
     remote = {key: value for key, value in values.items() if shards.of(key) != home}
     for key, value in remote.items():
         await transaction.borrow(key, home, value, shards.of(key), key)
-    whole = None if has_patterns(shards, command, args) else args
+    whole = None if fields else args  # a replica would still find expired hash fields
     if shards.in_script and not names_all_keys(command, args):
         args = [b"SHARDIS.SCRIPTED", *args]
-    call = [b"SHARDIS.WITH", b"%d" % len(parcels), *map(bulk, parcels), *args]
+    call = [b"SHARDIS.WITH", b"%d" % len(parcels), *parcels, *args]
     first, *rest = items(await execute(shards, command, whole, (home, call)))
     if not rest:
         return [bulk(key) for key in items(first)]

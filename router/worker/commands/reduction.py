@@ -62,6 +62,20 @@ async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, Operand]:
     }
 
 
+def request(scratch: bytes, partials: Partials) -> Args:
+    """The command that computes partial results. `scratch` is a key of another shard."""
+    args = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
+    for key, calls in partials.items():
+        for call in calls:
+            args += key, b"%d" % len(call), *call
+    return args
+
+
+def results_of(answer: bytes) -> list[bytes]:
+    """For each result of a `request`, what SHARDIS.LEND would reply."""
+    return items(bulk(items(items(answer)[1])[0]))
+
+
 class Sources:
     """The sources of one call. `reduction` is None unless the call is certain to succeed."""
 
@@ -108,25 +122,19 @@ class Sources:
         remote: dict[int, list[int]] = {}
         for at, key in enumerate(self.keys):
             remote.setdefault(operands[key].shard, []).append(at)
+        beside_bound = [self.keys[at] for at in remote[operands[self.bound].shard]]
         remote.pop(home, None)
         # The name of a key of home is free on all other shards.
         local = (key for key, one in operands.items() if one.shard == home and key != self.bound)
         scratch = next(local, self.bound)
         partials = {shard: self._trims(some, scratch) for shard, some in remote.items()}
         for shard in compress(partials, partials.values()):
-            await self._copy([self.bound], shard)
+            await self._send_bound(shard, beside_bound, next(iter(partials[shard])))
         await self._add_folds(remote, partials, scratch)
-        steps: list[Step] = []
-        for shard in compress(partials, partials.values()):
-            request = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
-            for key, calls in partials[shard].items():
-                for call in calls:
-                    request += key, b"%d" % len(call), *call
-            steps.append((shard, request))
+        steps = [(shard, request(scratch, some)) for shard, some in partials.items() if some]
         answers = await transaction.run(steps, QUIET | NO_TOUCH) if steps else []
         for (shard, _), answer in zip(steps, answers, strict=True):
-            results = items(bulk(items(items(answer)[1])[0]))
-            for key, lent in zip(partials[shard], results, strict=True):
+            for key, lent in zip(partials[shard], results_of(answer), strict=True):
                 await transaction.borrow(key, home, lent, shard, key)
                 if lent == ABSENT:
                     self.emptied.add(key)
@@ -167,16 +175,31 @@ class Sources:
             if not subtracts:
                 return {keys[0]: [[b"SINTERSTORE", scratch, bound, *keys]]}
             # What they remove from the bound is the bound without what they leave.
-            steps = [bound, *keys], [bound, scratch]
-            if is_set:
-                return {keys[0]: [[b"SDIFFSTORE", scratch, *step] for step in steps]}
-            return {keys[0]: [[b"ZDIFFSTORE", scratch, b"%d" % len(step), *step] for step in steps]}
+            left = self._subtraction(scratch, keys)
+            return {keys[0]: [left, self._subtraction(scratch, [scratch])]}
         keys = [k for k in keys if operands[k].members > long and operands[k].size >= LARGE_BYTES]
         if is_set:
             return {key: [[b"SINTERSTORE", scratch, bound, key]] for key in keys}
         # The bound is shorter and so comes first, where infinity times 0 counts as 0.
         weights = b"WEIGHTS", b"0", b"1"
         return {key: [[b"ZINTERSTORE", scratch, b"2", bound, key, *weights]] for key in keys}
+
+    def _subtraction(self, scratch: bytes, keys: list[bytes]) -> Args:
+        if self.strategy.type == b"set":
+            return [b"SDIFFSTORE", scratch, self.bound, *keys]
+        return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
+
+    async def _send_bound(self, to: int, beside: list[bytes], scratch: bytes) -> None:
+        """Copy the bound. A difference first removes the members of the sources beside it."""
+        transaction, bound = self.shards.transaction, self.bound
+        shard, _, size, _ = self.operands[bound]
+        subtracts = self.strategy.selective is Selection.DIFFERENCE
+        if not (subtracts and shard != to and len(beside) > 1 and size > REDUCED_BYTES_MIN):
+            await self._copy([bound], to)
+            return
+        step = shard, request(scratch, {bound: [self._subtraction(scratch, beside[1:])]})
+        (lent,) = results_of(*await transaction.run([step], QUIET | NO_TOUCH))
+        await transaction.borrow(bound, to, lent, shard, bound)
 
     async def _add_folds(
         self,

@@ -103,7 +103,7 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     # Reading for a consumer group also changes streams without raising events.
     cdef bint repeats = local or (is_write and spec.strategy == CROSS_PER_STREAM)
     cdef dict changed = None if repeats and spec.strategy != CROSS_NONDETERMINISTIC else {}
-    cdef list created = None if changed is None else []
+    cdef set created = None if changed is None else set()
     if not take_events(writes, changed, created) and not (
             is_write and repeats and reply[0] != c"-"):
         return True
@@ -126,7 +126,7 @@ cdef bint is_skiplist(Writes writes, const Key *key) noexcept:
     return entry != NULL and entry_encoding(entry) == ENCODING_SKIPLIST
 
 
-cdef bint take_events(Writes writes, dict changed, list created) except -1:
+cdef bint take_events(Writes writes, dict changed, set created) except -1:
     """Add the last command's expiries and events; whether it has changed anything.
 
     Unless they are None, `changed` gets the number of changes per key, and `created` the new keys.
@@ -153,7 +153,7 @@ cdef bint take_events(Writes writes, dict changed, list created) except -1:
         if is_change and changed is not None:
             changed[key] = changed.get(key, 0) + raised.changes
             if raised.event == EVENT_NEW:
-                created.append(key)
+                created.add(key)
         if is_change and has_waiters:
             native = runner.keyspace.key(key, runner.shard.database)
             writes.wakes |= key in writes.awaited or blocking_queue_of(
@@ -166,7 +166,7 @@ cdef bint take_events(Writes writes, dict changed, list created) except -1:
     return has_changed
 
 
-cdef bint put_all(Writes writes, const Call *call, dict changed, list created) except -1:
+cdef bint put_all(Writes writes, const Call *call, dict changed, set created) except -1:
     """Add the new values of a command's keys; False if one is large."""
     cdef list keys = replicated_keys(writes, call, changed), args, head = None
     cdef bytes whole = None

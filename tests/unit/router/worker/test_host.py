@@ -306,9 +306,9 @@ def test_a_command_that_asks_for_more_keys_is_run_again(host: PlayedHost) -> Non
         lock(source),
         [[b"EXISTS", source]],
     ]
-    assert hop(host, 1, CLOCK, bulk(b"parcels") + bulk(b"\0")) == [
+    assert hop(host, 1, CLOCK, array(bulk(b"parcels"))) == [
         lock(wanted, b"r"),
-        [[b"SHARDIS.GIVE", wanted], [b"SHARDIS.PROBE", wanted]],
+        [[b"SHARDIS.GIVE", b"1", wanted]],
     ]
     assert answered(host, 0, with_reply(b"*0\r\n", b"*0\r\n", b"used")) == [
         [b"SHARDIS.WITH", b"1", b"parcels", *sort]
