@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -12,6 +13,8 @@ from protocol.strategies import FanOut, Request, Survey
 from shards.modules.search.readiness import open_query
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from protocol.reply import Reply
     from shards.lane.context import Context
     from shards.modules.search.query.search import Search
@@ -19,25 +22,43 @@ if TYPE_CHECKING:
 PARTIAL = F.READONLY | F.INTERNAL
 
 
-def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
-    """Rank the shards' candidates, and format the requested page."""
+# The engine is imported on first use. An import statement in each query would slow selective ones.
+
+
+@cache
+def _merger() -> Callable[[list[bytes]], bytes]:
     from shards.modules.search.query.merge import merge, payloads
 
-    return merge(payloads(replies))
+    return lambda replies: merge(payloads(replies))
+
+
+@cache
+def _survey_test() -> Callable[[list[bytes]], bool]:
+    from shards.modules.search.query import survey
+
+    return survey.needs_survey
+
+
+@cache
+def _search_type() -> type[Search]:
+    from shards.modules.search.query.search import Search
+
+    return Search
+
+
+def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
+    """Rank the shards' candidates, and format the requested page."""
+    return _merger()(replies)
 
 
 def needs_survey(args: list[bytes]) -> bool:
     """Whether to take two rounds."""
-    from shards.modules.search.query.survey import needs_survey as decide
-
-    return decide(args)
+    return _survey_test()(args)
 
 
 def start(ctx: Context, args: list[bytes], resp: int) -> Search:
     """Find this shard's matches."""
-    from shards.modules.search.query.search import Search
-
-    return Search(open_query(ctx, args), args, resp)
+    return _search_type()(open_query(ctx, args), args, resp)
 
 
 @command(

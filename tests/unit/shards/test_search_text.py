@@ -59,6 +59,14 @@ def test_the_values_of_an_array_are_a_hundred_words_apart():
     assert found(shard, '"fox y"') == found(shard, "red fox", "SLOP", 100) == "a"
 
 
+@pytest.mark.parametrize("length", [2, 8, 9, 10, 17, 18])
+def test_a_phrase_is_found_at_every_position(length):
+    shard = create("SCHEMA t TEXT", a={"t": " ".join(f"w{at}" for at in range(length))})
+    for at in range(1, length):
+        assert found(shard, f'"w{at - 1} w{at}"') == "a"
+        assert found(shard, f'"w{at} w{at - 1}"') == ""
+
+
 @pytest.mark.parametrize("other", [0, 1, 2, 255, 256, 257, 258, 513])
 def test_a_phrase_tells_apart_words_whose_numbers_share_a_byte(other):
     words = [f"w{number}" for number in range(600)]

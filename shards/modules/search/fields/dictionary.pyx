@@ -3,19 +3,20 @@
 cimport cython
 from cpython.array cimport array
 from libc.stdint cimport SIZE_MAX, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcmp, memcpy, memmove, memset
+from libc.string cimport memchr, memcmp, memcpy, memmove, memset
 
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport compare_bytes, prefetch
 from shards.memory.allocation cimport pool_alloc, pool_free, pool_zeroed
 from shards.modules.search.fields.patterns cimport (
-    ANY_BYTES, ANY_CHARACTER, Text, matches_pattern, may_lose, signature_of, within_distance,
+    ANY_BYTES, ANY_CHARACTER, Text, matches_pattern, may_become, signature_of, within_distance,
 )
 
 cdef enum:
     PAGE_TERMS_MAX = 124
     BYTES_PER_CHECK = 1 << 15   # of the terms that are compared between two calls of `check`
     PREFETCH_DISTANCE = 8
+    SIGNATURES_PER_STEP = 1024
     WARMED_TERMS_MAX = 512
 
 cdef struct Page:               # never empty; sorted by (text, variant)
@@ -193,12 +194,15 @@ cdef inline int count_work(size_t *work, const Entry *entry, check) except -1:
     return 0
 
 
-cdef inline size_t next_similar(const uint64_t *signatures, size_t at, size_t end, uint64_t wanted,
-                                int distance) noexcept:
-    while at < end and not (may_lose(wanted & ~signatures[at], distance)
-                            and may_lose(signatures[at] & ~wanted, distance)):
-        at += 1
-    return at
+cdef void screen(const uint64_t *signatures, size_t count, uint64_t wanted, int distance,
+                 uint8_t *passes) noexcept:
+    cdef size_t at
+    if distance == 1:           # the constant saves two thirds of the work
+        for at in range(count):
+            passes[at] = may_become(wanted, signatures[at], 1)
+    else:
+        for at in range(count):
+            passes[at] = may_become(wanted, signatures[at], distance)
 
 
 cdef uint32_t append_entry(Dictionary self) noexcept:
@@ -323,21 +327,27 @@ cdef class Dictionary:
     cdef list similar(self, bytes word, int distance, Py_ssize_t limit, check):
         cdef const uint64_t *signatures = <uint64_t *>self.signatures.data
         cdef uint64_t wanted = signature_of(as_text(word))
-        cdef size_t number = 0, work = 0, end = self.signatures.used // sizeof(uint64_t)
+        cdef size_t number, count, start = 0, work = 0
+        cdef size_t end = self.signatures.used // sizeof(uint64_t)
+        cdef uint8_t passes[SIGNATURES_PER_STEP]
+        cdef uint8_t *passed
         cdef const Entry *entry
         cdef list found = []
-        while len(found) < limit:
-            if distance == 1:   # a constant lets the compiler unroll the usual case
-                number = next_similar(signatures, number + 1, end, wanted, 1)
-            else:
-                number = next_similar(signatures, number + 1, end, wanted, distance)
-            if number >= end:
-                break
-            entry = entry_of(self, number)
-            count_work(&work, entry, check)
-            if entry.length and within_distance(as_text(word), text_of(entry), distance):
-                found.append(number)
-        return found
+        assert 1 <= distance <= 3
+        while start < end and len(found) < limit:
+            count = min(end - start, sizeof(passes))
+            screen(signatures + start, count, wanted, distance, passes)
+            passed = <uint8_t *>memchr(passes, True, count)
+            while passed != NULL:
+                number = start + (passed - passes)
+                if may_become(signatures[number], wanted, distance):
+                    entry = entry_of(self, number)
+                    count_work(&work, entry, check)
+                    if entry.length and within_distance(as_text(word), text_of(entry), distance):
+                        found.append(number)
+                passed = <uint8_t *>memchr(passed + 1, True, start + count - number - 1)
+            start += count
+        return found[:limit]
 
     cdef size_t memory(self) noexcept:
         cdef size_t slot = sizeof(Entry) + sizeof(uint32_t) + self.has_patterns * sizeof(uint64_t)

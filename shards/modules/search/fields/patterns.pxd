@@ -85,11 +85,23 @@ cdef inline uint64_t signature_of(Text text) noexcept:
     return signature
 
 
-cdef inline bint may_lose(uint64_t bits, int edits) noexcept:
-    """Whether so many edits can clear these bits. Each removes one character and two pairs."""
-    cdef uint32_t characters = <uint32_t>bits, pairs = bits >> 32
-    for _ in range(edits):
-        characters &= characters - 1U
-        pairs &= pairs - 1U
-        pairs &= pairs - 1U
+cdef inline uint32_t without_lowest(uint32_t bits, bint applies) noexcept:
+    return bits & (bits - <uint32_t>applies)
+
+
+cdef inline bint may_lose(uint32_t characters, uint32_t pairs, int edits) noexcept:
+    """Whether 1 to 3 edits can clear these bits. Each removes one character and two pairs.
+
+    It has no branch, so that a loop around it is vectorized.
+    """
+    characters = without_lowest(without_lowest(characters, True), edits > 1)
+    characters = without_lowest(characters, edits > 2)
+    pairs = without_lowest(without_lowest(pairs, True), True)
+    pairs = without_lowest(without_lowest(pairs, edits > 1), edits > 1)
+    pairs = without_lowest(without_lowest(pairs, edits > 2), edits > 2)
     return characters | pairs == 0
+
+
+cdef inline bint may_become(uint64_t signature, uint64_t other, int edits) noexcept:
+    cdef uint64_t lost = signature & ~other
+    return may_lose(<uint32_t>lost, lost >> 32, edits)

@@ -28,6 +28,7 @@ cdef enum:
     BITMAP_BYTES = 300
     HIGH_FREQUENCY_BYTES = 200
     GATHERED_IDS_MAX = 1 << 16
+    LISTED_IDS_MAX = 32
     DISPOSAL_STEPS = 1000
 
 cdef array NO_IDS = array("I")
@@ -194,7 +195,8 @@ cdef inline united(found, ids):
 
 
 cdef inline as_bitmap(array ids, among):
-    found = BitMap(ids, False, False)       # neither copy-on-write nor run-length encoded
+    # A short list is read faster than a buffer. Use neither copy-on-write nor run-length encoding.
+    found = BitMap(ids.tolist() if len(ids) <= LISTED_IDS_MAX else ids, False, False)
     if among is not None:
         found &= among
     return found

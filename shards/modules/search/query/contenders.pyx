@@ -2,6 +2,7 @@
 
 cimport cython
 from cpython.array cimport array, extend_buffer
+from libc.math cimport INFINITY
 from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, qsort
 from libc.string cimport memset
@@ -23,7 +24,7 @@ cdef struct Member:
     uint32_t id
 
 cdef struct Group:              # followed by its hits
-    Features features           # without a norm
+    Features features           # its norm is the highest that a new member can have
     uint64_t terms              # a Bloom filter of them
     double strength             # no lower than that of a group that it dominates
     Buffer members              # a heap with the worst on top; later sorted
@@ -108,7 +109,7 @@ cdef Group *add_group(Contenders self, const Features *features) except NULL:
     cdef Group *group = <Group *>calloc(1, sizeof(Group) + features.hit_count * sizeof(Hit))
     if group == NULL:
         raise MemoryError
-    group.features = Features(features.boost, 0, <Hit *>(group + 1), features.hit_count)
+    group.features = Features(features.boost, INFINITY, <Hit *>(group + 1), features.hit_count)
     for at in range(features.hit_count):
         group.features.hits[at] = features.hits[at]
         group.terms |= 1ULL << (features.hits[at].term & 63)
@@ -118,6 +119,19 @@ cdef Group *add_group(Contenders self, const Features *features) except NULL:
     buffer_append(&self.groups, &group, sizeof(group))
     slot_of(self, features)[0] = group
     return group
+
+
+cdef int admit(Contenders self, Group *group, uint32_t id, const Features *features) except -1:
+    cdef Member member = Member(features.norm, id)
+    if group == NULL:
+        group = add_group(self, features)
+    if group.size < self.wanted:
+        push(self.keys, group, member)
+    elif precedes(self.keys, member, (<Member *>group.members.data)[0]):
+        replace_top(self.keys, <Member *>group.members.data, group.size, member)
+    if group.size == self.wanted:
+        group.features.norm = (<Member *>group.members.data).norm
+    return 0
 
 
 cdef void free_groups(Contenders self) noexcept:
@@ -194,14 +208,9 @@ cdef class Contenders:
 
     cdef int offer(self, uint32_t id, const Features *features) except -1:
         cdef Group *group = slot_of(self, features)[0]
-        cdef Member member = Member(features.norm, id)
-        if group == NULL:
-            group = add_group(self, features)
-        if group.size < self.wanted:
-            push(self.keys, group, member)
-        elif precedes(self.keys, member, (<Member *>group.members.data)[0]):
-            replace_top(self.keys, <Member *>group.members.data, group.size, member)
-        return 0
+        if group != NULL and features.norm > group.features.norm:
+            return 0
+        return admit(self, group, id, features)
 
     cdef array finish(self):
         cdef Group **groups = <Group **>self.groups.data

@@ -97,31 +97,42 @@ cdef int set_gate(Measures self, gate) except -1:
     return 0
 
 
-cdef int count_postings(Measures self, Source *source) except -1:
-    """Intersect the postings with the chunk. Each side skips to the other's next id."""
-    cdef Cursor cursor = source.cursor
+cdef inline const Posting *next_posting(Measures self, Cursor *cursor, size_t *row) noexcept:
+    """The next one that is in the chunk, and its row. Each side skips to the other's next id."""
     cdef const Posting *posting
+    while row[0] < self.count:
+        posting = cursor_seek(cursor, self.ids[row[0]])
+        if posting == NULL or posting.id == self.ids[row[0]]:
+            return posting
+        row[0] = seek_row(self, row[0] + 1, posting.id)
+    return NULL
+
+
+cdef uint32_t high_frequency(const Source *source, uint32_t id) except 0:
+    return (<Vocabulary>source.vocabulary).high_frequencies[source.number, id]
+
+
+cdef inline uint32_t frequency_of(const Source *source, const Posting *posting) except 0:
+    if posting.frequency < FREQUENCY_MAX:
+        return posting.frequency
+    return high_frequency(source, posting.id)
+
+
+cdef int count_postings(Measures self, Source *source) except -1:
+    cdef Cursor cursor = source.cursor
     cdef Tally *tally
     cdef size_t row = 0
-    while row < self.count:
-        posting = cursor_seek(&cursor, self.ids[row])
-        if posting == NULL:
-            break
-        if posting.id != self.ids[row]:
-            row = seek_row(self, row + 1, posting.id)
-            continue
+    cdef const Posting *posting = next_posting(self, &cursor, &row)
+    while posting != NULL:
         tally = <Tally *>self.tallies + row
-        if posting.frequency < FREQUENCY_MAX:
-            tally.in_field += posting.frequency
-        else:
-            tally.in_field += <uint32_t>(<Vocabulary>source.vocabulary).high_frequencies[
-                source.number, posting.id]
+        tally.in_field += frequency_of(source, posting)
         tally.is_found |= source.is_searched
         if not tally.is_touched:
             tally.is_touched = True
             self.touched[self.touched_count] = row
             self.touched_count += 1
         row += 1
+        posting = next_posting(self, &cursor, &row)
     source.cursor = cursor
     return 0
 
@@ -131,10 +142,27 @@ cdef inline void add_hit(Features *features, size_t term, double frequency) noex
     features.hit_count += frequency > 0
 
 
+cdef int measure_word(Measures self, size_t term, Source *source) except -1:
+    """A term that has one source, and counts wherever it occurs, needs no tallies."""
+    cdef Cursor cursor = source.cursor
+    cdef Features *features = self.features
+    cdef size_t row = 0
+    cdef const Posting *posting = next_posting(self, &cursor, &row)
+    while posting != NULL:
+        add_hit(features + row, term, source.weight * frequency_of(source, posting))
+        row += 1
+        posting = next_posting(self, &cursor, &row)
+    source.cursor = cursor
+    return 0
+
+
 cdef Source *measure_term(Measures self, size_t term, uint32_t pattern, Source *source) except NULL:
     """Returns the first source of the next term."""
     cdef Tally *tally
     cdef uint32_t row
+    if source.ends_term and source.is_searched and pattern == 0 and self.gate is None:
+        measure_word(self, term, source)
+        return source + 1
     self.touched_count = 0
     count_postings(self, source)
     while not source.ends_term:
@@ -177,14 +205,14 @@ cdef int measure_terms(Measures self) except -1:
 
 cdef int measure_boosts(Measures self) except -1:
     cdef dict scores = self.terms.evaluator.index.scores
-    cdef double default = self.terms.evaluator.definition.score
     cdef Features *features
     cdef size_t row
+    if not scores and self.positions is None:
+        return 0
     for row in range(self.count):
         features = self.features + row
-        features.boost = default
         if scores:
-            features.boost = max(<double>scores.get(self.ids[row], default), 0)
+            features.boost = max(<double>scores.get(self.ids[row], features.boost), 0)
         if self.positions is not None:
             features.boost /= self.positions.spread(self.ids[row])
     return 0
@@ -266,6 +294,8 @@ cdef class Measures:
 
     cdef bint next_chunk(self) except -1:
         cdef size_t row
+        cdef Features *features = self.features
+        cdef double default = self.terms.evaluator.definition.score
         self.start += self.count
         self.count = min(self.capacity, len(self.all_ids) - self.start)
         if self.count == 0:
@@ -275,7 +305,7 @@ cdef class Measures:
         self.gate = self.chunk = None
         memset(self.tallies, 0, self.count * sizeof(Tally))
         for row in range(self.count):
-            self.features[row] = Features(0, 0, self.features[row].hits, 0)
+            features[row].boost, features[row].norm, features[row].hit_count = default, 0, 0
         measure_terms(self)
         if self.scorer == "DISMAX":
             for row in range(self.count):

@@ -9,7 +9,7 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memchr, memset
 
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
-from protocol.native cimport prefetch
+from protocol.native cimport load64, prefetch
 from shards.modules.search.fields.vocabulary cimport (
     GAP, Document, Vocabulary, document_of, number_at, planes_of,
 )
@@ -17,8 +17,7 @@ from shards.modules.search.fields.vocabulary cimport (
 cdef enum:
     VALUE_DISTANCE = 100        # between the values of a JSON array, as in RediSearch
     WORDS_PER_CHECK = 1 << 18
-    PREFETCH_DISTANCE = 6
-    CACHE_LINE_BYTES = 64
+    PREFETCH_DISTANCE = 12
 
 cdef struct FieldText:
     const Document *document    # may be NULL
@@ -115,24 +114,29 @@ cdef void open_document(Positions self, uint32_t id) noexcept:
             start += document.length + <int64_t>(document.size - document.length) * VALUE_DISTANCE
 
 
-cdef void prefetch_document(Positions self, uint32_t id) noexcept:
+cdef int prefetch_document(Positions self, uint32_t id) except -1:
     cdef const Document *document
-    cdef size_t line
     for field in self.fields:
         document = document_of(<Vocabulary>field, id)
         if document != NULL:
-            for line in range(min(document.size // CACHE_LINE_BYTES, 6) + 2):
-                prefetch(planes_of(document) + line * CACHE_LINE_BYTES)
+            prefetch(planes_of(document))
+            prefetch(planes_of(document) + document.size // 2)
+            prefetch(planes_of(document) + document.size)
+    return 0
 
 
-cdef inline bint has_pair(const Document *document, uint8_t first, uint8_t second) noexcept:
-    """Whether two adjacent numbers end in these bytes. Without a branch, the loop is vectorized."""
+cdef inline bint may_have_pair(const Document *document, uint8_t first, uint8_t second) noexcept:
+    """False only if no two adjacent numbers end in these bytes. It tests eight at a time."""
     cdef const uint8_t *low = planes_of(document)
-    cdef uint8_t found = 0
-    cdef size_t at
-    for at in range(1, document.size):
-        found |= (low[at - 1] == first) & (low[at] == second)
-    return found
+    cdef uint64_t differences, zeros = 0, ones = 0x0101010101010101ULL
+    cdef size_t step, at
+    if document.size <= 8:
+        return True
+    for step in range((document.size + 6) // 8):
+        at = min(8 * step, document.size - 9U)
+        differences = (load64(low + at) ^ ones * first) | (load64(low + at + 1) ^ ones * second)
+        zeros |= (differences - ones) & ~differences
+    return zeros & ones << 7 != 0
 
 
 cdef bint may_start_phrase(Positions self) noexcept:
@@ -149,7 +153,7 @@ cdef bint may_start_phrase(Positions self) noexcept:
         document = (<FieldText *>self.texts.data)[targets[one].field].document
         if targets[other].field == targets[one].field and document != NULL:
             self.work += document.size
-            if targets[one].count > 1 or targets[other].count > 1 or has_pair(
+            if targets[one].count > 1 or targets[other].count > 1 or may_have_pair(
                     document, numbers[targets[one].first], numbers[targets[other].first]):
                 return True
         one += 1
