@@ -79,13 +79,18 @@ def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
         pids = [*server.shard_pids().values(), server.worker_pids()[0]]
         before = {pid: processes.reset_peak(pid) for pid in pids}
         gets = {key: encode("MGET", *key * 100) for key in ("a", "b", "ab")}
-        for request in (*gets.values(), encode("MULTI") + gets["a"] + gets["b"] + encode("EXEC")):
+        part = encode("GETRANGE", "a", 0, 99_999)
+        blocks = gets["a"] + gets["b"], part * 1000, (part + encode("GET", "b")) * 100
+        for request in (
+            *gets.values(),
+            *(encode("MULTI") + one + encode("EXEC") for one in blocks),
+        ):
             with socket.create_connection(("127.0.0.1", server.port), 60) as client:
                 client.sendall(request)
                 with client.makefile("rb") as replies:
-                    assert b"x" not in replies.read()
+                    assert len(replies.read()) < 2 * LIMIT_BYTES
         for pid, size in before.items():
-            assert processes.peak_bytes(pid) - size < GROWN_BYTES_MAX
+            assert processes.peak_bytes(pid) - size < LIMIT_BYTES + UNDER_WAY_BYTES_MAX
         assert admin.call("MGET", *"abababa").count(b"x") == 7 * MIB
         script = "return #table.concat(redis.call('MGET', unpack(KEYS)))"
         for keys in ("a" * 9, "a" * 9 + "b"):  # a script has no output limit

@@ -240,6 +240,31 @@ cdef bint is_oversize(Answers answers, size_t n) except -1:
     return 0 < answers.runner.context.settings.reply_bytes_max <= n
 
 
+cdef void reply_oversize(Answers answers) noexcept:
+    reply_error(&answers.out, OVERSIZE, len(OVERSIZE))
+    answers.close_part(PART_PARKED, False)
+    (<PartHeader *>(answers.out.data + answers.part_at)).flags |= PART_OVERSIZE
+    answers.open_part(&answers.run)
+
+
+cdef int execute_read(Answers answers, const CommandHeader *header, const Key *key, const char *raw,
+                      size_t *total) except -1:
+    """Execute a read of an EXEC, and drop its reply if the `total` of earlier ones is oversize."""
+    cdef size_t start = answers.out.used, bulk_bytes = answers.bulk_bytes
+    answers.call.id, answers.call.keyed = header.id, True
+    if answers.run.flags & RUN_REPLY_OFF or not is_oversize(answers, total[0]):
+        answers.execute(header, key, raw)
+        if not answers.run.flags & RUN_REPLY_OFF:
+            total[0] += answers.out.used - start + answers.bulk_bytes - bulk_bytes
+        return 0
+    answers.run.flags |= RUN_REPLY_OFF
+    answers.execute(header, key, raw)
+    answers.run.flags &= ~RUN_REPLY_OFF
+    answers.out.used = start
+    reply_oversize(answers)
+    return 0
+
+
 cdef int send_large_reply(Answers answers, size_t start) except -1:
     """Move the last reply, which begins at `start`, to the bulk link."""
     cdef Peer peer = peer_of(answers, answers.out_link)
@@ -249,10 +274,7 @@ cdef int send_large_reply(Answers answers, size_t start) except -1:
     if answers.run.flags & RUN_REPLY_OFF:
         return 0
     if is_oversize(answers, n):
-        reply_error(&answers.out, OVERSIZE, len(OVERSIZE))
-        answers.close_part(PART_PARKED, False)
-        (<PartHeader *>(answers.out.data + answers.part_at)).flags |= PART_OVERSIZE
-        answers.open_part(&answers.run)
+        reply_oversize(answers)
     elif n > max(start, <size_t>OUT_KEEP_BYTES):    # copy what precedes it instead
         memory = answers.out.data
         answers.out = Buffer(NULL, 0, 0)
@@ -665,6 +687,7 @@ cdef class Answers(Answerer):
         cdef size_t start = self.out.used
         cdef uint64_t begun = self.runner.begun
         cdef uint32_t tentative = 0
+        cdef size_t read_bytes = 0
         cdef int ran
         if label == NULL:
             reply_header(&self.out, c"*", run.commands)
@@ -681,7 +704,11 @@ cdef class Answers(Answerer):
                     tentative = run.commands
             for i in range(tentative, run.commands):
                 load_key(&key, self.store, run.database, &headers[i], raw)
-                self.execute(&headers[i], &key, raw)
+                if (headers[i].key_offset
+                        and self.runner.table.specs[headers[i].id].flags & FLAG_READONLY):
+                    execute_read(self, &headers[i], &key, raw, &read_bytes)
+                else:
+                    self.execute(&headers[i], &key, raw)
                 self.split_part()
                 raw += headers[i].length
         finally:
