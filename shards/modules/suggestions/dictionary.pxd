@@ -101,7 +101,11 @@ cdef inline bint is_storable(Bytes text) noexcept nogil:
 
 cdef inline int compare_texts(Bytes one, Bytes other) noexcept nogil:
     """By folded characters, and then by bytes."""
-    cdef Bytes left = one, right = other
+    cdef size_t same = 0, shorter = min(one.n, other.n)
+    while same < shorter and one.data[same] == other.data[same] and <uint8_t>one.data[same] < 0x80:
+        same += 1
+    cdef Bytes left = Bytes(one.data + same, one.n - same)
+    cdef Bytes right = Bytes(other.data + same, other.n - same)
     cdef int order
     while left.n and right.n:
         order = <int>folded(take_character(&left)) - <int>folded(take_character(&right))
@@ -109,7 +113,7 @@ cdef inline int compare_texts(Bytes one, Bytes other) noexcept nogil:
             return order
     if left.n or right.n:
         return 1 if left.n else -1
-    return memcmp(one.data, other.data, min(one.n, other.n)) or <int>one.n - <int>other.n
+    return memcmp(one.data, other.data, shorter) or <int>one.n - <int>other.n
 
 
 cdef inline Node *summarize(Node *node) noexcept nogil:
