@@ -80,7 +80,10 @@ def test_nothing_is_served_before_auth(server: Shardis) -> None:
         admin.call("ACL", "SETUSER", "default", "resetpass", ">x")
         try:
             with server.connect(10.0) as client:
-                replies = send_all(client, list(CALLS.values()))
+                # All replies at once would exceed the output limit that applies before AUTH.
+                calls, replies = list(CALLS.values()), []
+                for at in range(0, len(calls), 100):
+                    replies += send_all(client, calls[at : at + 100])
         finally:
             assert admin.call("ACL", "SETUSER", "default", "nopass") == b"+OK\r\n"
     assert set(replies) == {b"-NOAUTH Authentication required.\r\n"}
