@@ -19,6 +19,7 @@ import pytest
 
 from dashboard.connection import Target
 from dashboard.metrics import scrape
+from dashboard.replication_metrics import replication_metrics
 from protocol.slots import key_slot
 from shardctl.common.figures import parse_fields, parse_info
 from tests.meta.sources import ROOT
@@ -27,6 +28,7 @@ from tests.support.browsing import PATIENCE_SECONDS, Browser
 from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration, Server, Shardis, free_port
 from tests.support.shardctl import shardctl
+from tests.unit.shardctl.common.test_replication import UP, parsed, primary
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 PASSWORD = "a's"
@@ -398,6 +400,10 @@ def test_every_query_of_the_grafana_dashboard_has_its_metrics(
     known = {name.partition("{")[0] for name in scraped(browser)}
     queries = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
     assert len(queries) > 20
+    queries.append((ROOT / "configs" / "prometheus-alerts.yml").read_text())
+    # A lone server has no series for links, replicas or a backup.
+    replicated = parsed(f"{primary(7)} {UP}150 backup_age_seconds:1")
+    known |= {family.name for family in replication_metrics(replicated, "")}
     wanted = {name for query in queries for name in re.findall(r"\b(?:redis|shardis)_\w+", query)}
     assert wanted <= known, wanted - known
 

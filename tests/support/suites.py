@@ -20,7 +20,7 @@ def files(folder: str, names: str) -> list[str]:
 THIRD_PARTY = files("integration", "dashboard_browser examples programs_* resharding_by_redis_cli")
 BUILD_AND_TOOLS = [
     *files("integration", "benchmark_* dashboard dashboard_stats deploy shardctl*"),
-    *files("meta", "layers packaging skips tracebacks tree"),
+    *files("meta", "alert_rules layers packaging skips tracebacks tree"),
     *files("unit/scripts", "extensions"),
 ]
 # Most of these tests start or restart several servers.

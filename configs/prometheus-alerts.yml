@@ -1,0 +1,116 @@
+# Prometheus alert rules for shardis. Add this file to `rule_files`.
+groups:
+  - name: shardis
+    rules:
+      - alert: ShardisDown
+        expr: redis_up == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The server does not respond.
+      - alert: ShardisUnreachable
+        expr: up == 0 and on (job, instance) max_over_time(shardis_process_up[1d])
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The metrics port does not respond.
+      - alert: ShardisProcessDown
+        expr: shardis_process_up == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: A process of the server is not serving. Run shardctl status.
+      - alert: ShardisProcessRestarting
+        expr: increase(shardis_process_restarts_total[15m]) > 2
+        labels:
+          severity: warning
+        annotations:
+          summary: A process keeps restarting. Check the log.
+      - alert: ShardisDamaged
+        expr: shardis_replication_damaged == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: A shard lost its data, and the server has stopped serving. Run shardctl doctor.
+      - alert: ShardisStuck
+        expr: shardis_replication_stuck == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The server refuses writes because a process or its disk is stuck.
+      - alert: ShardisMemoryNearlyFull
+        expr: redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
+          unless increase(redis_evicted_keys_total[1h]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Over 90% of maxmemory is used, and nothing is being evicted.
+      - alert: ShardisRejectingConnections
+        expr: increase(redis_rejected_connections_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Connections are being rejected. Check maxclients.
+      - alert: ShardisSnapshotFailing
+        expr: redis_rdb_last_bgsave_status == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Snapshots fail. Check the disk.
+      - alert: ShardisAofFailing
+        expr: redis_aof_last_write_status == 0 or redis_aof_last_bgrewrite_status == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: AOF writes or rewrites fail. Check the disk.
+      - alert: ShardisDatabaseEmptied
+        expr: redis_db_keys == 0 and max_over_time(redis_db_keys[15m]) > 1000
+          unless on (job, instance) redis_loading_dump_file == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A database that had over 1,000 keys is now empty.
+      - alert: ShardisReplicaLinkDown
+        expr: redis_master_link_up == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The replica is not following its primary.
+      - alert: ShardisReplicaLost
+        expr: shardis_lost_replicas > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A replica has not returned. If it was removed on purpose, run CONFIG RESETSTAT.
+      - alert: ShardisReplicaLagging
+        expr: redis_connected_slave_lag_seconds > 10 or shardis_connected_replica_lag_bytes > 128e6
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: A replica is far behind, so a failover to it would lose writes.
+      - alert: ShardisBackupBehind
+        expr: shardis_backup_age_seconds > 60
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The continuous backup is more than a minute behind.
+      - alert: ShardisBackupMissing
+        expr: max by (job) (max_over_time(shardis_backup_age_seconds[1d]))
+          unless on (job) shardis_backup_age_seconds
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: No server of this job has seen the backup follower since a restart or failover.

@@ -1,0 +1,76 @@
+"""promtool evaluates the shipped rules: each alert fires for its fault alone, and only then."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.meta.sources import ROOT
+
+RULES = ROOT / "configs/prometheus-alerts.yml"
+HEALTHY = {
+    "up": 1,
+    "redis_up": 1,
+    "shardis_process_up": 1,
+    "redis_memory_used_bytes": 89,
+    "redis_memory_max_bytes": 100,
+    "redis_rdb_last_bgsave_status": 1,
+    "redis_aof_last_write_status": 1,
+    "redis_aof_last_bgrewrite_status": 1,
+    "redis_db_keys": 5000,
+    "redis_master_link_up": 1,
+    "redis_connected_slave_lag_seconds": 10,
+    "shardis_backup_age_seconds": 60,
+}  # all other metrics are 0
+# The samples that follow five healthy minutes, and the alert that fires ten minutes later.
+CASES = [
+    ({}, None),
+    ({"redis_up": "0+0x10"}, "Down"),
+    ({"up": "0+0x10", "shardis_process_up": "stale"}, "Unreachable"),
+    ({"shardis_process_up": "0+0x10"}, "ProcessDown"),
+    ({"shardis_process_restarts_total": "1+0x10"}, None),
+    ({"shardis_process_restarts_total": "1+1x10"}, "ProcessRestarting"),
+    ({"shardis_replication_damaged": "1+0x10"}, "Damaged"),
+    ({"shardis_replication_stuck": "1+0x10"}, "Stuck"),
+    ({"redis_memory_used_bytes": "91+0x10"}, "MemoryNearlyFull"),
+    ({"redis_memory_used_bytes": "99+0x10", "redis_evicted_keys_total": "1+1x10"}, None),
+    ({"redis_memory_max_bytes": "0+0x10"}, None),
+    ({"redis_rejected_connections_total": "1+1x10"}, "RejectingConnections"),
+    ({"redis_rdb_last_bgsave_status": "0+0x10"}, "SnapshotFailing"),
+    ({"redis_aof_last_write_status": "0+0x10"}, "AofFailing"),
+    ({"redis_aof_last_bgrewrite_status": "0+0x10"}, "AofFailing"),
+    ({"redis_db_keys": "0+0x10"}, "DatabaseEmptied"),
+    ({"redis_db_keys": "0+0x10", "redis_loading_dump_file": "1+0x10"}, None),
+    ({"redis_master_link_up": "0+0x10"}, "ReplicaLinkDown"),
+    ({"shardis_lost_replicas": "1+0x10"}, "ReplicaLost"),
+    ({"redis_connected_slave_lag_seconds": "11+0x10"}, "ReplicaLagging"),
+    ({"shardis_connected_replica_lag_bytes": "200000000+0x10"}, "ReplicaLagging"),
+    ({"shardis_backup_age_seconds": "61+0x10"}, "BackupBehind"),
+    ({"shardis_backup_age_seconds": "stale"}, "BackupMissing"),
+]
+
+
+def scenario(changes, alert):
+    series = []
+    for name in sorted({"up", *re.findall(r"\b(?:redis|shardis)_\w+", RULES.read_text())}):
+        usual = HEALTHY.get(name, 0)
+        values = f"{usual}+0x4 " + changes.get(name, f"{usual}+0x10")
+        series.append({"series": name + '{job="j",instance="i"}', "values": values})
+    expected = [{"labels": f'{{alertname="Shardis{alert}"}}', "value": 1}] if alert else []
+    firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    check = {"expr": firing, "eval_time": "15m", "exp_samples": expected}
+    return {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+def test_alerts_fire_for_their_faults(tmp_path):
+    named = re.findall(r"alert: Shardis(\w+)", RULES.read_text())
+    assert {alert for _, alert in CASES} == {None, *named}
+    tests = tmp_path / "tests.yml"
+    cases = [scenario(*case) for case in CASES]
+    tests.write_text(json.dumps({"rule_files": [str(RULES)], "tests": cases}))
+    subprocess.run(["promtool", "test", "rules", tests], check=True)
