@@ -69,16 +69,24 @@ async def reset(service: Service, caller: Caller, args: list[bytes], reply: Repl
     reply.integer(len(groups))
 
 
-@subcommand("FAILOVER", 3)
+@subcommand("FAILOVER", -3)
 async def force_failover(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Fail over now, without an election."""
-    group = group_named(service.state, args[2])
+    """Fail over now: without an election, or with COORDINATED without losing a write."""
+    if len(args) > 4:
+        raise error("wrong number of arguments for 'sentinel|failover' command")
+    group, coordinated = group_named(service.state, args[2]), len(args) == 4
+    if coordinated and args[3].lower() != b"coordinated":
+        raise error("Unknown failover option specified")
+    if coordinated and not group.primary.failover_state:
+        raise CommandError(b"NOGOODPRIMARY Primary does not support FAILOVER command")
     if group.failover:
         raise CommandError(b"INPROG Failover already in progress")
+    if coordinated and group.primary.is_down:  # the attempt would only delay the real failover
+        raise CommandError(b"NOGOODPRIMARY Primary is down")
     if best_replica(service.state, group) is None:
         raise CommandError(b"NOGOODSLAVE No suitable replica to promote")
     logger.info("Manual failover of '%s' requested", group.name)
-    if not failover.start(service.state, group, forced=True):
+    if not failover.start(service.state, group, forced=not coordinated, coordinated=coordinated):
         raise CommandError(NOT_SAVED)
     reply.ok()
 

@@ -84,6 +84,7 @@ def _flags(group: Group, node: Node) -> str:
             flags["failover_in_progress"] = is_primary
             flags["promoted"] = node is failover.chosen
             flags["force_failover"] = is_primary and failover.forced
+            flags["coordinated_failover"] = is_primary and failover.coordinated
             if node in failover.syncs:
                 flags[failover.syncs[node].value] = True
         flags["script_kill_sent"] = node.script_kill_sent

@@ -21,7 +21,7 @@ USAGE: Final = {
     b"CONFIG GET <pattern> [<pattern> ...]": b"Return global settings.",
     b"CONFIG SET <option> <value> [<option> <value> ...]": b"Change global settings.",
     b"DEBUG [<parameter> <milliseconds> ...]": b"Return or change the protocol timers.",
-    b"FAILOVER <name>": b"Fail over now, without an election.",
+    b"FAILOVER <name> [COORDINATED]": b"Fail over now. COORDINATED loses no writes.",
     b"FLUSHCONFIG": b"Rewrite the config file.",
     b"GET-MASTER-ADDR-BY-NAME <name>": b"Return the host and port of the primary.",
     b"INFO-CACHE <name> [<name> ...]": b"Return the latest INFO reply of each server.",

@@ -59,7 +59,8 @@ def answer(state: State, host: str, port: int, wanted: Vote) -> tuple[int, str, 
 def canvass(state: State, group: Group, on_answer: Callable[[], None]) -> None:
     """While the primary is down, ask the peers for their view; as a candidate, for their vote."""
     primary, failover = group.primary, group.failover
-    if not primary.is_down:
+    is_planned = failover and failover.coordinated and failover.stage is Stage.ELECTION
+    if not (primary.is_down or is_planned):
         return
     wanted = Vote(NO_CANDIDATE, state.epoch)
     if failover and (failover.forced or failover.stage is Stage.ELECTION):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentinel.core import election, gossip, roles
+from sentinel.core import election, gossip, handover, roles
 from sentinel.core.environment import NEVER
 from sentinel.core.events import notify, reconfigure_clients
 from sentinel.core.membership import switch_primary
@@ -33,11 +33,11 @@ def is_due(state: State, group: Group) -> bool:
     )
 
 
-def start(state: State, group: Group, *, forced: bool) -> bool:
+def start(state: State, group: Group, *, forced: bool, coordinated: bool = False) -> bool:
     """Claim the next epoch; False if it cannot be saved. A forced failover needs no votes."""
     if not election.cast_vote(state, group, Vote(state.id, state.epoch + 1)):
         return False
-    group.failover = Failover(state.epoch, forced, state.now, state.now)
+    group.failover = Failover(state.epoch, forced, state.now, state.now, coordinated=coordinated)
     notify(state, group, "+try-failover")
     election.announce_vote(state, group)
     for peer in group.peers.values():
@@ -91,8 +91,12 @@ def _promote(state: State, group: Group, failover: Failover) -> None:
         _commit(state, group, failover, chosen)
     elif state.now - failover.stage_since > group.policy.failover_timeout:
         _abort(state, group, "slave-timeout")
+    elif handover.has_failed(group, failover):
+        _abort(state, group, "refused")
     elif chosen.reported_at < chosen.link.dialed_at:
         return  # it may have restarted without its data
+    elif failover.coordinated:
+        handover.request(state, group, failover, chosen)
     # Once per connection: the command may have been lost with the previous one.
     elif ordered_at < chosen.link.dialed_at and roles.assign(state, group, chosen, None):
         failover.ordered_at[chosen] = state.now
@@ -110,6 +114,8 @@ def _commit(state: State, group: Group, failover: Failover, chosen: Server) -> N
     reconfigure_clients(state, group, "leader", group.primary.address, chosen.address)
     for node in group.nodes:
         gossip.greet(state, group, node)
+    if failover.coordinated:
+        handover.finish(group, chosen)
 
 
 def _reconfigure(state: State, group: Group, failover: Failover) -> None:
@@ -154,6 +160,8 @@ def _track_sync(state: State, group: Group, failover: Failover, replica: Server)
 
 
 def _abort(state: State, group: Group, reason: str) -> None:
+    if group.failover and group.failover.coordinated and group.failover.ordered_at:
+        handover.cancel(group)
     group.failover = None
     notify(state, group, f"-failover-abort-{reason}")
 

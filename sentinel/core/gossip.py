@@ -7,12 +7,12 @@ from sentinel.core.address import Address
 from sentinel.core.election import observe_epoch
 from sentinel.core.events import notify, reconfigure_clients
 from sentinel.core.messages import HELLO_CHANNEL, Hello
-from sentinel.core.model import Group, Node, Peer
+from sentinel.core.model import Group, Node, Peer, Server
 from sentinel.core.state import State
 
 
 def greet(state: State, group: Group, node: Node) -> None:
-    if not node.link.ready:
+    if not node.link.ready or _pauses_writes(group, node):
         return
     primary = group.advertised.address
     hello = Hello(
@@ -27,6 +27,13 @@ def greet(state: State, group: Group, node: Node) -> None:
     )
     node.greeted_at = state.now
     node.link.send(group.command(node, "PUBLISH", HELLO_CHANNEL, str(hello)))
+
+
+def _pauses_writes(group: Group, node: Node) -> bool:
+    """PUBLISH would block the link then, and with it a FAILOVER ABORT."""
+    if node is group.primary and group.failover and group.failover.coordinated:
+        return True
+    return isinstance(node, Server) and node.is_failing_over
 
 
 def receive(state: State, text: str) -> None:

@@ -42,6 +42,8 @@ class Report:
     role: str
     replicas: list[tuple[str, int]]
     replication: Replication
+    failover_state: str = ""  # "": it has no FAILOVER command
+    asks_sentinels: bool = False  # it has sentinel-group set
 
     @classmethod
     def parse(cls, text: str) -> Report:
@@ -68,7 +70,14 @@ class Report:
             replid=fields.get("master_replid", "")[:ID_LENGTH],
             is_blank=_is_blank(fields),
         )
-        return cls(fields.get("run_id", ""), fields.get("role", ""), replicas, replication)
+        return cls(
+            fields.get("run_id", ""),
+            fields.get("role", ""),
+            replicas,
+            replication,
+            fields.get("master_failover_state", ""),
+            "sentinel_state" in fields,
+        )
 
 
 def _is_blank(fields: dict[str, str]) -> bool:

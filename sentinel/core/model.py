@@ -75,6 +75,14 @@ class Server(Node):
     repaired_at: int = NEVER
     rebooted_at: int | None = None  # set until it serves commands again
     script_kill_sent: bool = False
+    listed: list[tuple[str, int]] = field(default_factory=list)  # its replicas, as it names them
+    failover_state: str = ""
+    asks_sentinels: bool = False
+
+    @property
+    def is_failing_over(self) -> bool:
+        """Whether it is running FAILOVER, which pauses writes and refuses REPLICAOF."""
+        return self.failover_state not in ("", "no-failover")
 
     @property
     def is_connected(self) -> bool:
@@ -122,6 +130,8 @@ class Failover:
     started_at: int
     stage_since: int
     stage: Stage = Stage.ELECTION
+    coordinated: bool = False
+    answered_at: int = NEVER  # when the primary replied to FAILOVER
     chosen: Server | None = None
     ordered_at: dict[Server, int] = field(default_factory=dict)  # when REPLICAOF was sent
     syncs: dict[Server, Sync] = field(default_factory=dict)

@@ -28,7 +28,8 @@ def poll(state: State, group: Group, server: Server, on_report: Callable[[], Non
     else:
         urgent = bool(group.primary.is_down or group.failover or server.replication.link_down_ms)
     period = state.timings.info_period
-    if urgent or server.reported_at < server.polled_at:
+    # A server that asks the sentinels changes its priority at every start, sync and shutdown.
+    if urgent or server.asks_sentinels or server.reported_at < server.polled_at:
         period = min(period, URGENT_PERIOD_MS)
     is_due = server.answered_at is not None and state.now - server.answered_at >= period
     if not server.link.ready or not (is_due or server.polled_at == NEVER):
@@ -54,6 +55,8 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
         server.endpoint.run_id = report.run_id
     if report.role not in ("master", "slave"):
         return
+    server.listed = report.replicas[:DISCOVERED_MAX]
+    server.failover_state, server.asks_sentinels = report.failover_state, report.asks_sentinels
     if report.role != server.role:
         server.role = report.role
         server.role_since = server.upstream_since = state.now

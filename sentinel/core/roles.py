@@ -11,6 +11,7 @@ from sentinel.core.model import Group, Server
 from sentinel.core.state import State
 
 DEMOTION_GRACE_HELLOS: Final = 4
+KILL_CLIENTS: Final = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "pubsub"))
 
 
 def assign(state: State, group: Group, server: Server, primary: Server | None) -> bool:
@@ -28,10 +29,10 @@ def assign(state: State, group: Group, server: Server, primary: Server | None) -
 
     for words in (
         ("MULTI",),
+        *([("FAILOVER", "ABORT")] if server.is_failing_over else []),
         ("SLAVEOF", *(state.words(primary.address) if primary else ("NO", "ONE"))),
         ("CONFIG", "REWRITE"),
-        ("CLIENT", "KILL", "TYPE", "normal"),
-        ("CLIENT", "KILL", "TYPE", "pubsub"),
+        *KILL_CLIENTS,
     ):
         server.link.send(group.command(server, *words))
     server.link.send(group.command(server, "EXEC"), on_exec)

@@ -6,7 +6,7 @@ from typing import Final
 
 from sentinel.core.model import Group, Server
 from sentinel.core.polling import URGENT_PERIOD_MS
-from sentinel.core.roles import is_alias
+from sentinel.core.roles import follows, is_alias
 from sentinel.core.state import State
 
 MISSED_PINGS_MAX: Final = 5
@@ -22,6 +22,9 @@ def best_replica(state: State, group: Group) -> Server | None:
     primary's earlier histories ranks behind the others if any of them holds a later one.
     """
     candidates = [replica for replica in group.replicas if _is_eligible(state, group, replica)]
+    for one in candidates:  # a handover whose leader has failed: the target is taking writes
+        if one.role == "master" and follows(state, group.primary, one):
+            return one
     held = {one.replication.replid for one in candidates if one.replication.offset}
     superseded = [replid for replid in group.primary.replids if replid in held][:-1]
 

@@ -105,4 +105,8 @@ def test_the_command_tables_match(fleet: Fleet) -> None:
         with one.client(60) as client:
             entries = parse(client.call("COMMAND", "INFO", *names)).value
         tables.append([entry.value[:7] for entry in entries])
+        if one.kind == "ours":  # Valkey's arity, for COORDINATED; Redis has 3
+            row = tables[-1][names.index("sentinel|failover")]
+            assert row[1] == parse(b":-3\r\n")
+            row[1] = parse(b":3\r\n")
     assert tables[0] == tables[1]

@@ -1,0 +1,59 @@
+"""The promotion step of a coordinated failover: the primary swaps roles with FAILOVER.
+
+The primary pauses writes until the chosen replica has them all, so none is lost.
+"""
+
+from __future__ import annotations
+
+from sentinel.core import roles
+from sentinel.core.environment import NEVER, Value
+from sentinel.core.events import notify
+from sentinel.core.health import log_error
+from sentinel.core.model import Failover, Group, Server
+from sentinel.core.state import State
+
+
+def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
+    """Send FAILOVER once, then watch both servers closely."""
+    primary = group.primary
+    for server in (primary, chosen):
+        if server.answered_at is not None:
+            server.polled_at = NEVER
+    if chosen in failover.ordered_at or not primary.link.ready:
+        return
+
+    def on_reply(reply: Value) -> None:
+        failover.answered_at = state.now
+        log_error(state, group, primary, "FAILOVER", reply)
+
+    # FAILOVER compares names, so use the one that the primary knows.
+    names = [one for one in primary.listed if chosen.address.matches(state.address(*one))]
+    host, port = names[0] if names else (chosen.address.host, chosen.address.port)
+    # The pause holds up the other sentinels' hellos, and the PINGs behind them.
+    timeout = max(min(group.policy.failover_timeout, group.policy.down_after_milliseconds) // 2, 1)
+    words = "TO", host, str(port), "TIMEOUT", str(timeout)
+    primary.link.send(group.command(primary, "FAILOVER", *words), on_reply)
+    failover.ordered_at[chosen] = state.now
+    notify(state, group, "+failover-state-wait-promotion", chosen)
+
+
+def has_failed(group: Group, failover: Failover) -> bool:
+    """Whether the primary has refused or aborted the FAILOVER."""
+    primary = group.primary
+    is_current = NEVER < failover.answered_at < primary.reported_at
+    return is_current and primary.role == "master" and not primary.is_failing_over
+
+
+def cancel(group: Group) -> None:
+    """FAILOVER's own timeout does not cover a target that fails after it has caught up."""
+    if group.primary.link.is_open:
+        group.primary.link.send(group.command(group.primary, "FAILOVER", "ABORT"))
+        group.primary.polled_at = NEVER
+
+
+def finish(group: Group, chosen: Server) -> None:
+    """Save both roles, and make the old primary's clients ask for the new one."""
+    for server, kills in ((chosen, ()), (group.primary, roles.KILL_CLIENTS)):
+        if server.link.is_open:
+            for words in (*kills, ("CONFIG", "REWRITE")):
+                server.link.send(group.command(server, *words))
