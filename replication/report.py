@@ -31,6 +31,7 @@ class RoleState(NamedTuple):
     is_replicator_stuck: bool
     lost_replicas: str  # their addresses
     serves_stale_data: bool
+    sentinel_state: str  # "" without sentinel-group
     status: Status  # the last that it has reported
 
     def encode(self) -> list[Any]:
@@ -93,6 +94,8 @@ def replication_fields(state: RoleState, status: Status, health: Health) -> Fiel
         ("repl_backlog_first_byte_offset", first_byte),
         ("repl_backlog_histlen", status.backlog_bytes),
     ]
+    if state.sentinel_state:
+        fields.append(("sentinel_state", state.sentinel_state))
     if state.lost_replicas:
         fields.append(("lost_replicas", _one_line(state.lost_replicas)))
     if state.primary and status.link.state != "connected" and not state.serves_stale_data:

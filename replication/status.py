@@ -42,6 +42,7 @@ class LinkStatus:
     failover: Literal["", "accepted", "rejected"] = ""  # the answer to PSYNC FAILOVER
     address: str = ""
     local_address: str = ""
+    primary_port: int = 0  # where to relay clients; 0: unknown
     input_bytes: int = 0
     rounds: int = 0
     dependent_rounds: int = 0

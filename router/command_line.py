@@ -20,6 +20,7 @@ from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common.log import LineFormatter
 from router.common.system import report
 from router.config import Config, ConfigError, FileUnreadable, lookup
+from router.config.endpoints import availability_conflict
 from router.config.reader import read_text, source_text
 from router.config.sizing import resolve_sizing
 from router.config.words import quote_word, split_words
@@ -97,6 +98,8 @@ def read_command_line(arguments: Sequence[str]) -> Config:
         raise Finished(1, f"{error}\n", error=True) from None
     names = (line.partition(" ")[0].lower() for line in options.split("\n"))
     config.options = {directive.name for directive in map(lookup, names) if directive}
+    if conflict := availability_conflict(config.values):
+        raise Finished(1, f"\n*** FATAL CONFIG FILE ERROR ***\n{conflict}\n", error=True)
     resolve_sizing(config)
     if checks_only:
         good, text = report(config.values)

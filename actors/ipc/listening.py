@@ -21,7 +21,7 @@ LISTENERS_MAX: Final = 128
 class Listener(socket.socket):
     """A listening socket that knows what is spoken on it."""
 
-    kind: str = "tcp"  # "tcp", "tls" or "unix"
+    kind: str = "tcp"  # "tcp", "tls", "unix" or "primary"
 
 
 def listener_from(descriptor: int, kind: str) -> Listener:

@@ -48,9 +48,15 @@ def router_descriptors(settings: Settings) -> int:
     return OWN_DESCRIPTORS + CHILD_DESCRIPTORS * children + listeners
 
 
+def descriptors_per_client(settings: Settings) -> int:
+    """A relayed client has a second socket, to the primary."""
+    return 2 if settings.get("primary-port") else 1
+
+
 def needed_descriptors(clients: int, settings: Settings) -> int:
     """The limit that suffices for every process, with so many clients."""
-    return max(clients + reserved_descriptors(settings), router_descriptors(settings))
+    sockets = clients * descriptors_per_client(settings)
+    return max(sockets + reserved_descriptors(settings), router_descriptors(settings))
 
 
 def allow_clients(clients: int, settings: Settings) -> int:
@@ -68,7 +74,7 @@ def allow_clients(clients: int, settings: Settings) -> int:
         return clients
     if soft < router_descriptors(settings):
         return 0
-    return min(clients, soft - reserved_descriptors(settings))
+    return min(clients, (soft - reserved_descriptors(settings)) // descriptors_per_client(settings))
 
 
 def clients_at_start(maxclients: int, settings: Settings) -> int:

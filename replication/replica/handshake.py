@@ -15,6 +15,7 @@ from replication.replica.errors import LinkError, printable
 PING_REPLIES: Final = (b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
 TRY_LATER: Final = (b"-NOMASTERLINK", b"-LOADING")
 FULL_RESYNC: Final = re.compile(rb"\+FULLRESYNC (\w{40}) (\d{1,18})")
+PORT: Final = re.compile(rb":(\d{1,5})")
 CONTINUE: Final = re.compile(rb"\+CONTINUE(?: (\w{40}))?")
 
 logger = logging.getLogger("shardis")
@@ -54,6 +55,17 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, None]:
             )
     # Valkey sends hash field TTLs only to replicas that announce this. Redis rejects the option.
     yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
+
+
+def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
+    """Ask where to relay clients, in the same way as `greet`. 0 if there is no such port."""
+    reply = yield encode([b"REPLCONF", b"primary-port", b"tls" if settings["tls-port"] else b"tcp"])
+    if (found := PORT.fullmatch(reply)) and int(found[1]) <= 65535:
+        return int(found[1])
+    logger.warning(
+        "Cannot relay clients: the master has no usable primary-port: %s", printable(reply)
+    )
+    return 0
 
 
 def psync(position: Position | None, *, failover: bool) -> Generator[bytes, bytes, Resync]:

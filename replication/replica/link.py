@@ -133,6 +133,9 @@ class PrimaryLink:
             self._set_state("handshake")
             self._tick(TICK_SECONDS)
             await self._converse(handshake.greet(self._host.settings))
+            if self._host.settings.get("primary-port"):
+                question = handshake.primary_port(self._host.settings)
+                self.status.primary_port = await self._converse(question)
             resync = await self._psync()
             if resync.is_full:
                 self.status.sync_total_bytes, self.status.sync_read_bytes = -1, 0

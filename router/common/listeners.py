@@ -36,7 +36,7 @@ NOT_SUPPORTED: Final = {
 """What any address may fail with: the kernel lacks its family."""
 SO_MARK: Final = 36
 SOMAXCONN_PATH: Final = "/proc/sys/net/core/somaxconn"
-PORTS: Final = {"tcp": "port", "tls": "tls-port"}
+PORTS: Final = {"tcp": "port", "tls": "tls-port", "primary": "primary-port"}
 """The directive that holds the port of each kind."""
 DIRECTIVES: Final = frozenset({"bind", "port", "tls-port"})
 """What changes the listening sockets at run time."""
@@ -50,7 +50,7 @@ def of_node(settings: Settings, port_offset: int | None) -> Settings:
     """The settings as they are for a shard's own port in cluster mode; None: the endpoint's."""
     if port_offset is None:
         return settings
-    ports = {name: settings[name] and settings[name] + port_offset for name in PORTS.values()}
+    ports = {name: settings[name] and settings[name] + port_offset for name in ("port", "tls-port")}
     return {**settings, **ports, "unixsocket": ""}
 
 
@@ -124,6 +124,10 @@ class Listeners:
         gets it by shutting them down for the moment: their bound places stay ours meanwhile.
         """
         bound = {_place(listener): listener for listener in self.sockets}
+        for kind in ("tcp", "tls"):
+            if 0 != settings[PORTS[kind]] == settings.get("primary-port"):
+                logger.warning("Port %d is in use as primary-port.", settings[PORTS[kind]])
+                raise ListenError(kind)
         staged = Staged([], backlog=self.backlog)
         try:
             for kind in PORTS:
@@ -222,7 +226,7 @@ def _bind_all(
 
     Raises ListenError, after which the caller owes `staged.abandon()`.
     """
-    port: int = settings[PORTS[kind]]
+    port: int = settings.get(PORTS[kind], 0)
     for word in settings["bind"].split() if port else ():
         address = word.removeprefix("-")
         try:

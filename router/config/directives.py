@@ -11,6 +11,7 @@ from enum import Flag, auto
 from typing import Any, Final
 
 from protocol.version import REDIS_VERSION
+from router.config.endpoints import Endpoints
 from router.config.key_groups import GroupRules
 from router.config.kinds import (
     INT_MIN,
@@ -112,6 +113,16 @@ OWN: Final = (
     Directive("search-wait-on-load", Bool(), "yes"),
     Directive("rdb-merged-copy", Bool(), "yes"),
     Directive("shard-loss-policy", Choice(("stop", "continue")), "stop"),
+    Directive("primary-port", PORT, "0", IMMUTABLE),
+    Directive("primary-announce-port", PORT, "0", IMMUTABLE),
+    Directive("primary-port-timeout", Integer(1, 3600), "15"),
+    Directive("sentinel-group", Text(unset=True), "", IMMUTABLE),
+    Directive("sentinel-addresses", Endpoints(), "", IMMUTABLE),
+    Directive("sentinel-servers", Endpoints(), "", IMMUTABLE),
+    Directive("sentinel-auth-user", Text(unset=True), "", Mark.SENSITIVE),
+    Directive("sentinel-auth-pass", Text(unset=True, binary=True), "", Mark.SENSITIVE),
+    Directive("handover-on-sigterm", Bool(), "no", IMMUTABLE),
+    Directive("handover-timeout", Integer(1, 3600), "30"),
     Directive("key-survey", Choice(("on-demand", "always")), "on-demand"),
     Directive("auto-rebalance", Choice(("no", "keys", "memory", "operations")), "no"),
     Directive("auto-rebalance-threshold", Integer(1, 1000), "20"),

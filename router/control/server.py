@@ -54,6 +54,7 @@ from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
+from router.control.sentinels.member import Member
 from router.control.settings import RouterSettings
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.plan import Plan
@@ -239,6 +240,17 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         replication.data_replaced,
     )
     admin.replication, admin.failover = replication, Failover(replication)
+    member = Member(config, replication, supervisor.plan.run_id)
+
+    def set_leaving(is_leaving: bool) -> None:
+        replication.is_leaving = is_leaving
+        publisher.refresh()
+
+    if config["sentinel-group"]:
+        shutdown.on_leaving = set_leaving
+        shutdown.hand_over = member.hand_over if config["handover-on-sigterm"] else None
+        if not startup.predecessor.lives:  # an upgrade keeps the role
+            replication.forget_role()
     admin.supervised_by = supervision.mode
     supervisor.plan.before_send = publisher.refresh
     supervisor.plan.locate_files = partial(follow_rename, admin)
@@ -280,7 +292,14 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         code = GO_ON
         while code == GO_ON:
             code = await _run_until(
-                shutdown, config, supervisor, admin, dashboard, listeners.sockets, supervision
+                shutdown,
+                config,
+                supervisor,
+                admin,
+                dashboard,
+                listeners.sockets,
+                supervision,
+                member,
             )
         return code
     finally:
@@ -298,6 +317,7 @@ async def _run_until(
     dashboard: Dashboard,
     listeners: list[Listener],
     supervision: Supervision,
+    member: Member,
 ) -> int:
 
     logger.info("Server initialized")
@@ -357,6 +377,7 @@ async def _run_until(
             watchdog.run(),
             admin.saver.run(),
             admin.replication.run(),
+            member.join(),
             admin.rewriter.run(),
             admin.endpoint.certificates.run(admin.reload_certificates),
             Rebalancing(config, supervisor, admin.moves).run(),

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import os
+import socket
 import time
 from collections.abc import Callable
 from functools import partial
@@ -41,6 +42,8 @@ from router.worker.host import Host
 from router.worker.idle_indexes import IdleIndexes
 from router.worker.polls.keyspace import KeyspaceView
 from router.worker.polls.polls import Polls
+from router.worker.polls.role import RoleView
+from router.worker.primary_port.port import PrimaryPort
 from sessions.acl import accounts, denials
 from sessions.acl.renames import use_renames
 from sessions.cluster.cluster import Cluster
@@ -87,6 +90,7 @@ class Worker(Host):
     """A worker process: the host, its listeners, ZeroMQ links and the control link."""
 
     polls: Polls | None = None  # None: the router answers them
+    primary_port: PrimaryPort | None = None
 
     def __init__(self, boot: Boot, table: NativeTable) -> None:
         super().__init__(table, len(boot.topology.shards), boot.config, uvloop.new_event_loop())
@@ -143,6 +147,13 @@ class Worker(Host):
             keyspace = KeyspaceView(boot, self.transactions)
             self.polls = Polls(self, boot, self.table, self._live_counters(), keyspace)
             self.batcher.on_unconfirmed = partial(boot.status_board.counts.set_unconfirmed, index)
+            if self.settings.get("primary-port"):
+                role = RoleView(boot)
+                self.primary_port = PrimaryPort(
+                    self.connections, self.clients, self.guard, lambda: role.state
+                )
+                self.connections.takers["primary"] = self.primary_port.take
+                self.guard.on_refresh = self.primary_port.refresh
 
     def _live_counters(self) -> dict[str, Callable[[], int]]:
         """The stats that INFO reads anew for each reply."""
@@ -299,6 +310,8 @@ class Worker(Host):
                 self.connections.apply_tls(message["changes"])  # at the start it was inherited
             case "listeners":
                 self.connections.take_over(self.boot.descriptors, message["kinds"])
+            case "resolve":
+                return self._resolve(message["host"])
             case "heartbeat":
                 return None
             case "stuck":
@@ -352,10 +365,20 @@ class Worker(Host):
             case operation if operation in monitors.OPERATIONS:
                 return self.monitors.answer(message)
             case operation if operation in clients.OPERATIONS:
+                if self.primary_port is not None:  # a role change begins with a pause
+                    self.primary_port.refresh()
                 return self.clients.answer(message)
             case operation:
                 raise ValueError(f"unknown control operation {operation!r}")
         return None
+
+    async def _resolve(self, host: str) -> list[str]:
+        """A DNS lookup for the router, which must not start threads. IPv4 comes first."""
+        try:
+            found = await self.loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+        except (OSError, ValueError):
+            return []
+        return sorted({str(entry[4][0]) for entry in found}, key=lambda ip: (":" in ip, ip))
 
     def _apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
@@ -387,6 +410,8 @@ class Worker(Host):
             for session in sessions_of(self.dispatcher):
                 session.close_after_reply()  # what it sends from now on is not executed
             self.schedule_flush()
+        if self.primary_port is not None:
+            await self.primary_port.drain()
         while not at_once and self._has_unanswered():  # noqa: ASYNC110
             # An event would have to be set on the hot path, for something that happens once.
             await asyncio.sleep(SHUTDOWN_POLL_SECONDS)
@@ -400,14 +425,21 @@ class Worker(Host):
         Who is still here after so many seconds is disconnected between two commands.
         """
         deadline = time.monotonic() + seconds
-        while has_clients(self.connections) and time.monotonic() < deadline:  # noqa: ASYNC110
+        while self._has_clients() and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(LEAVE_POLL_SECONDS)
         await self._drain(LEAVE_GRACE_SECONDS, alone=False)
         await self._shut_down(at_once=False)
 
     async def _drain(self, seconds: float, *, alone: bool) -> dict[str, float]:
         pipelining = self.batcher.pipelining
-        return await drain(self.connections, seconds, alone=alone, pipelining=pipelining)
+        report = await drain(self.connections, seconds, alone=alone, pipelining=pipelining)
+        if self.primary_port is not None:
+            await self.primary_port.drain()
+        return report
+
+    def _has_clients(self) -> bool:
+        port = self.primary_port
+        return has_clients(self.connections) or (port is not None and port.has_clients)
 
     def _has_unanswered(self) -> bool:
         return bool(self.barriers or self.clients.has_batches) or any(
@@ -430,6 +462,7 @@ class Worker(Host):
             **scan_stats(),
             **self.connections.statistics(),
             **self.clients.stats,
+            **(self.primary_port.stats if self.primary_port is not None else {}),
             "blocked_clients": self.blocked.count + len(self.acks.blocked),
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,

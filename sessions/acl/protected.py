@@ -9,6 +9,8 @@ def is_local(address: str, local_address: str) -> bool:
     return address.startswith(("127.", "[::1]:", "[::ffff:127.")) or address == local_address
 
 
-def allowed(setting: str, address: str, local_address: str) -> bool:
+def allowed(setting: str, address: str, local_address: str, *, is_relayed: bool = False) -> bool:
     """Whether the value of such a directive (no, yes, local) allows this client."""
-    return setting == "yes" or (setting == "local" and is_local(address, local_address))
+    return setting == "yes" or (
+        setting == "local" and not is_relayed and is_local(address, local_address)
+    )

@@ -21,7 +21,7 @@ NOT_A_FLAG: Final = b"ERR value is out of range, value must between 0 and 1"
 
 @dataclass(slots=True)
 class Handshake:
-    """`Session.handshake`."""
+    """`Session.handshake`: what a peer has declared, by REPLCONF or by using primary-port."""
 
     ip: str = ""
     port: int = 0
@@ -30,6 +30,13 @@ class Handshake:
     rdb_only: bool = False
     only_functions: bool = False
     kind: str = "replica"  # its type in CLIENT LIST, once it is a replication link
+    on_primary_port: bool = False
+    relayed_for: str = ""  # the client's address, as a relay claims it
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether it would count as one after PSYNC."""
+        return not self.rdb_only
 
 
 @command(
@@ -56,6 +63,11 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 handshake.eof |= value.lower() == b"eof"
                 handshake.psync2 |= value.lower() == b"psync2"
             case b"ack" | b"getack":
+                return
+            case b"primary-port" if port := session.settings.get("primary-port"):
+                if value.lower() != (b"tls" if session.settings["tls-port"] else b"tcp"):
+                    raise CommandError(b"ERR primary-port needs tls-port on all servers or on none")
+                reply.integer(session.settings["primary-announce-port"] or port)
                 return
             case b"rdb-only":
                 if _integer(value) not in (0, 1):

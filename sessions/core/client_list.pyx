@@ -115,7 +115,10 @@ cdef int add_fields(Buffer *line, ClientListEntry client, str command) except -1
     add_number(line, b"redir", client.tracker.redirect if tracks else -1)
     add_number(line, b"resp", client.resp)
     add_text(line, b"lib-name", client.library_name)
-    return add_text(line, b"lib-ver", client.library_version)
+    add_text(line, b"lib-ver", client.library_version)
+    if client.handshake is not None and client.handshake.relayed_for:
+        add_text(line, b"relayed-for", client.handshake.relayed_for)
+    return 0
 
 
 @cython.no_gc_clear

@@ -87,6 +87,10 @@ class Barriers:
         }
         if self.node is not None:
             caller["node"] = self.node
+        if (handshake := session.handshake) is not None and handshake.on_primary_port:
+            caller["primary-port"] = True
+            caller["relayed"] = bool(handshake.relayed_for)
+            caller["replica"] = handshake.is_replica
         assert self.control is not None
         try:
             answer = await self.control.request({"op": "admin", "caller": caller, "args": args})

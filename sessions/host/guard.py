@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
 from actors.ipc.health import Health
@@ -21,6 +21,7 @@ from sessions.net.reactor import Reactor
 NO_REFUSALS: Final = {"loading": False, "writes": b""}
 LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
 """These take precedence over a fault, because they tell the client more."""
+FENCING_ERRORS: Final = (*LASTING_ERRORS, NO_REPLICAS, STUCK, b"NOPRIMARY")
 DISMISS_SECONDS: Final = 5
 """During a fault, a primary disconnects the clients that use its data this often."""
 AFTER_WRITES: Final = frozenset({"EXEC", "WAIT", "WAITAOF"})
@@ -73,8 +74,18 @@ class Guard:
         self._applied: Mapping[str, Any] = NO_REFUSALS
         self._faults = health.faults
         self._dismiss_at = time.monotonic() + DISMISS_SECONDS
+        self.on_refresh: Callable[[], None] = lambda: None
         if reactor is not None:
             reactor.poll_word(health.state, self.refresh)
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether writes are refused for a reason that sends clients to another server."""
+        return bool(self._applied["writes"].startswith(FENCING_ERRORS)) or self._lacks_replicas()
+
+    @property
+    def is_loading(self) -> bool:
+        return bool(self._applied["loading"])
 
     def order(self, refusals: Mapping[str, Any]) -> None:
         """Take the router's refusals: see router/control/clients/refusals."""
@@ -104,6 +115,7 @@ class Guard:
                 logger.warning("Disconnected %d clients whose writes were in flight", count)
         if fault and self._health.is_replicated and time.monotonic() >= self._dismiss_at:
             self._dismiss_clients(dispatcher)
+        self.on_refresh()
 
     def _dismiss_clients(self, dispatcher: Dispatcher) -> None:
         """Clients ask the sentinels for the primary only when they reconnect.

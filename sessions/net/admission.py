@@ -90,12 +90,14 @@ class Admission:
         """A connection that was admitted has ended before it was registered."""
         self._disconnect()
 
-    def refusal(self, connection: socket.socket, peer: Any) -> bytes | None:
+    def refusal(
+        self, connection: socket.socket, peer: Any, *, is_relayed: bool = False
+    ) -> bytes | None:
         """The error for a peer from elsewhere while nothing but this protects the server."""
         if (
             self.settings["protected-mode"]
             and self.accounts.default.nopass
-            and not is_loopback(connection.family, peer)
+            and (is_relayed or not is_loopback(connection.family, peer))
         ):
             self.rejected_connections += 1
             return PROTECTED

@@ -53,6 +53,7 @@ class Connections:
         self.settings = settings
         self.schedule_flush = schedule_flush
         self.tls = TlsAcceptor(reactor, admission, loop, schedule_flush)
+        self.takers: dict[str, Take] = {"tls": self.tls.take}  # by the kind of listener
         self._retry_tls_at = math.inf
         self.listeners: Sequence[Listener] = ()
         self.balancer: Balancer | None = None  # set if other processes share the listeners
@@ -64,7 +65,7 @@ class Connections:
         """Accept from these, and no longer from those before."""
         given_up, self.listeners = self.listeners, listeners
         takers: dict[socket.socket, Take] = {
-            listener: self.tls.take if listener.kind == "tls" else None for listener in listeners
+            listener: self.takers.get(listener.kind) for listener in listeners
         }
         if self.balancer is not None:
             self.balancer.listen(takers)

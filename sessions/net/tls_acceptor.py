@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from sessions.acl.certificates import log_in_by_certificate
+from sessions.core.session import Session
 from sessions.net.admission import Admission, address_of
 from sessions.net.reactor import Reactor
 from sessions.net.tls_stream import TlsStream
@@ -33,6 +34,8 @@ class Handshake:
     connection: socket.socket
     peer: Any
     stream: TlsStream
+    refusal: bytes | None
+    on_session: Callable[[Session], None] | None
     is_queued: bool = False
 
 
@@ -55,13 +58,22 @@ class TlsAcceptor:
         self._timeouts: dict[Handshake, asyncio.TimerHandle] = {}
         self._queue: deque[Handshake] = deque()
 
-    def take(self, connection: socket.socket, peer: Any) -> None:
-        """Start a handshake at the next unread byte of a non-blocking socket. Raises OSError."""
+    def take(
+        self,
+        connection: socket.socket,
+        peer: Any,
+        refusal: bytes | None = None,
+        on_session: Callable[[Session], None] | None = None,
+    ) -> None:
+        """Start a handshake at the next unread byte of a non-blocking socket. Raises OSError.
+
+        After it, the client gets the `refusal`, or `on_session` runs before its first command.
+        """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         if stream is None or self._admission.admit(connection) is not None:
             connection.close()  # an error reply would cost a handshake
             return
-        handshake = Handshake(connection, peer, stream)
+        handshake = Handshake(connection, peer, stream, refusal, on_session)
         timeout = self._loop.call_later(HANDSHAKE_SECONDS_MAX, self._time_out, handshake)
         self._timeouts[handshake] = timeout
         self._wait(handshake, select.EPOLLIN)
@@ -104,7 +116,7 @@ class TlsAcceptor:
 
     def _establish(self, handshake: Handshake) -> None:
         admission, connection, stream = self._admission, handshake.connection, handshake.stream
-        if refusal := admission.refusal(connection, handshake.peer):
+        if refusal := handshake.refusal or admission.refusal(connection, handshake.peer):
             stream.close(refusal)
             self._drop(handshake)
             return
@@ -115,6 +127,8 @@ class TlsAcceptor:
             return
         self._timeouts.pop(handshake).cancel()
         session = self._reactor.adopt(connection, identity, stream)
+        if handshake.on_session is not None:
+            handshake.on_session(session)
         if (field := admission.settings["tls-auth-clients-user"]) != "off":
             log_in_by_certificate(admission.accounts, session, stream.peer_certificate(), field)
         self._reactor.read_now(session)  # commands may have arrived with the handshake

@@ -119,7 +119,8 @@ async def debug(shards: Targets, args: list[bytes]) -> bytes:
     """One DEBUG command; the raw reply. Raises CommandError."""
     session = shards.session
     setting = str(shards.settings.get("enable-debug-command", "no"))
-    if not allowed(setting, session.address, session.local_address):
+    is_relayed = session.handshake is not None and bool(session.handshake.relayed_for)
+    if not allowed(setting, session.address, session.local_address, is_relayed=is_relayed):
         raise CommandError(NOT_ALLOWED)
     subcommand = word(args[1])
     if subcommand in REFUSED:

@@ -140,4 +140,4 @@ def _is_local(caller: Caller) -> bool:
     """Whether a client is on this machine, by the address its worker has seen."""
     address: str = caller.get("address", "")
     host = address.rpartition(":")[0]
-    return address.startswith("/") or host in LOCAL_HOSTS
+    return not caller.get("relayed") and (address.startswith("/") or host in LOCAL_HOSTS)

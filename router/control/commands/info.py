@@ -194,6 +194,10 @@ def clients(figures: Figures) -> Fields:
     if figures.node is None:  # as in Redis, the primary counts and replicas do not
         status = figures.replication
         connected += (status.link.state == "connected") - len(status.replicas)
+    relays: Fields = [
+        ("relayed_clients", total(figures.workers, "relayed_clients")),
+        ("clients_waiting_for_primary", total(figures.workers, "waiting_clients")),
+    ]
     return [
         ("connected_clients", max(connected, 0)),
         ("cluster_connections", bus.status.connections if bus else 0),
@@ -214,6 +218,7 @@ def clients(figures: Figures) -> Fields:
         ("total_watched_keys", total(figures.shards, "watched_keys")),
         ("total_blocking_keys", total(figures.shards, "blocking_keys")),
         ("total_blocking_keys_on_nokey", total(figures.shards, "blocking_keys_on_nokey")),
+        *(relays if figures.admin.config["primary-port"] else ()),
     ]
 
 

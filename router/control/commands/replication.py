@@ -63,6 +63,7 @@ async def replicaof(admin: Admin, caller: Caller, args: list[bytes], reply: Repl
     replication = admin.replication
     if is_cluster_node(admin.config.values) or "node" in caller:
         raise CommandError(b"ERR REPLICAOF not allowed in cluster mode.")
+    _require_main_port(caller, b"REPLICAOF")
     if admin.failover.is_running:
         raise CommandError(b"ERR REPLICAOF not allowed while failing over.")
     primary = replication.primary
@@ -93,6 +94,12 @@ async def slaveof(admin: Admin, caller: Caller, args: list[bytes], reply: Reply)
     await replicaof(admin, caller, args, reply)
 
 
+def _require_main_port(caller: Caller, name: bytes) -> None:
+    """A client of primary-port cannot know which server it would reconfigure."""
+    if caller.get("primary-port"):
+        raise CommandError(b"ERR %b is not allowed on primary-port. Use the main port" % name)
+
+
 def _primary_named(host: bytes, port: bytes) -> Address:
     number = parse_int64(port)
     if number is None or not 0 <= number <= 65535:
@@ -115,7 +122,7 @@ async def sync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
     The reply tells the client's worker where to relay the connection (replication/primary/relay).
     """
     replication = admin.replication
-    if "node" in caller:
+    if "node" in caller or (caller.get("primary-port") and caller["replica"]):
         raise CommandError(b"ERR Replicas must connect to the server's main port")
     if admin.failover.is_running:
         raise CommandError(b"NOMASTERLINK Can't SYNC while failing over")
@@ -146,6 +153,8 @@ async def psync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
             raise CommandError(b"ERR PSYNC FAILOVER not allowed in cluster mode.")
         if replication.primary is None:
             raise CommandError(b"ERR PSYNC FAILOVER can't be sent to a master.")
+        if replication.is_leaving:
+            raise CommandError(b"ERR PSYNC FAILOVER can't be sent to a server that is stopping.")
         replid = (await replication.status()).replid
         if text_of(args[1]).lower() != replid:
             raise CommandError(b"ERR PSYNC FAILOVER replid must match my replid.")
@@ -162,6 +171,7 @@ async def failover(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
         raise CommandError(
             b"ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
         )
+    _require_main_port(caller, b"FAILOVER")
     if len(args) == 2 and args[1].lower() == b"abort":
         if not admin.failover.is_running:
             raise CommandError(b"ERR No failover in progress.")

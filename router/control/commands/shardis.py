@@ -169,10 +169,11 @@ async def shardis_accept_loss(
 ) -> None:
     """Let a damaged server serve its remaining data. Its replicas lose the same keys."""
     has_unloadable = admin.rewriter.respawns.abandon(admin.supervisor.shards)
+    was_unsynced = admin.replication.accept_unsynced()
     if admin.replication.damaged:
         await admin.replication.accept_loss()
         await DATA_DISK.drain()  # a restart must not find the marker
-    elif not has_unloadable:
+    elif not (has_unloadable or was_unsynced):
         raise CommandError(b"ERR The dataset is not damaged")
     reply.ok()
 

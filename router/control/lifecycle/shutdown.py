@@ -16,7 +16,7 @@ import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
@@ -67,6 +67,9 @@ class Shutdown:
         self._catching_up: asyncio.Task[None] | None = None  # waits for the replicas
         self._hurry = asyncio.Event()
         self.blocked_clients = 0
+        self.on_leaving: Callable[[bool], None] = lambda is_leaving: None
+        self.hand_over: Callable[[], Awaitable[None]] | None = None  # runs first after SIGTERM
+        self._handing_over: asyncio.Future[None] | None = None
         self.begun = asyncio.Event()
 
     def signalled(self, number: signal.Signals) -> None:
@@ -96,6 +99,8 @@ class Shutdown:
         """Take back what is requested; False when there is nothing that could be taken back."""
         if self._catching_up is not None and self._catching_up.cancel():
             self.continuity.cancel()
+        elif self._handing_over is not None and self._handing_over.cancel():
+            self.on_leaving(False)
         elif self._requested is None:
             return False
         self._requested = None
@@ -105,6 +110,14 @@ class Shutdown:
     async def begin(self, flags: Collection[str]) -> None:
         """Shut down, by these words of SHUTDOWN in lower case. Raises ShutdownRefused."""
         logger.info("User requested shutdown...")
+        self.on_leaving(True)
+        try:
+            await self._begin_after_replicas(flags)
+        except ShutdownRefused:
+            self.on_leaving(False)
+            raise
+
+    async def _begin_after_replicas(self, flags: Collection[str]) -> None:
         await self._wait_for_replicas(flags)
         try:
             await self._begin_with_retries(flags)
@@ -166,6 +179,7 @@ class Shutdown:
     def resume(self) -> None:
         """They are started again."""
         self._resting = self.saved = False
+        self.on_leaving(False)
         self.begun.clear()
 
     async def _begin_now(self, flags: Collection[str], *, may_retry: bool) -> None:
@@ -214,14 +228,19 @@ class Shutdown:
         number, self._requested = self._requested, None
         assert number is not None
         task = asyncio.ensure_future(
-            self._begin_for_signal(self._config.show(DIRECTIVES[number]).split())
+            self._begin_for_signal(number, self._config.show(DIRECTIVES[number]).split())
         )
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _begin_for_signal(self, flags: Collection[str]) -> None:
+    async def _begin_for_signal(self, number: signal.Signals, flags: Collection[str]) -> None:
         self._signalled = True
         try:
+            if number is signal.SIGTERM and self.hand_over is not None:
+                self.on_leaving(True)
+                if self._handing_over is None or self._handing_over.done():
+                    self._handing_over = asyncio.ensure_future(self.hand_over())
+                await self._handing_over
             await self.begin(flags)
         except ShutdownRefused:
             pass  # logged

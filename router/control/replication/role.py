@@ -46,6 +46,9 @@ DAMAGED: Final = (
     b"DAMAGED A shard has lost its data. Sync from another server with REPLICAOF, or run "
     b"'shardctl accept-loss'"
 )
+ASKING: Final = b"NOPRIMARY This server is waiting for the sentinels to assign its role."
+UNKNOWN_PRIMARY: Final = ("?", 0)
+"""While it asks the sentinels, a server is a replica of this, so its data cannot change."""
 
 Address = tuple[str, int]
 
@@ -78,6 +81,10 @@ class Replication:
         self.on_role: Callable[[bool], None] = lambda is_replica: None
         self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
         self.crashes = 0  # of shards
+        self._has_sentinels = bool(config["sentinel-group"])
+        self._awaits_sync = self.primary is not None  # since the start or the last demotion
+        self._has_joined = self.primary is None  # it has been the primary, or synced with one
+        self.is_leaving = False  # it has sentinels, and is shutting down
         self.is_blank = True  # as a replica: it has no keys, and has not synced with its primary
         self._counting: asyncio.Task[None] | None = None
         self._in_force = self.primary  # as the workers and shards know it
@@ -105,7 +112,21 @@ class Replication:
         """A replica that cannot apply the stream misses writes, however recent its last contact."""
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
         awaits_disk = self._refusals.has_aof_error and not ignores_disk
+        if self._has_sentinels and (self._awaits_sync or self.is_leaving):
+            return False
         return not (self.damaged or self._link_has_stopped or awaits_disk)
+
+    @property
+    def is_asking(self) -> bool:
+        return self._has_sentinels and self.primary == UNKNOWN_PRIMARY
+
+    @property
+    def _sentinel_state(self) -> str:
+        if not self._has_sentinels:
+            return ""
+        if self.is_leaving:
+            return "leaving"
+        return "asking" if self.is_asking else "ready" if self._has_joined else "syncing"
 
     @property
     def is_replicated(self) -> bool:
@@ -145,6 +166,7 @@ class Replication:
             is_replicator_stuck=child is not None and child.is_stuck,
             lost_replicas=" ".join(self.lost_replicas.addresses),
             serves_stale_data=bool(config["replica-serve-stale-data"]),
+            sentinel_state=self._sentinel_state,
             status=self.replicator.status,
         )
 
@@ -169,6 +191,11 @@ class Replication:
         return all(shard.state == "up" for shard in self._supervisor.shards)
 
     # Start
+
+    def forget_role(self) -> None:
+        """Before `prepare`: the sentinels decide the role, whatever the configuration says."""
+        self.primary, self._awaits_sync, self._has_joined = UNKNOWN_PRIMARY, True, False
+        self._config.commit({"replicaof": _as_directive(UNKNOWN_PRIMARY)})
 
     def prepare(self, position: Position | None) -> None:
         """Before the first fork. The dataset will be loaded as it was at `position`."""
@@ -236,6 +263,8 @@ class Replication:
 
     def _set_primary(self, primary: Address | None) -> None:
         self.is_blank |= self.primary is None  # until the keys are counted
+        self._awaits_sync |= self.primary is None
+        self._has_joined |= primary is None
         self.primary = primary
         if not is_cluster_node(self._config.values):  # a node's role is in nodes.conf
             self._config.commit({"replicaof": _as_directive(primary)})
@@ -282,6 +311,8 @@ class Replication:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
         await self._announce_role(primary)
         await self._check_blank()
+        if self._has_sentinels and primary == UNKNOWN_PRIMARY:
+            return
         failover, self._is_failover = self._is_failover, False
         await self.replicator.order(orders.Follow(*primary, failover, was_primary))
 
@@ -388,6 +419,8 @@ class Replication:
         elif config["min-replicas-max-lag"]:
             has_enough = self.replicator.status.good_replicas >= config["min-replicas-to-write"]
             writes = b"" if has_enough else NO_REPLICAS
+        if self.is_asking:
+            writes = data = ping = ASKING
         if self.damaged:
             writes = data = ping = DAMAGED
         self._refusals.restrict(Restrictions(writes, data, ping, saving=self.damaged))
@@ -403,6 +436,8 @@ class Replication:
         status = self.replicator.status
         self._has_served |= any(replica.acknowledges for replica in status.replicas)
         self.is_blank &= not self.is_link_up
+        if self.is_link_up:
+            self._awaits_sync, self._has_joined = False, True
         if self.primary is None:
             self.lost_replicas.observe(status.replicas)
         else:
@@ -421,6 +456,14 @@ class Replication:
         self.damage.clear()
         self.update_refusals()
         return self._refusals.tell()
+
+    def accept_unsynced(self) -> bool:
+        """Let the sentinels elect a replica that has not synced. Returns whether it was barred."""
+        was_barred = self._has_sentinels and self._awaits_sync and self.primary is not None
+        if was_barred:
+            logger.warning("Possible data loss accepted: this replica is eligible without a sync")
+            self._awaits_sync = False
+        return was_barred
 
     def forget_replicas(self) -> Awaitable[None]:
         """No replica will come back. Those that are connected still count."""

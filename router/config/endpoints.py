@@ -1,0 +1,49 @@
+"""Directives whose value is a list of HOST:PORT, and the checks of the availability directives."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from router.config.kinds import Addresses, ValueRefused
+
+ENDPOINTS_MAX: Final = 64
+_ENDPOINT: Final = re.compile(r"(?:\[([\w:.]{2,64})\]|([\w.-]{1,255})):(\d{1,5})", re.ASCII)
+
+
+def endpoints_of(value: str) -> list[tuple[str, int]]:
+    """Raises ValueRefused."""
+    endpoints = []
+    for word in value.split():
+        found = _ENDPOINT.fullmatch(word)
+        if not found or not 0 < int(found[3]) <= 65535:
+            raise ValueRefused("addresses must have the form host:port or [ipv6]:port")
+        endpoints.append((found[1] or found[2], int(found[3])))
+    return endpoints
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoints(Addresses):
+    def parse(self, arguments: Sequence[str], current: Any) -> str:
+        value = " ".join(" ".join(arguments).split())
+        endpoints = endpoints_of(value)
+        if not len(set(endpoints)) == len(endpoints) <= ENDPOINTS_MAX:
+            raise ValueRefused(f"expected at most {ENDPOINTS_MAX} addresses, without duplicates")
+        return value
+
+
+def availability_conflict(values: Mapping[str, Any]) -> str:
+    """Why these directives cannot work together; "" if they can."""
+    for name in ("primary-port", "sentinel-group"):
+        if values[name] and values["cluster-enabled"]:
+            return f"{name} is not allowed in cluster mode"
+    if values["primary-port"] and values["primary-port"] in (values["port"], values["tls-port"]):
+        return "primary-port must differ from port and tls-port"
+    if values["sentinel-group"] and not values["sentinel-addresses"]:
+        return "sentinel-group requires sentinel-addresses"
+    for name in ("sentinel-addresses", "sentinel-servers", "handover-on-sigterm"):
+        if values[name] and not values["sentinel-group"]:
+            return f"{name} requires sentinel-group"
+    return ""

@@ -1,0 +1,142 @@
+"""Short-lived connections from the router to the sentinels and the other servers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final
+
+from protocol.reply_reader import ReplyReader
+from protocol.requests import encode
+from protocol.words import bytes_of, text_of
+from router.config import Config
+from router.config.endpoints import endpoints_of
+from router.control.sentinels.decision import Address, Fields, View, info_fields
+from sessions.net.tls_context import TlsError, outgoing_context
+
+TIMEOUT_SECONDS: Final = 3.0
+REPLY_BYTES_MAX: Final = 1 << 20
+REPLY_DEPTH_MAX: Final = 4
+
+
+class QueryError(Exception):
+    """No answer, or an error reply."""
+
+
+class Queries:
+    """`resolve` returns a host's IP addresses: the router must not do DNS lookups itself."""
+
+    def __init__(self, config: Config, resolve: Callable[[str], Awaitable[list[str]]]) -> None:
+        self._config = config
+        self._resolve = resolve
+        self.errors: dict[Address, str] = {}  # of the sentinels missing from the last `views`
+
+    @property
+    def sentinels(self) -> list[Address]:
+        return endpoints_of(self._config["sentinel-addresses"])
+
+    async def views(self) -> dict[Address, View]:
+        self.errors, sentinels = {}, self.sentinels
+        views = await asyncio.gather(*map(self._view, sentinels))
+        return {address: view for address, view in zip(sentinels, views, strict=True) if view}
+
+    async def request_failover(self, sentinel: Address) -> None:
+        """Raises QueryError."""
+        await self._ask(sentinel, ("FAILOVER", self._config["sentinel-group"], "COORDINATED"))
+
+    async def info(self, server: Address) -> Fields | None:
+        command = "INFO", "server", "persistence", "replication", "keyspace"
+        with contextlib.suppress(QueryError):
+            (text,) = await self._call(server, "masteruser", "masterauth", [command])
+            return info_fields(str(text))
+        return None
+
+    async def is_own(self, address: Address) -> bool | None:
+        """Whether it is this server's address; None if the host cannot be resolved."""
+        config, (host, port) = self._config, address
+        announced, ports = config["replica-announce-ip"], (config["port"], config["tls-port"])
+        announced_port = config["replica-announce-port"]
+        is_announced_port = port == announced_port if announced_port else port in ports
+        if is_announced_port and host.lower() == announced.lower():
+            return True
+        if not (ips := set(await self._resolve(host))):
+            return None
+        if is_announced_port and announced and ips & set(await self._resolve(announced)):
+            return True
+        bound = {word.removeprefix("-") for word in config["bind"].split()}
+        return port in ports and any(_listens_on(ip, bound) for ip in ips)
+
+    async def _view(self, sentinel: Address) -> View | None:
+        name = self._config["sentinel-group"]
+        questions = [(word, name) for word in ("MASTER", "GET-MASTER-ADDR-BY-NAME", "REPLICAS")]
+        try:
+            id, group, (host, port), replicas = await self._ask(sentinel, ("MYID",), *questions)
+            return View.of(str(id), _pairs(group), (host, int(port)), list(map(_pairs, replicas)))
+        except QueryError as error:
+            self.errors[sentinel] = str(error)
+        except (KeyError, TypeError, ValueError):
+            self.errors[sentinel] = "unexpected reply"
+        return None
+
+    async def _ask(self, sentinel: Address, *questions: Sequence[str]) -> list[Any]:
+        commands = [("SENTINEL", *words) for words in questions]
+        return await self._call(sentinel, "sentinel-auth-user", "sentinel-auth-pass", commands)
+
+    async def _call(
+        self, address: Address, user: str, password: str, commands: Sequence[Sequence[str]]
+    ) -> list[Any]:
+        """`user` and `password` name directives. Raises QueryError."""
+        credentials = filter(None, (self._config[user], self._config[password]))
+        login = [("AUTH", *credentials)] if self._config[password] else []
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                replies = await self._exchange(address, [*login, *commands])
+        except (OSError, ValueError, TlsError) as error:
+            raise QueryError(str(error) or "timed out") from None
+        if login and isinstance(replies.pop(0), QueryError):  # its text may echo the password
+            raise QueryError(f"authentication failed, check {password}")
+        for reply in replies:
+            if isinstance(reply, QueryError):
+                raise reply
+        return replies
+
+    async def _exchange(
+        self, address: Address, commands: Sequence[Sequence[str | bytes]]
+    ) -> list[Any]:
+        if not (ips := await self._resolve(address[0])):
+            raise QueryError("cannot resolve the hostname")
+        tls = outgoing_context(self._config.values) if self._config["tls-replication"] else None
+        reader, writer = await asyncio.open_connection(ips[0], address[1], ssl=tls)
+        parser = ReplyReader(
+            text_of, lambda text: QueryError(text_of(text)), REPLY_BYTES_MAX, REPLY_DEPTH_MAX
+        )
+        replies: list[Any] = []
+        try:
+            writer.write(b"".join(encode(list(map(_raw, words))) for words in commands))
+            while len(replies) < len(commands):
+                if not (data := await reader.read(REPLY_BYTES_MAX)):
+                    raise QueryError("connection closed")
+                replies += parser.feed(data)
+        finally:
+            writer.transport.abort()
+        return replies[: len(commands)]
+
+
+def _raw(word: str | bytes) -> bytes:
+    return word if isinstance(word, bytes) else bytes_of(word)
+
+
+def _pairs(flat: list[str]) -> Fields:
+    return dict(zip(flat[::2], flat[1::2], strict=True))
+
+
+def _listens_on(ip: str, bound: set[str]) -> bool:
+    family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+    if bound.isdisjoint((ip, "::*", "::") if ":" in ip else (ip, "*", "0.0.0.0")):
+        return False
+    with contextlib.suppress(OSError), socket.socket(family) as probe:
+        probe.bind((ip, 0))  # only a local address can be bound
+        return True
+    return False

@@ -1,0 +1,1 @@
+"""`primary-port`: served by a primary, and relayed to it by a replica."""

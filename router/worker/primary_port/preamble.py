@@ -1,0 +1,34 @@
+"""What a relay and the next server exchange, outside TLS, before any byte of the client.
+
+    relay:   NUL "RELAY" hops client-address CRLF
+    server:  +OK once the primary has taken the connection, or an error
+
+Until then the relay has read nothing from the client, so it can try elsewhere without a replay.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+MARK: Final = b"\0"
+"""Neither a command nor a TLS record starts with this."""
+LINE_BYTES_MAX: Final = 256
+HOPS_MAX: Final = 8
+ACCEPTED: Final = b"+OK\r\n"
+MALFORMED: Final = b"-ERR Protocol error: invalid relay preamble\r\n"
+LOOP: Final = b"-NOPRIMARY Relay loop: no primary within %d hops. Check replicaof.\r\n" % HOPS_MAX
+_FORMAT: Final = re.compile(rb"\x00RELAY ([1-9]\d?) ([\w.:%\[\]-]{1,80})\r\n")
+
+
+class Origin(NamedTuple):
+    hops: int  # 0: the client has connected directly
+    address: str  # unauthenticated, unless hops is 0
+
+    def next_hop(self) -> bytes:
+        return b"%bRELAY %d %b\r\n" % (MARK, self.hops + 1, self.address.encode())
+
+
+def parse(line: bytes) -> Origin | None:
+    found = _FORMAT.fullmatch(line)
+    return Origin(int(found[1]), found[2].decode()) if found else None
