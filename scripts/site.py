@@ -49,7 +49,7 @@ CHAPTERS = {
     ),
     "Administration": (
         *("configuration", "sizing", "memory", "persistence"),
-        *("topologies", "replication", "sentinel", "cluster-nodes"),
+        *("topologies", "replication", "sentinel", "availability", "cluster-nodes"),
         *("operations", "deploy", "shardctl", "dashboard"),
     ),
     "Reference": (

@@ -11,6 +11,7 @@ from shardctl.diagnosis.doctor import doctor
 from shardctl.lifecycle.accept_loss import accept_loss
 from shardctl.lifecycle.config import config
 from shardctl.lifecycle.demo import demo
+from shardctl.lifecycle.failover import failover
 from shardctl.lifecycle.restart import restart
 from shardctl.lifecycle.upgrade import upgrade
 from shardctl.migrate.command import migrate
@@ -45,6 +46,6 @@ def main() -> None:
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
     *(config, slots, move, moves, rebalance, shards, key_groups, restart, upgrade, accept_loss),
-    *(migrate, export, import_, backup, restore, recover, demo, completion),
+    *(migrate, export, import_, backup, restore, recover, failover, demo, completion),
 ):
     main.add_command(subcommand)

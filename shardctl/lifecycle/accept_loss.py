@@ -20,6 +20,9 @@ def accept_loss(target: Target, as_json: bool, yes: bool) -> None:
 
     A shard that stays down because it cannot load its files restarts empty. The files are kept
     as *.unloadable.
+
+    With sentinel-group, a replica that has not synced since it started becomes eligible for
+    promotion.
     """
     with Client(target) as client:
         if not yes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -20,6 +21,7 @@ from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.options import refuse
+from shardctl.lifecycle.demo_balancer import Balancer
 
 HOST: Final = "127.0.0.1"
 GROUP: Final = "mymaster"
@@ -27,6 +29,8 @@ FAILURE_MS: Final = 3000
 START_SECONDS: Final = 120.0
 STOP_SECONDS: Final = 15.0
 POLL_SECONDS: Final = 0.1
+RESTART_SECONDS: Final = 1.0
+CONFIG: Final = "demo.conf"
 LOG_LINES: Final = 10
 PORT_MAX: Final = 55_000  # leaves room for the bus ports
 SERVER: Final = ("shards 2", "io-workers 1", "repl-diskless-sync-delay 0", "shutdown-timeout 1")
@@ -44,6 +48,20 @@ class Member:
             return client.call(*map(str, words))
 
 
+def _launch(role: str, log: Path) -> subprocess.Popen[bytes]:
+    mode = ["--sentinel"] if role == "sentinel" else []
+    with log.open("ab") as output:
+        return subprocess.Popen(
+            [sys.executable, "-P", "-m", "shardis.child", str(log.with_name(CONFIG)), *mode],
+            cwd=log.parent,
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+            start_new_session=True,
+        )
+
+
 class Demo:
     """Processes on consecutive ports. They exit with this one, even after kill -9."""
 
@@ -51,35 +69,42 @@ class Demo:
         self.directory = directory
         self.first_port = first_port
         self.members: list[Member] = []
+        self.supervised: list[Member] = []
+        self.balancer: Balancer | None = None
 
     def start(self, roles: Iterable[str], *lines: str) -> list[Member]:
         """Start a process for each role, with these config lines, and wait until all are ready."""
-        started = [self._spawn(role, lines) for role in roles]
+        started = [self.spawn(role, lines) for role in roles]
         for member in started:
-            # Something else may be listening there, and must not be reconfigured.
-            self.wait_for(member, ("INFO", "server"), f"process_id:{member.process.pid}\r")
+            self.wait_for_port(member)
             self.wait_for(member, ("PING",), "PONG")
         return started
 
-    def _spawn(self, role: str, lines: Iterable[str]) -> Member:
+    def spawn(self, role: str, lines: Iterable[str]) -> Member:
         port = self.first_port + len(self.members)
         directory = self.directory / str(port)
         directory.mkdir()
-        config, log = directory / "demo.conf", directory / "log"
+        config, log = directory / CONFIG, directory / "log"
         config.write_text("\n".join((f"bind {HOST}", f"port {port}", *lines, "")))
-        mode = ["--sentinel"] if role == "sentinel" else []
-        with log.open("wb") as output:
-            process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "shardis.child", str(config), *mode],
-                cwd=directory,
-                stdin=subprocess.PIPE,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
-                start_new_session=True,
-            )
-        self.members.append(Member(role, port, log, process))
+        self.members.append(Member(role, port, log, _launch(role, log)))
         return self.members[-1]
+
+    def restart(self, member: Member) -> None:
+        """Wait for its process to exit, and start another with the same files."""
+        member.process.communicate()
+        member.process = _launch(member.role, member.log)
+
+    def supervise(self) -> None:
+        """Restart the supervised members that have exited, as an init system would."""
+        for member in self.supervised:
+            if member.process.poll() is not None:
+                time.sleep(RESTART_SECONDS)
+                self.restart(member)
+                click.echo(f"Restarted the server on port {member.port}: pid {member.process.pid}")
+
+    def wait_for_port(self, member: Member) -> None:
+        """Something else may be listening there, and must not be reconfigured."""
+        self.wait_for(member, ("INFO", "server"), f"process_id:{member.process.pid}\r")
 
     def wait_for(self, member: Member, command: Iterable[object], text: str) -> None:
         """Return once the reply to a command contains the text. Exits if it never does."""
@@ -93,6 +118,8 @@ class Demo:
         refuse("\n".join((f"The {member.role} on port {member.port} did not get ready:", *log)))
 
     def close(self) -> None:
+        if self.balancer is not None:
+            self.balancer.close()
         for member in self.members:
             member.process.terminate()
         for member in self.members:
@@ -138,6 +165,51 @@ def start_sentinel(demo: Demo) -> list[str]:
     ]
 
 
+def start_ha(demo: Demo) -> list[str]:
+    first = demo.first_port
+    primary_ports, address = range(first + 6, first + 9), first + 9
+    try:
+        for port in range(first, address):  # the servers would contact whatever listens there
+            socket.create_server((HOST, port)).close()
+        demo.balancer = Balancer(HOST, address, primary_ports)
+    except OSError as error:
+        refuse(f"Ports {first} to {address} must be free: {error.strerror}")
+    lines = (
+        *SERVER,
+        "protected-mode no",  # relayed clients are not local
+        "appendonly yes",
+        "min-replicas-to-write 1",
+        "min-replicas-max-lag 3",
+        "repl-ping-replica-period 1",
+        f"sentinel-group {GROUP}",
+        "sentinel-servers " + " ".join(f"{HOST}:{first + at}" for at in range(3)),
+        "sentinel-addresses " + " ".join(f"{HOST}:{first + at}" for at in range(3, 6)),
+        "handover-on-sigterm yes",
+    )
+    servers = demo.supervised = [
+        demo.spawn(role, (*lines, f"primary-port {port}"))
+        for role, port in zip(("primary", "replica", "replica"), primary_ports, strict=True)
+    ]
+    for server in servers:
+        demo.wait_for_port(server)
+    sentinels = demo.start(
+        ["sentinel"] * 3,
+        f"sentinel monitor {GROUP} {HOST} {first} 2",
+        f"sentinel down-after-milliseconds {GROUP} 5000",
+        f"sentinel failover-timeout {GROUP} 10000",
+    )
+    for server in servers:
+        demo.wait_for(server, ("INFO", "replication"), "sentinel_state:ready")
+    for sentinel in sentinels:
+        demo.wait_for(sentinel, ("INFO", "sentinel"), "slaves=2,sentinels=3")
+    return [
+        f"while sleep 1; do redis-cli -p {address} incr visits; done &    # the one address",
+        f"kill -9 {servers[0].process.pid}    # a replica takes over; the demo restarts servers",
+        f"shardctl failover -p {sentinels[0].port}    # a planned switch loses nothing",
+        f"kill {servers[1].process.pid}    # if it is the primary, it hands over first",
+    ]
+
+
 def start_cluster(demo: Demo) -> list[str]:
     nodes = demo.start(
         ["primary"] * 3 + ["replica"] * 3,
@@ -173,6 +245,7 @@ def start_cluster(demo: Demo) -> list[str]:
 TOPOLOGIES: Final[dict[str, Callable[[Demo], list[str]]]] = {
     "replica": start_replica,
     "sentinel": start_sentinel,
+    "ha": start_ha,
     "cluster": start_cluster,
 }
 """Each starts its processes and returns commands to try."""
@@ -186,10 +259,10 @@ TOPOLOGIES: Final[dict[str, Callable[[Demo], list[str]]]] = {
     default=7000,
     show_default=True,
     type=click.IntRange(1, PORT_MAX),
-    help="First of up to six consecutive ports. A cluster also uses each port + 10000.",
+    help="First of up to ten consecutive ports. A cluster also uses each port + 10000.",
 )
 def demo(topology: str, port: int) -> None:
-    """Run a replica, Sentinel or cluster setup on this machine.
+    """Run a replica, Sentinel, one-address (ha) or cluster setup on this machine.
 
     Everything listens on 127.0.0.1. Ctrl-C stops all processes and deletes their data.
     """
@@ -206,4 +279,5 @@ def demo(topology: str, port: int) -> None:
         click.echo("\n  ".join(("\nTry this in another terminal:", *commands)))
         click.echo("\nPress Ctrl-C to stop.")
         while None in [member.process.poll() for member in running.members]:
+            running.supervise()
             time.sleep(POLL_SECONDS)

@@ -1,0 +1,78 @@
+"""shardctl failover: a planned switch of the primary, through Sentinel."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from typing import Final
+
+import click
+
+from router.config.endpoints import endpoints_of
+from shardctl.common.client import Client, Target
+from shardctl.common.escaping import printable
+from shardctl.common.options import print_json, refuse, server_command
+
+POLL_SECONDS: Final = 0.1
+
+
+@click.command()
+@click.argument("group", default="")
+@server_command
+def failover(target: Target, as_json: bool, group: str) -> None:
+    """Switch the primary without losing a write.
+
+    Connect to a sentinel, or to any server that has sentinel-group set. GROUP is needed only if
+    the sentinel monitors several. Returns when the replicas follow the new primary.
+    """
+    sentinel, own_group = _connect_to_sentinel(target)
+    with sentinel:
+        group = group or own_group or _only_group(sentinel)
+        before = _pairs(sentinel.call("SENTINEL", "MASTER", group))
+        sentinel.call("SENTINEL", "FAILOVER", group, "COORDINATED")
+        # The sentinel limits each stage to failover-timeout.
+        while "failover-state" in (after := _pairs(sentinel.call("SENTINEL", "MASTER", group))):
+            time.sleep(POLL_SECONDS)
+    old, new = (f"{one['ip']}:{one['port']}" for one in (before, after))
+    if old == new:
+        refuse(f"Failover aborted: {old} is still the primary. See the log of {sentinel.target}.")
+    if as_json:
+        print_json({"group": group, "old_primary": old, "primary": new})
+    else:
+        click.echo(printable(f"The primary of {group} is now {new} (was {old})."))
+
+
+def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
+    """Also returns the target's group, if it is a server."""
+    with Client(target, exact=True) as client:
+        if "_mode:sentinel" in client.call("INFO", "server"):
+            return Client(target), ""
+        settings = _pairs(client.call("CONFIG", "GET", "sentinel-*", "tls-replication"))
+    if not settings.get("sentinel-group"):
+        refuse(f"{target} has no sentinel-group. Pass the address of a sentinel with -h and -p.")
+    login = replace(
+        target,
+        path="",
+        user=settings["sentinel-auth-user"],
+        password=settings["sentinel-auth-pass"],
+        tls=settings["tls-replication"] == "yes",
+    )
+    errors = []
+    for host, port in endpoints_of(settings["sentinel-addresses"]):
+        try:
+            return Client(replace(login, host=host, port=port)), settings["sentinel-group"]
+        except OSError as error:
+            errors.append(f"{host}:{port}: {error}")
+    raise ConnectionError(f"no sentinel is reachable ({'; '.join(errors)})")
+
+
+def _only_group(sentinel: Client) -> str:
+    names = [_pairs(one)["name"] for one in sentinel.call("SENTINEL", "MASTERS")]
+    if len(names) != 1:
+        monitored = printable(", ".join(names)) or "none"
+        raise click.UsageError(f"Name a group. The sentinel monitors: {monitored}")
+    return names[0]
+
+
+def _pairs(flat: list[str]) -> dict[str, str]:
+    return dict(zip(flat[::2], flat[1::2], strict=True))
