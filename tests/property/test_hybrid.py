@@ -69,6 +69,7 @@ def test_steps_follow_the_fusion(server):
         {"b": b"0.5", "c": b"0.35", "n": b"1"},
     ]
     assert hybrid(server, f"{both} GROUPBY 0 REDUCE SUM 1 @n AS n")["results"] == [[b"n", b"40"]]
+    assert hybrid(server, both)["results"][0][::2] == [b"b", b"c", b"__key"]
     assert hybrid(server, f"{both} LOAD *")["results"][0][::2] == [b"b", b"c", b"t", b"n", b"v"]
 
 

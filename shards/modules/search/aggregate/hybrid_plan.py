@@ -54,7 +54,7 @@ class HybridPlan(Plan):
         if len({KEY, *self.aliases()}) <= len(self.aliases()):
             raise CommandError(b"ERR Each YIELD_SCORE_AS needs a name of its own")
         if not (self.loads or self.loads_all):
-            self.loads = {KEY: KEY, SCORE: SCORE}
+            self.loads = {KEY: KEY} if self.alias else {KEY: KEY, SCORE: SCORE}
         last = next((s for s in reversed(self.steps) if isinstance(s, Arrange | Group)), None)
         if self._is_cut and not isinstance(last, Arrange):
             self.steps.append(Arrange(end=SORTED_ROWS_DEFAULT))

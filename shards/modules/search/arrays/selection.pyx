@@ -211,6 +211,23 @@ cdef class Sorter:
             at += 1
 
 
+cdef Py_ssize_t next_candidate(const SortKey *key, const uint64_t *by_code, Entry bar,
+                               Py_ssize_t row) noexcept:
+    """Skip rows that follow `bar` by their first value alone, as most do."""
+    cdef const double *numbers = key.column.numbers
+    cdef const uint32_t *codes = key.column.codes
+    cdef Py_ssize_t end = key.column.length
+    cdef double limit, direction = -1 if key.descends else 1
+    if key.column.is_numeric:
+        limit = direction * numbers[bar.row]
+        while row < end and direction * numbers[row] > limit:
+            row += 1
+    elif by_code != NULL:
+        while row < end and by_code[codes[row]] > bar.prefix:
+            row += 1
+    return row
+
+
 def leading(list keys not None, Py_ssize_t count, bint nulls_last=False, Py_ssize_t start=0):
     """The first `count` rows by some (column, descends) pairs, without the first `start`.
 
@@ -234,7 +251,13 @@ def leading(list keys not None, Py_ssize_t count, bint nulls_last=False, Py_ssiz
         sorter.code_prefixes = by_code
         for i, value in enumerate((<Coded>column).dictionary):
             by_code[i] = object_prefix(value, key.descends, nulls_last)
-    for i in range(sorter.length):
+    i = -1
+    while True:
+        i += 1
+        if has_bar:
+            i = next_candidate(&key, by_code, bar, i)
+        if i == sorter.length:
+            break
         entry.row = i
         if key.column.is_numeric:
             entry.prefix = number_prefix(key.column.numbers[i], key.descends)
