@@ -9,7 +9,9 @@ from protocol.errors import CommandError
 from tests.support.aggregation import Shards, named
 
 VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC"
-SCHEMA = f"FT.CREATE i SCHEMA t TEXT n NUMERIC v {VECTOR} L2 v AS i-p {VECTOR} IP".split()
+SCHEMA = (
+    f"FT.CREATE i SCHEMA t TEXT n NUMERIC n AS g TAG v {VECTOR} L2 v AS i-p {VECTOR} IP".split()
+)
 PARAMS = "PARAMS", 2, "q", struct.pack("f", 1)
 
 
@@ -71,6 +73,12 @@ def test_steps_follow_the_fusion(server):
     assert hybrid(server, f"{both} GROUPBY 0 REDUCE SUM 1 @n AS n")["results"] == [[b"n", b"40"]]
     assert hybrid(server, both)["results"][0][::2] == [b"b", b"c", b"__key"]
     assert hybrid(server, f"{both} LOAD *")["results"][0][::2] == [b"b", b"c", b"t", b"n", b"v"]
+
+
+@pytest.mark.parametrize("query", ["@g:{39}", "@g:{39}|nothing"])
+def test_tags_add_nothing_to_the_text_score(server, query):
+    reply = hybrid(server, f"SEARCH {query} YIELD_SCORE_AS a VSIM @v $q LOAD 1 @n FILTER @n==39")
+    assert reply["results"] == [[b"a", b"0", b"n", b"39"]]
 
 
 def test_a_larger_inner_product_scores_higher(server):

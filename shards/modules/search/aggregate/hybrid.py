@@ -23,7 +23,7 @@ def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
     started, plan, reply = monotonic(), HybridPlan(args), Reply(resp)
     plan.validate_queries()
     text_plan, vector_plan = plan.text_plan(), plan.vector_plan()
-    statistics = (yield "survey", text_plan.args) if needs_survey(text_plan) else None
+    statistics = (yield "hybrid survey", args) if needs_survey(text_plan) else None
     texts, vectors, metrics, layouts = zip(*(yield "hybrid", args, statistics), strict=True)
     text, vector = finish(text_plan, texts).table, finish(vector_plan, vectors).table
     vector[SCORE] = [similarity(one, metrics[0]) for one in to_list(vector[DISTANCE])]

@@ -109,7 +109,9 @@ class HybridPlan(Plan):
         args += b"SORTBY", b"2", order, direction, b"MAX", b"%d" % self.window
         args += b"PARAMS", b"%d" % (2 * len(params)), *chain.from_iterable(params.items())
         args += b"DIALECT", b"%d" % DIALECT_MIN, b"TIMEOUT", b"%d" % self.options.timeout_ms
-        return Plan(args)
+        plan = Plan(args)
+        plan.options.scores_tags = False  # as in Redis
+        return plan
 
     def _take_query(self, arguments: Arguments) -> bytes:
         arguments.take(b"2")  # the optional number of queries

@@ -94,6 +94,7 @@ ON_QUERIES: dict[str, Callable[..., Any]] = {
     "survey": survey,
     "part": shard_part,
     "load": load_keys,
+    "hybrid survey": lambda view, plan: survey(view, plan.text_plan()),
     "hybrid": hybrid_parts,
 }
 """Their first argument is a command, which they receive as its View and its Plan."""

@@ -111,7 +111,7 @@ cdef class Evaluator:
                 self.score_filters(child)
         elif kind is Optional:
             self.score_filters(node.child)
-        elif kind is Tags or kind is Everything or (
+        elif (kind is Tags and self.options.scores_tags) or kind is Everything or (
                 (kind is Range or kind is Radius)
                 and not self.options.scorer.startswith("BM25STD")):
             if len(self.scored_filters) < SCORED_FILTERS_MAX:

@@ -86,6 +86,7 @@ class QueryOptions:
     scorer: str = field(default_factory=lambda: SEARCH.default_scorer)
     tanh_factor: int = field(default_factory=lambda: SEARCH.bm25std_tanh_factor)
     timeout_ms: int = field(default_factory=lambda: SEARCH.timeout)
+    scores_tags: bool = True
     slop: int = -1
     in_order: bool = False
     in_keys: list[bytes] | None = None
