@@ -25,6 +25,7 @@ SHRUNK = {
     "search-bitmap-documents": 4,
     "search-block-pairs": 8,
     "search-block-strings": 4,
+    "search-chunk-rows": 4,
     "snapshot-handoff-bytes": 256,
     "speculation-pattern-keys": 1,
     "sync-write-bytes": 64 << 10,
@@ -64,6 +65,8 @@ def test_a_numeric_range_across_blocks(server):
             client.call("HSET", f"number:{number}", "n", number)
             found = client.call("FT.SEARCH", "numbers", "@n:[1 100]", "LIMIT", 0, 0)
             assert found == b"*1\r\n:%d\r\n" % number
+        total = client.call(*b"FT.AGGREGATE numbers * GROUPBY 0 REDUCE SUM 1 @n".split())
+        assert total.endswith(bulk(b"780"))
 
 
 def test_a_word_that_becomes_frequent_and_rare_again(server):
