@@ -41,6 +41,8 @@ class IdleIndexes:
             Transaction(host.transactions, locks, EXCLUSIVE) as transaction,
         ):
             replies = await transaction.look([(shard, [b"SHARDIS.FT.IDLE"]) for shard in shards])
+            if any(reply.startswith(b"-") for reply in replies):
+                return
             idle = set.intersection(*({*map(bulk, elements(one) or ())} for one in replies))
             if drops := [[b"FT.DROPINDEX", name, b"DD"] for name in idle]:
                 await transaction.write([(shard, drop) for drop in drops for shard in shards])

@@ -72,12 +72,13 @@ def test_expired_documents_are_masked_until_they_are_removed(shard, are_deleted)
 
 
 def test_many_new_indexes_share_their_scans(shard, monkeypatch):
+    monkeypatch.setattr(follower, "BURST_GAP_SECONDS", 10)
     walks, walk = [], scan.matching_keys
     monkeypatch.setattr(scan, "matching_keys", lambda *args: walks.append(1) or walk(*args))
     for n in range(100, 200):
         shard.ask(f"FT.CREATE i{n} PREFIX 1 {n} SCHEMA g TAG")
     shard.settle()
-    assert len(walks) == follower.RUNNING_SCANS_MAX + 1
+    assert len(walks) == follower.SEPARATE_SCANS_MAX + 1
     assert all(shard.found(f"i{n}") == {str(n)} for n in range(100, 200))
 
 

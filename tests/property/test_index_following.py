@@ -122,8 +122,9 @@ def test_indexes_match_the_keys(seed, monkeypatch):
     monkeypatch.setattr(scan, "PAGE_KEYS", 2)
     if seed % 2:
         monkeypatch.setattr(scan, "PREFIXES_COMPARED_MAX", 1)
-        monkeypatch.setattr(follower, "SWEEP_STEPS_PER_QUERY", 0)
-        monkeypatch.setattr(follower, "RUNNING_SCANS_MAX", 1)
+        monkeypatch.setattr(follower, "QUERY_SWEEP_DOCUMENTS_MAX", 0)
+        monkeypatch.setattr(follower, "SEPARATE_SCANS_MAX", 1)
+        monkeypatch.setattr(follower, "BURST_GAP_SECONDS", 100)
     shard.keyspace.replica = seed == 3  # expired keys stay
     for name in DEFINITIONS:
         assert shard.call(*creation(name)) == b"+OK\r\n"

@@ -184,7 +184,8 @@ def test_overwriting_vectors_needs_no_more_memory(links_per_write):
     field.check()
 
 
-@pytest.mark.parametrize("metric", METRICS if kernels.graph_metric("L2") else ())
+@pytest.mark.skipif(not kernels.graph_metric("L2"), reason="the CPU lacks AVX2")
+@pytest.mark.parametrize("metric", METRICS)
 def test_the_graph_metrics_follow_their_definitions(metric):
     signature = ctypes.CFUNCTYPE(ctypes.c_float, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t)
     function, rng = signature(kernels.graph_metric(metric)), np.random.default_rng(5)

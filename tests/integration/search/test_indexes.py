@@ -291,6 +291,7 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
     with running() as replica:
         run(replica, "FT.CREATE stale SCHEMA n NUMERIC")
         follow(replica, server)
+        until(lambda: info(replica, "persistence")["loading"] == "0")
         assert run(replica, "FT._LIST") == [b"docs"]
         assert search(replica) == keys
         assert call(replica, "FT.DROPINDEX", "docs").startswith(b"-READONLY")
@@ -390,6 +391,9 @@ def test_shard_ports_refuse_search_and_keep_indexes_when_flushed():
             for command in (("FT.SEARCH", "docs", "*"), EVERYTHING.split(), script):
                 assert b"main port" in port.call(*command)
             assert port.call("FLUSHALL") == OK
+        run(server, "HSET temp n 1")
+        run(server, "FT.CREATE temp PREFIX 1 temp TEMPORARY 0 SCHEMA n TAG")
+        until(lambda: call(server, "EXISTS", "temp") == b":0\r\n")
         left = set(run(server, "KEYS *"))
         assert search(server) == left != set()
         run(server, "DEBUG LOADAOF")

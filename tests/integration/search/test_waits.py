@@ -58,6 +58,15 @@ def test_only_queries_on_new_fields_wait_after_an_alter(server):
         assert client.call("FT.DROPINDEX", "slow") == b"+OK\r\n"
 
 
+def test_an_idle_temporary_index_goes_with_its_documents(server):
+    for name, seconds in ("kept", 3600), ("gone", 0):
+        run(server, f"HSET {name} n 1")
+        run(server, f"FT.CREATE {name} PREFIX 1 {name} TEMPORARY {seconds} SCHEMA n TAG")
+    until(lambda: call(server, "EXISTS", "gone") == b":0\r\n")
+    assert run(server, "FT._LIST") == [b"docs", b"kept"]
+    run(server, "FT.DROPINDEX kept DD")
+
+
 def test_an_abandoned_cursor_counts_as_memory_until_it_expires(server):
     def size():
         return int(info(server, "search")["search_index_0"].split("memory=")[1].split(",")[0])

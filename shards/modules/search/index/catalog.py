@@ -214,7 +214,7 @@ class Catalog:
                     self._working.remove(index)
         self._count_memory(touched)
         touched.clear()
-        return has_more or bool(self._working or disposal)
+        return has_more or bool(disposal or self._working.difference(self.follower.building()))
 
     @property
     def next_work_ms(self) -> int | None:
@@ -257,7 +257,13 @@ class Catalog:
     def statistics(self) -> list[tuple[bytes, int, int, int, float]]:
         """For INFO: the name, documents, bytes, failures and progress of each index."""
         return [
-            (name, len(index.ids), self._reported(index), index.failures, self.progress(index))
+            (
+                name,
+                len(index.ids) - len(index.masked),
+                self._reported(index),
+                index.failures,
+                self.progress(index),
+            )
             for name, index in self.indexes.items()
         ]
 

@@ -27,12 +27,14 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
     from shards.modules.search.index.index import Index
 
-BACKLOG_KEYS_MAX: Final = knob("search-backlog-keys", 256, lowest=0)
+BACKLOG_KEYS_MAX: Final = knob("search-backlog-keys", 64, lowest=0)
 """A slice runs until at most so many changed keys are left, which throttles the writers."""
-SWEEP_STEPS_PER_QUERY: Final = 64
-"""A query first removes a few expired documents, because it runs faster without a mask."""
-RUNNING_SCANS_MAX: Final = 8
-"""Further builds wait and then share a scan, so that they do not each read all keys."""
+QUERY_SWEEP_DOCUMENTS_MAX: Final = 16
+"""A query first removes so few expired documents, because it runs faster without a mask."""
+SEPARATE_SCANS_MAX: Final = 4
+"""Further builds in one burst share a scan, so that they do not each read all keys."""
+BURST_GAP_SECONDS: Final = 0.1
+SHARED_SCAN_DELAY_SECONDS_MAX: Final = 2.0
 EXPIRY_BYTES: Final = 200
 AT_ONCE: Final = -1  # as a time
 ALL_SLOTS: Final = b"\1" * SLOTS
@@ -57,6 +59,10 @@ class Follower:
         self._stale_prefixes = 0  # of dropped indexes, but still watched
         self._scans: list[Scan] = []
         self._turn = 0
+        self._burst_builds = 0
+        self._burst_ends = 0.0
+        self._shared: Scan | None = None  # it collects the builds of a burst
+        self._shared_starts_by = 0.0
         self._builds: dict[Index, dict[Scan, bool]] = {}  # True: only pending fields need the scan
         self.builds_version = 0
         """Changes when a build starts or ends, except for the builds that `add` starts."""
@@ -114,10 +120,14 @@ class Follower:
         self.builds_version += 1
 
     def _scan_all(self, indexes: list[Index], is_backfill: bool = False) -> None:
-        waiting = self._scans[RUNNING_SCANS_MAX:]
-        scan = next((one for one in waiting if one.is_full and not one.has_started), None)
-        if scan is None:
+        now = monotonic()
+        self._burst_builds = self._burst_builds + 1 if now < self._burst_ends else 1
+        self._burst_ends = now + BURST_GAP_SECONDS
+        scan = self._shared
+        if scan is None or scan.has_started or scan not in self._scans:
             self._scans.append(scan := Scan(self._keyspace, []))
+            if self._burst_builds > SEPARATE_SCANS_MAX and self._scans[1:]:
+                self._shared, self._shared_starts_by = scan, now + SHARED_SCAN_DELAY_SECONDS_MAX
         scan.indexes.update(indexes)
         for index in indexes:
             self._builds.setdefault(index, {})[scan] = is_backfill
@@ -172,6 +182,8 @@ class Follower:
     def next_expiry_ms(self) -> int | None:
         """After this time, `run_slice` has work to do."""
         earliest = min(self._sweep_after_ms, self._expiries[0][0] if self._expiry_of else NEVER)
+        if self._scans:
+            earliest = min(earliest, self._keyspace.now_ms + int(BURST_GAP_SECONDS * 1000))
         return None if earliest == NEVER else earliest
 
     def memory(self) -> int:
@@ -207,9 +219,10 @@ class Follower:
                 if (needs_pending or not is_backfill) and not self._run_scan(scan, until):
                     return False
         if self._sweep_after_ms < now_ms:
-            for _ in range(SWEEP_STEPS_PER_QUERY):
-                if not self._sweep_step(index):
-                    break
+            expired = index.deadlines.expired(now_ms, QUERY_SWEEP_DOCUMENTS_MAX + 1)
+            if len(expired) + len(index.masked) <= QUERY_SWEEP_DOCUMENTS_MAX:
+                while self._sweep_step(index):
+                    pass
         return True
 
     def run_slice(self, seconds: float) -> bool:
@@ -228,11 +241,14 @@ class Follower:
         # These have time of their own, or steady writes would starve them.
         if self._sweep_after_ms < self._keyspace.now_ms:
             has_more |= not self._sweep(monotonic() + seconds)
-        if self._scans:
-            self._turn = (self._turn + 1) % min(len(self._scans), RUNNING_SCANS_MAX)
-            self._run_scan(self._scans[self._turn], monotonic() + seconds)
+        if self._shared and monotonic() >= min(self._burst_ends, self._shared_starts_by):
+            self._shared = None
+        if scans := [scan for scan in self._scans if scan is not self._shared]:
+            self._turn = (self._turn + 1) % len(scans)
+            is_done = self._run_scan(scans[self._turn], monotonic() + seconds)
+            has_more |= not is_done or len(scans) > 1
         self._changed.is_armed = True
-        return has_more or bool(self._scans)
+        return has_more
 
     def documents(self, index: Index) -> list[bytes]:
         """The keys that the index has, or will have when it is built. O(keys) during a build."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 PAGE_KEYS: Final = 64
 PREFIXES_COMPARED_MAX: Final = 32
-"""With more, a scan lists every key: the follower's lookup is faster than trying each."""
+"""With more, looking up a key's beginnings is faster than trying each prefix."""
 UNFINISHED: Final = 0.99
 """The most progress that an unfinished scan reports."""
 
@@ -24,6 +24,7 @@ def matching_keys(
     keyspace: Keyspace, prefixes: tuple[bytes, ...], slots: bytes | None
 ) -> Iterator[tuple[int, list[bytes]]]:
     """Pages of the keys with these prefixes, each with the number of keys that it has passed."""
+    known, lengths = set(prefixes), set(map(len, prefixes))
     for first, last in ranges_in(slots):
         cursor = first
         while True:
@@ -31,7 +32,10 @@ def matching_keys(
             now_ms, keyspace.now_ms = keyspace.now_ms, 0
             cursor, keys = keyspace.scan(0, cursor, PAGE_KEYS, first_slot=first, last_slot=last)
             keyspace.now_ms = now_ms
-            yield len(keys), [key for key in keys if key.startswith(prefixes)]
+            if len(prefixes) <= PREFIXES_COMPARED_MAX:
+                yield len(keys), [key for key in keys if key.startswith(prefixes)]
+            else:
+                yield len(keys), [*{key for n in lengths for key in keys if key[:n] in known}]
             if not cursor:
                 break
 
@@ -68,8 +72,6 @@ class Scan:
                     at += len(keys)
                     yield len(keys), [key for key in keys if lost[key_slot(key)]]
         prefixes = {prefix for index in self.indexes for prefix in index.definition.prefixes}
-        if len(prefixes) > PREFIXES_COMPARED_MAX:
-            prefixes = {b""}
         yield from matching_keys(keyspace, tuple(prefixes), gained)
 
     def advance(self) -> bool:
