@@ -1,6 +1,6 @@
-"""Find or install the servers to compare against, and the newest Python for the wheel test.
+"""Find or install the servers to compare against, and the other programs that tests run.
 
-    python -m scripts.oracles [redis72] [redis8] [valkey9] [python314]
+    python -m scripts.oracles [redis72] [redis8] [valkey9] [python314] [helm] ...
 
 Packages come from conda-forge, through whichever of micromamba, mamba and conda is on PATH, and go
 into build/oracles/NAME. SHARDIS_ORACLES names another folder. Without an installer, a matching
@@ -40,8 +40,28 @@ RELEASES: Final = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class Tool:
+    """A program that is used only from its private copy, so its version needs no check."""
+
+    program: str
+    series: str
+    package: str
+
+
+TOOLS: Final = {
+    "helm": Tool("helm", "4.2", "kubernetes-helm"),
+    "kubernetes": Tool("kube-apiserver", "1.34", "kubernetes-server"),
+    "etcd": Tool("etcd", "3.4", "etcd"),
+    "compose": Tool("docker-compose", "5", "docker-compose"),
+}
+
+
 def find(name: str = "redis72") -> Path | None:
-    """Return the server of a release in RELEASES: the private copy, else a match on PATH."""
+    """Return the private copy of a program, or else for RELEASES a match on PATH."""
+    if name in TOOLS:
+        path = _prefix(name) / "bin" / TOOLS[name].program
+        return path if path.exists() else None
     release = RELEASES[name]
     for folder in (str(_prefix(name) / "bin"), *os.get_exec_path()):
         server = Path(folder, release.program).absolute()
@@ -70,7 +90,9 @@ def version(server: Path) -> str:
 
 
 def advice(name: str = "redis72") -> str:
-    """Tell the user how to get a missing server."""
+    """Tell the user how to get a missing program."""
+    if name in TOOLS:
+        return f"{name} not found. Install micromamba and run `make oracles ORACLES={name}`."
     release = RELEASES[name]
     return (
         f"{release.program} {release.series} not found. Install it, or install micromamba, mamba"
@@ -80,11 +102,16 @@ def advice(name: str = "redis72") -> str:
 
 def install(name: str) -> None:
     """Install the private copy if it is missing and an installer is on PATH."""
-    release, prefix = RELEASES[name], _prefix(name)
+    prefix = _prefix(name)
+    if name in TOOLS:
+        package, is_installed = f"{TOOLS[name].package}={TOOLS[name].series}", bool(find(name))
+    else:
+        release = RELEASES[name]
+        package = f"{release.program}={release.series}"
+        is_installed = bool(version(prefix / "bin" / release.program))
     installer = next(filter(None, map(shutil.which, INSTALLERS)), None)
-    if installer is None or version(prefix / "bin" / release.program):
+    if installer is None or is_installed:
         return
-    package = f"{release.program}={release.series}"
     print(f"Installing {package} from conda-forge into {prefix}", flush=True)
     command = [installer, "create", "--yes", "--quiet", "--prefix", str(prefix)]
     command += ["--override-channels", "--channel", "conda-forge", package]
@@ -101,11 +128,14 @@ def _prefix(name: str) -> Path:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Install the servers to compare against.")
-    parser.add_argument("names", nargs="+", choices=RELEASES)
+    parser.add_argument("names", nargs="+", choices=[*RELEASES, *TOOLS])
     for name in parser.parse_args().names:
         install(name)
         server = find(name)
-        print(f"Using {server} ({version(server)})" if server else advice(name))
+        if server is None:
+            print(advice(name))
+        else:
+            print(f"Using {server} ({TOOLS[name].series if name in TOOLS else version(server)})")
 
 
 if __name__ == "__main__":
