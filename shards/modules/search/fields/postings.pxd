@@ -65,6 +65,15 @@ cdef inline uint32_t find_posting(const Block *block, uint32_t low, uint32_t id)
     return low
 
 
+cdef inline Block touched_postings(const Postings *postings, uint32_t id) noexcept:
+    """Those that adding or removing an id may read, for prefetching. There must be postings."""
+    cdef const Block *blocks = blocks_of(postings)
+    cdef const Block *last = blocks + postings.block_count - 1
+    if id > last.last:
+        return Block(last.items + last.count - 1, last.last, 1, 1)
+    return find_block(blocks, last, id)[0]
+
+
 cdef inline void fit_block(Pool *pool, Block *block) noexcept:
     block.capacity = min(block.count + block.count // 4 + BLOCK_POSTINGS_MIN,
                          <int>BLOCK_POSTINGS_MAX)

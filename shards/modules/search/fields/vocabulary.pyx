@@ -18,7 +18,7 @@ from shards.memory.allocation cimport pool_alloc, pool_free
 from shards.modules.search.fields.dictionary cimport Dictionary
 from shards.modules.search.fields.postings cimport (
     FREQUENCY_MAX, Block, Cursor, Posting, blocks_of, cursor_seek, postings_add, postings_check,
-    postings_clear, postings_copy_ids, postings_cursor, postings_remove,
+    postings_clear, postings_copy_ids, postings_cursor, postings_remove, touched_postings,
 )
 
 # A term gets a bitmap at this many documents, and loses it below half as many.
@@ -29,6 +29,7 @@ cdef enum:
     HIGH_FREQUENCY_BYTES = 200
     GATHERED_IDS_MAX = 1 << 16
     LISTED_IDS_MAX = 32
+    LINE_POSTINGS = 12          # in one cache line
     DISPOSAL_STEPS = 1000
 
 cdef array NO_IDS = array("I")
@@ -108,11 +109,12 @@ cdef int unlink(Vocabulary self, uint32_t number, uint32_t id) except -1:
     return 0
 
 
-cdef uint32_t tally(Vocabulary self, uint32_t *numbers, uint32_t size) noexcept:
+cdef uint32_t tally(Vocabulary self, uint32_t id, uint32_t *numbers, uint32_t size) noexcept:
     """Set the terms' `occurrences`, and keep only the distinct numbers. Returns how many."""
     cdef uint32_t at, distinct = 0
     cdef Term *term
-    cdef const Block *last
+    cdef Block block
+    cdef size_t line
     for at in range(size):
         if numbers[at] != GAP:
             term = term_of(self, numbers[at])
@@ -120,9 +122,13 @@ cdef uint32_t tally(Vocabulary self, uint32_t *numbers, uint32_t size) noexcept:
             if term.occurrences == 1:
                 numbers[distinct] = numbers[at]
                 distinct += 1
-                if term.postings.count:
-                    last = blocks_of(&term.postings) + term.postings.block_count - 1
-                    prefetch(last.items + last.count)
+                prefetch(blocks_of(&term.postings))
+    for at in range(distinct):
+        term = term_of(self, numbers[at])
+        if term.postings.count:
+            block = touched_postings(&term.postings, id)
+            for line in range(1 + block.count // LINE_POSTINGS):
+                prefetch(block.items + line * LINE_POSTINGS)
     return distinct
 
 
@@ -257,7 +263,7 @@ cdef class Vocabulary:
             size += 1
         cdef Document *document = <Document *>reach(&self.forward, doc_id, sizeof(Document))
         store_numbers(self, document, numbers, size - 1 if size else 0)
-        for at in range(tally(self, numbers, size)):
+        for at in range(tally(self, doc_id, numbers, size)):
             number = numbers[at]
             document.top_frequency = max(document.top_frequency, term_of(self, number).occurrences)
             link(self, number, doc_id)
@@ -269,7 +275,9 @@ cdef class Vocabulary:
         if document == NULL:
             return
         cdef array numbers = load_numbers(document)
-        for at in range(tally(self, numbers.data.as_uints, document.size)):
+        for at in range(document.size if document.length else 0):
+            prefetch(term_of(self, numbers.data.as_uints[at]))
+        for at in range(tally(self, doc_id, numbers.data.as_uints, document.size)):
             unlink(self, numbers.data.as_uints[at], doc_id)
         clear_document(self, document)
         if self.dictionary.count == 0 and self.terms.used:
