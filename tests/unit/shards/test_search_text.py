@@ -35,6 +35,9 @@ def test_a_word_finds_its_synonyms_and_ranks_itself_first():
     assert found(shard, "kid") == "dcab"
     assert found(shard, "-child") == "ce"
     assert found(shard, "child", "VERBATIM") == found(shard, '"small child"') == "b"
+    for expander, keys in ("DEFAULT", "abde"), ("SYNONYM", "abd"), ("SBSTEM", "ae"):
+        assert sorted(found(shard, "boy", "EXPANDER", expander)) == list(keys)
+    assert b"not supported" in shard.call("FT.SEARCH", "index", "boy", "EXPANDER", "PHONETIC")
     assert found(shard, "chil*") == "b"
     assert b"small <b>boy</b>" in shard.call("FT.SEARCH", "index", "child", "HIGHLIGHT")
 

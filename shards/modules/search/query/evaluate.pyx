@@ -304,6 +304,7 @@ cdef Match match_term(Evaluator self, node, among):
     cdef Match match = new_match(node, None, [])
     cdef Vocabulary field
     cdef bint expands = not (node.verbatim or self.options.verbatim)
+    cdef bint stems = expands and self.options.with_stems
     match.words, match.is_scored = {}, True
     if type(node.text) is bytes:
         match.text = fold(node.text)
@@ -312,12 +313,14 @@ cdef Match match_term(Evaluator self, node, among):
         if (match.text.decode("utf-8", "surrogateescape") in self.definition.stop_words
                 and not self.options.no_stop_words):
             return None
-        match.groups = sorted(self.index.synonyms.by_term.get(match.text, ())) if expands else ()
+        match.groups = ()
+        if expands and self.options.with_synonyms:
+            match.groups = sorted(self.index.synonyms.by_term.get(match.text, ()))
     for field in fields:
         if match.text is None:
             words = self.expansions(field, node.text)
         else:
-            words = word_forms(self, match, field, expands and field.is_stemmed)
+            words = word_forms(self, match, field, stems and field.is_stemmed)
         match.words[field] = words
         if match.ids is None:
             match.ids = field.documents(words, among)

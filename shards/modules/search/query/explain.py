@@ -146,9 +146,10 @@ class Explanation:
         forms = [term_text(word) + weight]
         if word and not (node.verbatim or options.verbatim):
             groups = sorted(self._index.synonyms.by_term.get(word, ()))
-            forms += [b"~%b(expanded)" % group for group in groups]
+            forms += [b"~%b(expanded)" % group for group in groups if options.with_synonyms]
             searched = map(definition.field, node.fields) if node.fields else definition.fields
-            if any(one and one.type == "TEXT" and not one.no_stem for one in searched):
+            is_stemmed = any(one and one.type == "TEXT" and not one.no_stem for one in searched)
+            if is_stemmed and options.with_stems:
                 root = stem(word, options.language or definition.language)
                 forms.append(b"+%b(expanded)" % root)
                 if root != word:

@@ -13,7 +13,9 @@ from shards.modules.search.query.scoring import SCORERS
 from shards.modules.search.schema.definition import LANGUAGES
 
 DIALECTS = range(1, 5)
-UNSUPPORTED = (b"EXPANDER", b"EXPLAINSCORE", b"PAYLOAD", b"FORMAT")
+EXPANDERS = {b"DEFAULT": (True, True), b"SBSTEM": (True, False), b"SYNONYM": (False, True)}
+"""Whether each adds stems, and whether it adds synonyms."""
+UNSUPPORTED = (b"EXPLAINSCORE", b"PAYLOAD", b"FORMAT")
 
 
 class Arguments:
@@ -81,6 +83,8 @@ class QueryOptions:
     """Where the pairs of each PARAMS start in the arguments."""
     dialect: int = field(default_factory=lambda: SEARCH.default_dialect)
     verbatim: bool = False
+    with_stems: bool = True
+    with_synonyms: bool = True
     no_stop_words: bool = False
     language: str | None = None
     scorer: str = field(default_factory=lambda: SEARCH.default_scorer)
@@ -200,6 +204,10 @@ class SearchOptions(QueryOptions):
                 name, longitude, latitude = cursor.value(), cursor.number(), cursor.number()
                 size, unit = cursor.number(), cursor.value()
                 self.filters.append(predicates.radius(name, longitude, latitude, size, unit))
+            case b"EXPANDER":
+                if (name := shown(cursor.value()).upper()) not in EXPANDERS:
+                    raise cursor.error(f"the expander '{name.decode()}' is not supported")
+                self.with_stems, self.with_synonyms = EXPANDERS[name]
             case b"INKEYS":
                 self.in_keys = cursor.values()
             case b"INFIELDS":
