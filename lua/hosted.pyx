@@ -1,26 +1,30 @@
-"""Scripts whose commands take time: each is waited for in the middle of Lua, by greenlets.
+"""An interpreter in a worker, whose scripts may be rerun (router/worker/calls/guesses).
 
-`evaluate` must be the first function of a greenlet. For each command of the script it switches to
-the greenlet's parent with (id, arguments, RESP version), and goes on when it is switched to with
-the raw reply; with None the script ends there, whatever it does. (-1, None, 0) is no command: it
-only lets others run now and then, and wants an answer that is not None. What a debugger asks of its
-client goes the same way (router/worker/scripts/debugging.py).
+The `calls` object of `evaluate` has:
+
+    call(id, RESP, protocol version, audience)  a raw reply, or None to end the run
+    tick()                                      from the instruction hook; False ends the run
+    is_exact                                    whether all replies so far are known to be real
+
+An exception from these ends the run, and `evaluate` raises it. What a run would add to the server
+log, ACL LOG and the stats is held back. Call `finish` after the last run.
 """
 
-from greenlet import getcurrent
+import logging
+from functools import partial
 
 from protocol.commands import F
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int32_t, uint32_t
+from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
 
 from actors.ipc.page cimport SharedPage, page_worker
 from lua.debugger cimport Debugger
 from lua.functions cimport Functions
-from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
+from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller, Interpreter
 from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
 from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -31,6 +35,26 @@ from shards.lane.handler cimport Arg
 
 
 cdef uint32_t FLAG_WRITE = F.WRITE
+
+cdef enum:
+    HELD_LINES_MAX = 4096       # of redis.log; more are written once the run is known to be exact
+
+logger = logging.getLogger("shardis")
+
+
+def _report(CommandCounts counts, list refusals, bytes last_error, list lines):
+    """The error that a script ends with is counted as its own."""
+    cdef bytes text
+    for line in lines:
+        logger.log(*line)
+    for id, text in reversed(refusals):
+        if id >= 0:
+            counts.rejected[id] += 1
+        text = text[1:] if text.startswith(b"-") else b"ERR " + text
+        if last_error.startswith(b"-" + text):
+            last_error = b""
+        else:
+            counts.count_error(text, len(text))
 
 
 @cython.final
@@ -43,10 +67,18 @@ cdef class HostedScripts(Caller):
     cdef public Debugger debugger       # of the scripts of EVAL; or None
     cdef public bint is_full            # commands that need memory are refused
     cdef readonly bint deprecated_api
-    cdef readonly int audience          # redis.set_repl, as of the last command
     cdef readonly bint crosses_slots    # the calling script may use several slots of a cluster node
     cdef list refusals                  # (command id or -1, error) of the running script
     cdef readonly bint is_busy          # it has passed busy-reply-threshold
+    cdef readonly list denials          # of the last run, for ACL LOG
+    cdef object calls
+    cdef object failure                 # what `calls` has raised
+    cdef list lines                     # of redis.log, held back
+    cdef int64_t line_count             # in this run
+    cdef int64_t lines_written          # in any run
+    cdef int64_t started_ns             # of the first run
+    cdef Interpreter interpreter        # of the last run; None after `finish`
+    cdef uint64_t seed                  # of math.random, before the first run
 
     def __init__(self, NativeTable table not None, size_t bytes_max, bint deprecated_api=True):
         self.deprecated_api = deprecated_api
@@ -59,7 +91,15 @@ cdef class HostedScripts(Caller):
         if known is None or known.code != code:
             self.functions.restore([code], b"FLUSH")
 
-    def evaluate(self, list arguments not None, int how, Session session not None, accounts):
+    def begin_run(self):
+        """Discard the last run. The next one consists of any number of `evaluate` calls."""
+        self.refusals, self.denials, self.lines = [], [], []
+        self.line_count = 0
+        if self.interpreter is not None:
+            self.interpreter.machine.chance = self.seed
+
+    def evaluate(self, list arguments not None, int how, Session session not None, accounts,
+                 calls):
         """Run EVAL or FCALL for a client; its raw reply, or None if it was ended."""
         cdef Buffer out
         cdef uint32_t argc = <uint32_t>len(arguments), i
@@ -69,7 +109,12 @@ cdef class HostedScripts(Caller):
             raise MemoryError
         memset(&out, 0, sizeof(out))
         self.accounts = accounts
-        self.refusals = []
+        self.calls = calls
+        if self.interpreter is None:
+            self.interpreter = (
+                self.functions.interpreter if how & EVALUATE_FUNCTION else self.scripts.interpreter)
+            self.seed = self.interpreter.machine.chance
+        self.interpreter.log = self._hold_line
         self.command = self.scripts.table.lookup_list(arguments)
         self.act_for(session.permissions.number, session.id, session)
         self.scripts.is_full = self.functions.is_full = self.is_full
@@ -87,55 +132,81 @@ cdef class HostedScripts(Caller):
             else:
                 result = self.scripts.evaluate(args, argc, how, session.resp, &out)
                 self.counted = self.scripts.interpreter.machine.counted
-            if result == RUN_ENDED:
-                return None
-            reply = PyBytes_FromStringAndSize(out.data, out.used)
-            self._count_refusals(session.dispatcher.counts, reply if self.counted else b"")
-            return reply
+            if self.failure is not None:
+                raise self.failure
+            return None if result == RUN_ENDED else PyBytes_FromStringAndSize(out.data, out.used)
         finally:
+            self.calls = self.failure = self.interpreter.log = None
             if self.debugger is not None:
                 self.debugger.end()
             free(args)
             buffer_free(&out)
 
+    def reporter(self, Session session not None, bytes counted_error not None):
+        """A function that writes the last run's log lines, and counts its refused calls."""
+        return partial(_report, session.dispatcher.counts, self.refusals, counted_error, self.lines)
+
+    def finish(self, bint is_accepted):
+        """The script will not be rerun in this transaction, so it is no longer busy."""
+        if self.is_busy:
+            Caller.end_busy(self)
+        if not is_accepted and self.interpreter is not None:
+            self.interpreter.machine.chance = self.seed
+        self.is_busy = False
+        self.started_ns = self.lines_written = 0
+        self.interpreter = None
+
+    def _hold_line(self, *line):
+        self.line_count += 1
+        if self.line_count > self.lines_written:
+            self.lines.append(line)
+
+    cdef bint _is_killed(self, Machine *m) except -1:
+        """Only an exact run can be killed, or become unkillable by a write."""
+        if not self.calls.is_exact:
+            return False
+        m.started_ns = self.started_ns
+        if self.is_busy:
+            m.flags |= SCRIPT_BUSY
+        cdef bint is_killed = self.is_killed(m)
+        self.started_ns = m.started_ns
+        self.is_busy = m.flags & SCRIPT_BUSY != 0
+        if len(self.lines) > (0 if self.is_busy else HELD_LINES_MAX):
+            for line in self.lines:
+                logger.log(*line)
+            self.lines, self.lines_written = [], self.line_count
+        return is_killed
+
+    cdef void end_busy(self) noexcept:
+        pass        # see `finish`
+
+    cdef bint denies(self, Machine *m, int32_t id) noexcept:
+        self.accounts.denials.held = self.denials
+        cdef bint is_denied = Caller.denies(self, m, id)
+        self.accounts.denials.held = None
+        return is_denied
+
     cdef int call(self, Machine *m, int32_t id) noexcept:
-        cdef uint32_t flags = self.scripts.table.specs[id].flags, i
+        cdef uint32_t flags = self.scripts.table.specs[id].flags
+        cdef bytes answer
         if self.is_full and self.lacks_memory(m, flags):
             return CALL_REFUSED
         if flags & FLAG_WRITE:
             m.flags |= SCRIPT_WROTE
-        self.audience = m.replication
         self.crosses_slots = m.flags & SCRIPT_CROSS_SLOT != 0
-        self.is_busy = m.flags & SCRIPT_BUSY != 0
         try:
-            arguments = [
-                PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)
-                for i in range(m.argc)
-            ]
-            answer = getcurrent().parent.switch((id, arguments, m.resp))
+            answer = self.calls.call(id, m.raw.data[:m.raw.used], m.resp, m.replication)
             if answer is None:
                 return CALL_ENDS
             m.reply.used = 0
             buffer_append(&m.reply, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
-            return CALL_ENDS if self.is_killed(m) else CALL_DONE
-        except BaseException:
+            return CALL_ENDS if self._is_killed(m) else CALL_DONE
+        except BaseException as error:
+            self.failure = error
             return CALL_ENDS
 
     cdef void note_refusal(self, Machine *m) noexcept:
         self.refusals.append((m.called, <bytes>m.refusal))
-
-    cdef int _count_refusals(self, CommandCounts counts, bytes last_error) except -1:
-        """The error that a script ends with is counted as its own."""
-        cdef bytes text
-        for id, text in reversed(self.refusals):
-            if id >= 0:
-                counts.rejected[id] += 1
-            text = text[1:] if text.startswith(b"-") else b"ERR " + text
-            if last_error.startswith(b"-" + text):
-                last_error = b""
-            else:
-                counts.count_error(text, len(text))
-        return 0
 
     def flush(self):
         """Forget all scripts and libraries: it gets them again when they are needed."""
@@ -147,6 +218,13 @@ cdef class HostedScripts(Caller):
         """Bytes that Lua has here."""
         return self.scripts.interpreter.used + self.functions.used
 
+    @property
+    def allocated(self):
+        """The same with garbage, which spares a collection."""
+        cdef Interpreter functions = self.functions.interpreter
+        return self.scripts.interpreter.machine.used + (
+            0 if functions is None else functions.machine.used)
+
     def join(self, SharedPage page not None, notes, int index):
         """Tell the server of scripts that run for long in this worker."""
         self.page = page
@@ -155,9 +233,8 @@ cdef class HostedScripts(Caller):
         self.figures = page_worker(page, index)
 
     cdef bint interrupt(self, Machine *m) noexcept:
-        if self.is_killed(m):
-            return True
         try:
-            return getcurrent().parent.switch((-1, None, 0)) is None
-        except BaseException:
+            return not self.calls.tick() or self._is_killed(m)
+        except BaseException as error:
+            self.failure = error
             return True

@@ -454,7 +454,8 @@ cdef int redis_log(lua_State *L) noexcept:
 
 cdef int write_log(Machine *m, int level) noexcept:
     text = PyBytes_FromStringAndSize(m.reply.data, m.reply.used)
-    logger.log(LOG_LEVELS[level], "%s", text.decode(errors="replace"))
+    log = (<Interpreter>m.owner).log or logger.log
+    log(LOG_LEVELS[level], "%s", text.decode(errors="replace"))
     return 0
 
 

@@ -113,7 +113,6 @@ class Host(Barriers):
             context=self.transactions,
             tracking=self.tracking,
             barriers=self.barriers,
-            run_script=self.scripts.run,
         )
 
     def _copy_bytes_max(self, grows: bool) -> int:
@@ -316,9 +315,11 @@ class Host(Barriers):
         shards = Shards(self.services, session)
         if command.name == "EXEC":
             async with isolated(self.control, self.clients, session):
-                return await execute(shards, args)
+                return await execute(shards, args, self.scripts.run_in_block)
         if is_debugged(session, command):
             return await debug(shards, command, args, self.new_interpreter)
+        if F.NO_MANDATORY_KEYS in command.flags:
+            return await self.scripts.run(shards, command, args)
         return await run_multi_shard(shards, command, args)
 
     # Clients that wait for keys of several shards

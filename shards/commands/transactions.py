@@ -1,4 +1,4 @@
-"""A shard's half of WATCH and of aborts: commands between our own processes.
+"""A shard's half of WATCH, aborts and pipelined calls: commands between our own processes.
 
 Which keys a client watches, and whether one has changed, is known where the keys are
 (shards/execution/state/watches). A client at a shard's own port comes to the same table without
@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, command
+from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -56,3 +57,22 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
     for name in args[1:]:
         ctx.scripts.functions.discard_run(name)
     reply.ok()
+
+
+@command("SHARDIS.ANCHOR", arity=1, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
+@native_only
+def anchor() -> None:
+    """Return the transaction's position, and pin the time of all earlier ones. O(1)
+
+    A key that it locks late can then not have seen a time after the transaction's own.
+    """
+
+
+@command("SHARDIS.CALLS", arity=-4, flags=F.WRITE | F.NOSCRIPT | F.INTERNAL)
+@native_only
+def calls() -> None:
+    """Execute calls of a script or EXEC (protocol/calls.pxd). O(these)
+
+    Arguments: the calls; a limit in bytes for their replies and growth, or 0; the reply to ANCHOR;
+    keys to lock first.
+    """

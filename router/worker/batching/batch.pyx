@@ -27,6 +27,8 @@ ROUNDS_MAX = 16                 # speculative runs per transaction
 ATTEMPTS_MAX = 6                # transactions per batch
 # Added to a running transaction; for more, starting over is cheaper.
 MORE_KEYS_MAX = knob("batch-more-keys", 512, lowest=0)
+# That one run of a script finds; for more, pipelining its calls is cheaper.
+FOUND_KEYS_MAX = 4096
 SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = knob("batch-undeclared-bytes", 4 << 20, lowest=4)
 # What each request may copy from each shard. Running it outside a batch costs about as much.
@@ -330,6 +332,9 @@ def attempt(Batch batch, bint explores):
         _, lacking, read, position = outcome
         batch.undeclared += lacking
         batch.lacking += lacking
+        if len(lacking) > FOUND_KEYS_MAX and command_count(members) == 1:
+            batch.expel(members, True)
+            return True
         reads_stub = not batch.unread.isdisjoint(read)
         batch.unread.update(lacking)
         batch.unread.difference_update(read)

@@ -1,24 +1,26 @@
 """Runs an EXEC that fits no batch, as one transaction over all of its keys and watched keys.
 
-If each command uses a single shard, the block is one write. Otherwise it runs in undo mode, stretch
-by stretch. What CONFIG SET and the like have changed is not rolled back.
+Its commands go to the shards in bulk (router/worker/calls), in undo mode. What CONFIG SET and the
+like have changed is not rolled back.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
-from itertools import groupby
+from collections.abc import Callable, Mapping
 
 from protocol.commands import Command, F, Place
 from protocol.errors import OUT_OF_MEMORY, CommandError
 from protocol.instants import time_reply
-from router.worker.commands.multi_shard import home_of, run_nested
-from router.worker.commands.replicated import write_in_order
+from protocol.strategies import Local
+from router.worker.calls.fiber import run_in_fiber, wait
+from router.worker.calls.log import CallLog, declared_keys
+from router.worker.calls.transport import Call
+from router.worker.commands.multi_shard import run_nested
 from router.worker.dispatch.multi import ALSO
-from router.worker.transactions.async_transaction import Step
+from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, integer, null
-from router.worker.transactions.needs import Needs, is_script, names_all_keys
+from router.worker.transactions.needs import Needs, is_reversible, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
@@ -26,11 +28,10 @@ from router.worker.transactions.watches import COPY
 from sessions.host.admin_blocks import ABORTED
 from sessions.host.barriers import Rejected
 
-Placed = tuple[int | None, Command, list[bytes]]
-"""A queued command, with its shard if it has a single one."""
+RunScript = Callable[[Shards, CallLog, Command, list[bytes]], bytes]
 
 
-async def execute(shards: Shards, exec_args: list[bytes]) -> bytes:
+async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript) -> bytes:
     """Run what a session has queued; the raw reply of EXEC. Raises CommandError, ShardLost."""
     session = shards.session
     queued, watched = session.take_queue()
@@ -39,7 +40,7 @@ async def execute(shards: Shards, exec_args: list[bytes]) -> bytes:
         homes = [(key, at) for (db, key), at in watched.items() if db != ALSO and db > COPY]
         if any(shards.of(key) != shard for key, shard in homes):
             return null(session.resp)
-        block = Block(shards, queued, watched)
+        block = Block(shards, queued, watched, run_script)
         return await shards.transact(block.needs, block.run)
     except ShardAbsent as error:
         raise CommandError(ABORTED + error.message) from error
@@ -55,33 +56,35 @@ class Block:
         shards: Shards,
         queued: list[tuple[int, list[bytes]]],
         watched: Mapping[tuple[int, bytes], int],
+        run_script: RunScript,
     ) -> None:
         self._shards = shards
         self._queued = queued
         self._watching = set(watched.values())
-        self._shown: list[tuple[int, int, list[bytes]]] = []  # for MONITOR, after the commit
-        commands = [(shards.session.table.by_id[id], args) for id, args in queued]
-        self.needs = Needs({key: False for _, key in watched})
+        self._run_script = run_script
+        by_id = shards.session.table.by_id
+        self._commands = commands = [by_id[id] for id in {id for id, _ in queued}]
+        keys, keyless = declared_keys(shards.services.native_table, queued)
+        self.needs = Needs({key: False for _, key in watched} | keys)
         self.needs.shards.update(self._watching)
-        for command, args in commands:
-            self.needs.add(command, shards.keys(command, args))
-        if any(is_script(command) for command, _ in commands):  # any shard may have its text
+        self._declared = len(keys)
+        for id in keyless:
+            if not is_script(by_id[id]):
+                self.needs.add(by_id[id], [])
+        self._has_scripts = any(map(is_script, commands))
+        if self._has_scripts:  # any shard may have their text
             self.needs.shards.update(range(shards.count))
-        if any(not names_all_keys(command, args) for command, args in commands) and any(
-            command.place is not Place.SHARD or is_message(command) for command, _ in commands
-        ):
-            self.needs.add_server(exclusive=True)  # these could not be rolled back for a retry
-        # The shard that publishes keyspace events also does all messages, which keeps the order.
-        publisher = min(self.needs.by_shard(shards.shard_client), default=0)
-        self._placed: list[Placed] = [
-            (publisher if is_message(command) else home_of(shards, command, args), command, args)
-            for command, args in commands
-        ]
-        self.needs.shards.update(home for home, _, _ in self._placed if home is not None)
+        elif not self.needs.keys and any(command.place is Place.SHARD for command in commands):
+            self.needs.shards.add(0)  # for messages
+        if not all(map(is_reversible, commands)):
+            longest = dict(sorted(queued, key=lambda one: len(one[1])))
+            if not all(names_all_keys(by_id[id], args) for id, args in longest.items()):
+                self.needs.add_server(exclusive=True)  # it could not be retried with more locks
 
     async def run(self) -> bytes:
         shards, session, transaction = self._shards, self._shards.session, self._shards.transaction
         transaction.begin_block()
+        transaction.locks_late = self._has_scripts and self.needs.mode != EXCLUSIVE
         check = [b"SHARDIS.UNCHANGED", b"%d" % session.id]
         unchanged = await transaction.look([(shard, check) for shard in self._watching])
         if (gate := shards.dispatcher.gate) is not None:
@@ -89,86 +92,65 @@ class Block:
         self._check_memory()
         if not all(map(integer, unchanged)):
             return null(session.resp)
-        self._shown = []
-        rows = list(self._rows())
-        is_one_write = len(rows) == 1 and rows[0][0][0] is not None
-        if not is_one_write and any(may_write(command) for _, command, _ in self._placed):
+        if self._has_scripts or any(map(may_write, self._commands)):
             transaction.begin_undo()
-        replies = [reply for row in rows for reply in await self._run_row(row)]
+        log = CallLog(shards, run_nested, self._declared)
+        replies = await run_in_fiber(shards.host, self._run_commands, log)
         await transaction.commit()
-        for call in shards.calls:
-            shards.dispatcher.count_call(session, *call)
-        for shown in self._shown:
-            shards.host.monitors.note(session, *shown)
+        log.report()
         return array(replies)
 
     def _check_memory(self) -> None:
         """Check maxmemory again: other writes may have committed while it waited for its locks."""
-        commands = [command for _, command, _ in self._placed]
+        needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:
-            if any(F.DENYOOM in command.flags for command in commands):
+            if needs_memory:
                 raise Rejected(ABORTED + OUT_OF_MEMORY)
-        elif any(F.DENYOOM in one.flags or is_script(one) for one in commands) and all(
-            one.place is Place.SHARD and not is_message(one) for one in commands
-        ):  # other commands could not be rolled back
+        elif needs_memory or self._has_scripts:
             self._shards.retry_on_oom()
 
-    def _rows(self) -> Iterator[list[Placed]]:
-        """Split the block into stretches in which each shard runs its commands in one request."""
-        shards, user = self._shards, self._shards.session.permissions
-        placed = self._placed
-        is_denied = user.limited and any(user.verdict(args)[0] for _, _, args in placed)
-        may_change = any(may_change_rights(command) for _, command, _ in placed[:-1])
-        if is_denied or may_change or shards.dispatcher.open_slots is not None:
-            placed = [(None, command, args) for _, command, args in placed]
-        tracks = shards.session.tracks and any(home is None for home, _, _ in placed)
-        orders_events = shards.context.coordinator.orders_events
+    def _run_commands(self, log: CallLog) -> list[bytes]:
+        session = self._shards.session
+        pipelined = {one.id for one in self._commands if is_pipelined(one)}
+        results: list[bytes | Call] = []
+        for id, args in self._queued:
+            if (denial := session.denial_in_exec(id, args)) is not None:
+                results.append(b"-%b\r\n" % denial)
+            elif id in pipelined:
+                results.append(log.queue(id, args))
+            else:
+                results.append(self._run_now(log, session.table.by_id[id], args))
+        log.flush()
+        return [result if isinstance(result, bytes) else result.reply for result in results]
 
-        def kind(one: Placed) -> tuple[bool, bool, bool]:
-            """Tracked reads go apart, and so do messages that come between keyspace events."""
-            home, command, _ = one
-            is_read = tracks and F.READONLY in command.flags
-            return home is None, is_read, orders_events and is_message(command)
-
-        for _, row in groupby(placed, kind):
-            yield list(row)
-
-    async def _run_row(self, row: list[Placed]) -> list[bytes]:
-        shards, transaction = self._shards, self._shards.transaction
-        steps: list[Step] = [(home, args) for home, _, args in row if home is not None]
-        if not steps:
-            return [await self._run_command(command, args) for _, command, args in row]
-        shards.tracks = shards.session.tracks and any(not may_write(one) for _, one, _ in row)
-        writes = any(may_write(command) for _, command, _ in row)
-        started = time.perf_counter_ns()
-        if writes and shards.context.coordinator.orders_events:  # replicas raise them too
-            replies = await write_in_order(shards, steps)
-        else:
-            replies = await (transaction.write if writes else transaction.run)(steps)
-        share = (time.perf_counter_ns() - started) // len(row)
-        for (_, command, args), reply in zip(row, replies, strict=True):
-            shards.calls.append((command.id, share, args, reply))
-            self._shown.append((command.id, shards.database, args))
-        return replies
-
-    async def _run_command(self, command: Command, args: list[bytes]) -> bytes:
+    def _run_now(self, log: CallLog, command: Command, args: list[bytes]) -> bytes:
         shards, session = self._shards, self._shards.session
-        if (denial := session.denial_in_exec(command.id, args)) is not None:
-            return b"-%b\r\n" % denial
+        if is_script(command):
+            log.show(command.id, args)
+            started = time.perf_counter_ns()
+            try:
+                reply = self._run_script(shards, log, command, args)
+            except CommandError as error:
+                reply = b"-%b\r\n" % error.message
+            log.count(command.id, args, reply, time.perf_counter_ns() - started)
+            return reply
+        if command.place not in (Place.HOST, Place.SESSION) and command.name != "CLIENT|TRACKING":
+            call = log.queue(command.id, args)
+            log.flush()
+            log.sources.clear()  # it may have changed the scripts or libraries
+            return call.reply
+        if not isinstance(command.cross, Local):
+            log.flush()
+        shards.note_command(command)
         if command.name == "CLIENT|TRACKING":
-            return await shards.host.track(session, command, args, self._tell_wanted)
+            return wait(shards.host.track(session, command, args, self._tell_wanted))
         if command.place is Place.HOST:  # SUBSCRIBE and its kin: EXEC and WATCH are never queued
-            return await shards.host.subscribe_inside(session, command, args)
-        if command.place is Place.SESSION:
-            reply: bytes = session.run_inside(command.id, args)
-            if command.name == "TIME":
-                reply = time_reply(shards.transaction.time_ms)
-            shards.database, shards.resp = session.database, session.resp
-            shards.user = session.permissions.number
-        else:
-            reply = await run_nested(shards, command, args)
-        self._shown.append((command.id, shards.database, args))
-        return reply
+            return wait(shards.host.subscribe_inside(session, command, args))
+        reply = session.run_inside(command.id, args)
+        shards.database, shards.resp = session.database, session.resp
+        shards.user = session.permissions.number
+        log.show(command.id, args)
+        return time_reply(shards.transaction.time_ms) if command.name == "TIME" else reply
 
     async def _tell_wanted(self) -> None:
         """As `TrackingSync.tell_wanted`, whose messages would wait for the locks held here."""
@@ -180,13 +162,11 @@ class Block:
         )
 
 
-def is_message(command: Command) -> bool:
-    return command.place is Place.SHARD and F.PUBSUB in command.flags
-
-
-def may_change_rights(command: Command) -> bool:
-    """Whether the commands after this one need a new ACL check each."""
-    return F.NO_AUTH in command.flags or command.name.startswith("ACL|")
+def is_pipelined(command: Command) -> bool:
+    """Whether the rest of the block can be queued before this command has run."""
+    if command.place is Place.FANOUT:
+        return F.READONLY in command.flags
+    return command.place is Place.SHARD and is_reversible(command) and not is_script(command)
 
 
 def may_write(command: Command) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -16,7 +15,7 @@ from protocol.strategies import Exchange, FanOut, PerStream
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.plans import run_plan
 from router.worker.transactions.async_transaction import EXCLUSIVE
-from router.worker.transactions.needs import Needs, is_script, names_all_keys
+from router.worker.transactions.needs import Needs, names_all_keys
 from router.worker.transactions.scope import Shards
 from sessions.host.barriers import Rejected
 from shards.fanout.debug import debug
@@ -32,7 +31,7 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
     shards.act_for(command)
     if F.DENYOOM in command.flags and shards.dispatcher.is_full:
         raise Rejected(OUT_OF_MEMORY)
-    if command.name in TAKE_OWN_LOCKS or is_script(command):
+    if command.name in TAKE_OWN_LOCKS:
         return await run_command(shards, command, args)
     keys = shards.keys(command, args)
     needs = Needs()
@@ -53,24 +52,18 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
 async def run_nested(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """Run a command of an EXEC or a script. An error is its reply. Raises ShardLost."""
     shards.act_for(command)
-    if command.name == "MIGRATE" or F.PUBSUB in command.flags:
-        shards.transaction.oom_error = None  # a rollback could not undo it; see `retry_on_oom`
-    started = time.perf_counter_ns()
+    shards.note_command(command)
     try:
         if command.place is Place.ADMIN:
             return await shards.ask_router(args)
-        reply = await run_command(shards, command, args)
+        return await run_command(shards, command, args)
     except CommandError as error:
-        reply = b"-%b\r\n" % error.message
-    shards.calls.append((command.id, time.perf_counter_ns() - started, args, reply))
-    return reply
+        return b"-%b\r\n" % error.message
 
 
 async def run_command(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     if command.name in TAKE_OWN_LOCKS:
         return await TAKE_OWN_LOCKS[command.name](shards, args)
-    if is_script(command):
-        return await shards.services.run_script(shards, command, args)
     if command.place is Place.FANOUT:
         return await fan_out(shards, command, args)
     keys = shards.keys(command, args)

@@ -13,15 +13,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
-
-from greenlet import getcurrent
+from typing import TYPE_CHECKING, Final
 
 from lua.console import Console
 from lua.debugger import Debugger
 from protocol.commands import Command
 from protocol.errors import CommandError
-from router.worker.scripts.scripts import NO_SCRIPT, READ_ONLY, Attempt
+from router.worker.calls.fiber import run_in_fiber, wait
+from router.worker.scripts.attempt import Attempt, begin_script
+from router.worker.scripts.scripts import NO_SCRIPT
 from router.worker.transactions.needs import Needs
 from router.worker.transactions.scope import Shards
 
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from lua.hosted import HostedScripts
     from sessions.core.session import Session
 
-ASK: Final = -2
-"""A request of the script's greenlet: show these lines, and give the client's next command."""
 KEEPS: Final = 2
 """Session.debugs after SCRIPT DEBUG SYNC."""
 WORDS_MAX: Final = 1024
@@ -108,35 +106,8 @@ class Conversation:
         return number, end + 2
 
 
-class DebuggedAttempt(Attempt):
-    """One run of a script that is debugged."""
-
-    def __init__(self, shards: Shards, scripts: HostedScripts, conversation: Conversation) -> None:
-        super().__init__(shards, scripts)
-        self.conversation = conversation
-        self.keeps = shards.session.debugs == KEEPS
-
-    async def _answer(self, id: int, args: Any, resp: int) -> Any:
-        if id == ASK:
-            try:
-                return await self.conversation.ask(args)
-            except CommandError as error:  # the script ends with it
-                return error.message
-        return await super()._answer(id, args, resp)
-
-
 class ScriptEnds(Exception):
     """Whoever runs the script wants no more of it."""
-
-
-def ask(lines: bytes) -> list[bytes]:
-    """`Conversation.ask`, from within the script."""
-    words: list[bytes] | bytes | None = getcurrent().parent.switch((ASK, lines, 0))
-    if words is None:
-        raise ScriptEnds
-    if isinstance(words, bytes):
-        raise CommandError(words)
-    return words
 
 
 def is_debugged(session: Session, command: Command) -> bool:
@@ -154,18 +125,37 @@ async def debug(
     if command.name.startswith("EVALSHA"):
         raise CommandError(NOT_BY_DIGEST if len(args[1]) == DIGEST_CHARACTERS else NO_SCRIPT)
     settings = shards.settings
+    interruptions: list[BaseException] = []
+
+    def ask(lines: bytes) -> list[bytes]:
+        try:
+            return wait(conversation.ask(lines))
+        except (asyncio.CancelledError, GeneratorExit) as error:  # the debugger would swallow it
+            interruptions.append(error)
+            raise ScriptEnds from error
+
+    async def attempt() -> bytes:
+        log = begin_script(shards, 0)
+        (reply,) = await run_in_fiber(
+            shards.host, Attempt(shards, log, scripts).run, command, [args], {}
+        )
+        if interruptions:
+            raise interruptions[0]
+        if shards.session.debugs == KEEPS:
+            await shards.transaction.commit()
+        log.report()
+        return reply
+
     console = Console(args[1], ask, int(settings.get("busy-reply-threshold", 0)))
     scripts = new_interpreter()
     scripts.calls_all = bool(settings.get("disable-deny-scripts", False))
     scripts.debugger = Debugger(console)
     conversation = Conversation(shards)
     try:
-        how = READ_ONLY if command.name.endswith("_RO") else 0
+        shards.may_guess = False
         needs = Needs()
         needs.add_server(exclusive=True)
-        return await shards.transact(
-            needs, lambda: DebuggedAttempt(shards, scripts, conversation).run(args, how)
-        )
+        return await shards.transact(needs, attempt)
     finally:
         console.show(b"<endsession>")
         conversation.show(console.take())

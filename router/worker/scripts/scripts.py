@@ -1,53 +1,62 @@
-"""Scripts that one shard can't run: their keys lie on several, or they need some that nobody named.
+"""Runs the scripts that neither one shard nor a batch can, in the worker.
 
-A script whose declared keys are all in one shard runs there (shards/execution/scripts/scripts). If
-it turns out to need more, that shard puts back what it has done, and the script comes here, as do
-those with keys on several shards. It runs in this process, in a greenlet (lua/hosted): each of its
-commands is a round trip to its shard, in one transaction, while the event loop goes on.
+A script runs in a fiber, and its calls go to the shards in bulk (router/worker/calls). It locks the
+keys that it uses, or the whole server if they are many or it calls a command such as KEYS.
 
-    declared    the declared keys are locked, in all shards at once. What is done can be put back
-    everything  the whole server is locked: for scripts that have needed a key that they did not
-                declare, which is remembered by their digest
+Pipelined calls of one short script form a *group*, which shares a transaction and its round trips.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
-import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Any, Final
-
-from greenlet import greenlet
+from dataclasses import dataclass, field
+from functools import partial
+from operator import truediv
+from typing import Final
 
 from lua.hosted import HostedScripts
-from lua.session import ScriptSession
-from protocol.commands import Command, Place
+from protocol.commands import Command
 from protocol.errors import CommandError
 from protocol.knobs import knob
-from protocol.reply import Reply
-from router.worker.commands.multi_shard import run_nested
+from router.worker.calls.fiber import run_in_fiber, wait
+from router.worker.calls.guesses import Ungroup
+from router.worker.calls.log import CallLog
+from router.worker.scripts.attempt import Attempt, begin_script
+from router.worker.scripts.followers import peek_followers, skip_followers
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, bulk, items
-from router.worker.transactions.needs import Needs, names_all_keys
-from router.worker.transactions.routing import LockedRoute
+from router.worker.transactions.needs import Needs
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardClient
 
 NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
-DIGEST: Final = 1
-READ_ONLY: Final = 2
-FUNCTION: Final = 4
-"""How a script was given, as the interpreter knows it."""
-TEXT: Final = 8
-"""It came by EVAL: after that its client may use the digest."""
-REPL_ALL: Final = 3
 INTERPRETERS_MAX: Final = 16  # scripts that run here at once; more wait
-NEEDS_MAX: Final = 10_000  # digests of which it is remembered that they need everything
+PROFILES_MAX: Final = 512
+SOURCE_BYTES_MAX: Final = 64 << 10  # that a profile keeps
+GROUP_SIZE_MAX: Final = 48
+GROUP_COST: Final = 1000, 512 << 10, 6 << 10
+"""What a group should have at most; see `CallLog.cost`."""
+GROUP_BACKOFF_RUNS: Final = 64
 # An interpreter with more forgets its scripts when it is done.
 IDLE_BYTES_MAX: Final = knob("idle-interpreter-bytes", 32 << 20, lowest=0)
+
+
+@dataclass(slots=True)
+class Profile:
+    """What a script's earlier executions suggest. A wrong profile only costs time."""
+
+    source: bytes | None = None  # its text or library, which a shard must confirm
+    needs_server: bool = False
+    group_size: int = 1
+    backoff: int = 0  # executions left without a group
+    habits: dict[int, bytes | None] = field(default_factory=dict)  # see Guesser
+
+
+class StaleSource(Exception):
+    """A script was flushed or a library replaced since its profile was made."""
 
 
 class ScriptHost:
@@ -60,7 +69,7 @@ class ScriptHost:
         self.new_interpreter = new_interpreter
         self.idle: list[HostedScripts] = []
         self.places = asyncio.Semaphore(INTERPRETERS_MAX)
-        self.needs: OrderedDict[bytes, None] = OrderedDict()
+        self.profiles: OrderedDict[int, Profile] = OrderedDict()
         self.interpreters: list[HostedScripts] = []  # idle or not
         self.refused_writes: bytes | None = None  # the error that writes get, if they do
         self.refused_data: bytes | None = None
@@ -72,53 +81,139 @@ class ScriptHost:
 
     async def run(self, shards: Shards, command: Command, args: list[bytes]) -> bytes:
         """The raw reply of EVAL or one of its relatives. Raises CommandError, ShardLost."""
-        how = READ_ONLY if command.name.endswith("_RO") else 0
-        library = b""
-        if command.name.startswith("FCALL"):
-            how |= FUNCTION
-            library = await library_of(shards, args[1])
-            digest = args[1].lower()
-        elif command.name.startswith("EVALSHA"):
-            digest = args[1].lower()
-            args = [args[0], await text_of(shards, digest), *args[2:]]
-        else:
-            digest = hashlib.sha1(args[1]).hexdigest().encode()
-            how |= TEXT
-        in_exec = shards.transaction.is_block
-        # An EXEC holds locks that the scripts with the interpreters may be waiting for.
-        async with contextlib.nullcontext() if in_exec else self.places:
-            if not self.idle:
-                self.idle.append(self.new_interpreter())
-                self.interpreters.append(self.idle[-1])
-            scripts = self.idle.pop()
-            settings = shards.settings
-            scripts.busy_ms = int(settings.get("busy-reply-threshold", 0))
-            scripts.calls_all = bool(settings.get("disable-deny-scripts", False))
-            scripts.refused_writes = self.refused_writes
-            scripts.refused_data = self.refused_data
+        name = name_of(command, args)
+        profile = self._profile(name)
+        async with self.places:
+            followers, size = self._followers(shards, command, args, profile)
+            if followers:
+                try:
+                    replies = await self._run(shards, command, [args, *followers], name, profile)
+                except (Ungroup, CommandError):
+                    profile.backoff = GROUP_BACKOFF_RUNS
+                else:
+                    skip_followers(shards.session, size)
+                    for one, reply in zip(followers, replies[1:], strict=True):
+                        shards.dispatcher.count_call(shards.session, command.id, 0, one, reply)
+                    return b"".join(replies)
+            return (await self._run(shards, command, [args], name, profile))[0]
 
-            async def attempt() -> bytes:
-                if library:
-                    shards.on_abort.append(lambda: scripts.functions.discard_run(args[1]))
-                return await Attempt(shards, scripts).run(args, how)
+    def _followers(
+        self, shards: Shards, command: Command, args: list[bytes], profile: Profile
+    ) -> tuple[list[list[bytes]], int]:
+        if profile.backoff:
+            profile.backoff -= 1
+        elif not profile.needs_server and not shards.dispatcher.is_full:
+            found = peek_followers(shards.session, command.id, args[1], profile.group_size - 1)
+            if found[0] and not shards.context.copy_budget.is_near_oom:
+                return found
+        return [], 0
 
+    async def _run(
+        self,
+        shards: Shards,
+        command: Command,
+        group: list[list[bytes]],
+        name: tuple[bytes, bytes],
+        profile: Profile,
+    ) -> list[bytes]:
+        transact = partial(self._transact, shards, command, group, profile)
+        if has_text(command):
+            text = group[0][1]  # one shard has to cache it: a lookup by digest asks all
+            return await transact(text, ([b"SHARDIS.CACHE", text], lambda _: None))
+        if (source := profile.source) is not None:
+            check = [b"SHARDIS.SCRIPT", *name], partial(confirm_source, source)
             try:
-                if library:
-                    scripts.require_library(library, args[1])
-                if in_exec:
-                    return await attempt()
-                needs = Needs()
-                needs.add(command, [] if digest in self.needs else shards.keys(command, args))
-                reply = await shards.transact(needs, attempt)
-                if needs.keys and needs.mode == EXCLUSIVE:
-                    self.needs[digest] = None
-                    if len(self.needs) > NEEDS_MAX:
-                        self.needs.popitem(last=False)
-                return reply
-            finally:
-                if scripts.used > IDLE_BYTES_MAX:
-                    scripts.flush()
-                self.idle.append(scripts)
+                return await transact(source, check)
+            except StaleSource:
+                profile.source = None
+        source = await source_of(shards, name)
+        if len(source) <= SOURCE_BYTES_MAX:
+            profile.source = source
+        return await transact(source, None)
+
+    async def _transact(
+        self,
+        shards: Shards,
+        command: Command,
+        group: list[list[bytes]],
+        profile: Profile,
+        source: bytes,
+        precheck: tuple[list[bytes], Callable[[bytes], None]] | None,
+    ) -> list[bytes]:
+        needs = Needs({key: True for args in group for key in shards.keys(command, args)})
+        allowance = len(needs.keys) + (GROUP_COST[0] if len(group) > 1 else 0)
+        if profile.needs_server:
+            needs.add_server(exclusive=True)
+
+        async def attempt() -> list[bytes]:
+            if len(group) > 1 and needs.mode == EXCLUSIVE:
+                raise Ungroup
+            shards.transaction.precheck = precheck
+            log = begin_script(shards, allowance)
+            replies = await run_in_fiber(
+                shards.host, self._evaluate, shards, log, command, group, source, profile
+            )
+            await shards.transaction.commit()
+            load = max(map(truediv, log.cost, GROUP_COST)) / len(group)
+            profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))
+            profile.needs_server = log.needs_server
+            log.report()
+            return replies
+
+        return await shards.transact(needs, attempt)
+
+    def run_in_block(
+        self, shards: Shards, log: CallLog, command: Command, args: list[bytes]
+    ) -> bytes:
+        """`run` in the fiber of an EXEC.
+
+        It takes none of the `places`, whose holders may be waiting for its locks.
+        """
+        name = name_of(command, args)
+        if name not in log.sources:
+            if has_text(command):
+                cache = shards.transaction.publisher, [b"SHARDIS.CACHE", args[1]]
+                if not wait(shards.transaction.look([cache]))[0].startswith(b"-"):
+                    log.sources[name] = args[1]
+            else:
+                log.sources[name] = wait(source_of(shards, name))
+        source = log.sources.get(name, args[1])
+        return self._evaluate(shards, log, command, [args], source, self._profile(name))[0]
+
+    def _profile(self, name: tuple[bytes, bytes]) -> Profile:
+        profile = self.profiles[hash(name)] = self.profiles.pop(hash(name), None) or Profile()
+        if len(self.profiles) > PROFILES_MAX:
+            self.profiles.popitem(last=False)
+        return profile
+
+    def _evaluate(
+        self,
+        shards: Shards,
+        log: CallLog,
+        command: Command,
+        group: list[list[bytes]],
+        source: bytes,
+        profile: Profile,
+    ) -> list[bytes]:
+        if not self.idle:
+            self.idle.append(self.new_interpreter())
+            self.interpreters.append(self.idle[-1])
+        scripts = self.idle.pop()
+        scripts.busy_ms = int(shards.settings.get("busy-reply-threshold", 0))
+        scripts.calls_all = bool(shards.settings.get("disable-deny-scripts", False))
+        scripts.refused_writes = self.refused_writes
+        scripts.refused_data = self.refused_data
+        try:
+            if command.name.startswith("FCALL"):
+                scripts.require_library(source, group[0][1])
+                shards.on_abort.append(partial(scripts.functions.discard_run, group[0][1]))
+            else:
+                group = [[args[0], source, *args[2:]] for args in group]
+            return Attempt(shards, log, scripts).run(command, group, profile.habits)
+        finally:
+            if scripts.allocated > IDLE_BYTES_MAX:
+                scripts.flush()
+            self.idle.append(scripts)
 
     async def only_reads(self, how: bytes, name: bytes) -> bool | None:
         """Whether a script or function declares no-writes; None: no shard knows it."""
@@ -126,6 +221,26 @@ class ScriptHost:
         calls = [shards.call(shard, ask) for shard in range(len(shards.epochs))]
         found = first_known(await asyncio.gather(*calls, return_exceptions=True))
         return found[0] == b"1" if found else None
+
+
+def has_text(command: Command) -> bool:
+    return command.name in ("EVAL", "EVAL_RO")
+
+
+def name_of(command: Command, args: list[bytes]) -> tuple[bytes, bytes]:
+    """The arguments with which SHARDIS.SCRIPT looks a script or function up."""
+    if has_text(command):
+        return b"EVALSHA", hashlib.sha1(args[1]).hexdigest().encode()
+    return b"FCALL" if command.name.startswith("FCALL") else b"EVALSHA", args[1].lower()
+
+
+def confirm_source(source: bytes, answer: bytes) -> None:
+    if first_known([answer])[1:] != [source]:
+        raise StaleSource
+
+
+async def source_of(shards: Shards, name: tuple[bytes, bytes]) -> bytes:
+    return await (library_of if name[0] == b"FCALL" else text_of)(shards, name[1])
 
 
 async def text_of(shards: Shards, digest: bytes) -> bytes:
@@ -150,133 +265,3 @@ def first_known(answers: Iterable[bytes | BaseException]) -> list[bytes]:
     """The first reply to SHARDIS.SCRIPT that has found something, decoded; else nothing."""
     known = (one for one in answers if isinstance(one, bytes) and one.startswith(b"*2"))
     return [bulk(item) for item in items(next(known, array([])))]
-
-
-class Attempt:
-    """One run of a script in the current transaction of `shards`."""
-
-    def __init__(self, shards: Shards, scripts: HostedScripts) -> None:
-        self.shards = shards
-        self.scripts = scripts
-        self.in_exec = shards.transaction.is_block
-        self.keeps = True  # what it changes; else that is put back at the end
-        self.table = shards.services.native_table.table
-        self.session = ScriptSession(self.table, shards.databases, shards.settings)
-        self.session.database = shards.database
-        self.audience = REPL_ALL
-        self.route: LockedRoute | None = None
-        self.called: list[tuple[int, int, list[bytes]]] = []  # for MONITOR
-
-    async def run(self, args: list[bytes], how: int) -> bytes:
-        """The script's reply. Raises NeedsMore, CommandError, ShardLost."""
-        shards, transaction = self.shards, self.shards.transaction
-        transaction.begin_block()
-        # One shard has to cache the text: whoever looks for a digest asks all.
-        load = (min(transaction.locks), [b"SHARDIS.CACHE", args[1]])
-        await transaction.look([load] if how & TEXT else [])
-        self.session.freeze(transaction.time_ms)
-        if (gate := shards.dispatcher.gate) is not None:
-            self.session.come_by(shards.session)
-            self.route = LockedRoute(gate, shards)
-            id = shards.services.native_table.lookup(args)
-            await self.route.admit_script(id, args, in_exec=self.in_exec)
-        self.scripts.is_full = shards.dispatcher.is_full
-        if not self.in_exec:
-            transaction.begin_undo()
-            if not self.scripts.is_full:
-                shards.retry_on_oom()
-        database, resp = shards.database, shards.resp
-        shards.in_script = True
-        try:
-            reply = await self._converse(args, how & ~TEXT)
-        finally:
-            shards.database, shards.resp = database, resp
-            shards.in_script = False
-        await self._set_audience(REPL_ALL)
-        if not self.in_exec:
-            if self.keeps:
-                await transaction.commit()
-            self._count(reply)
-        shards.host.monitors.note_script(self.called)
-        return reply
-
-    def _count(self, reply: bytes) -> None:
-        """Count what was called. An error that the script ends with is counted as its own."""
-        code = reply.partition(b" ")[0] if self.scripts.counted else b""
-        for call in self.shards.calls:
-            is_own = code.startswith(b"-") and call[-1].startswith(code)
-            self.shards.dispatcher.count_call(self.shards.session, *call, counted=is_own)
-            if is_own:
-                code = b""
-
-    async def _converse(self, args: list[bytes], how: int) -> bytes:
-        runner = greenlet(self.scripts.evaluate)
-        accounts = self.shards.dispatcher.accounts
-        request = self._resume(runner, args, how, self.shards.session, accounts)
-        while not runner.dead:
-            try:
-                answer = await self._answer(*request)
-            except BaseException:
-                runner.switch(None)  # the script ends, and whoever waits for it hears why
-                raise
-            request = self._resume(runner, answer)
-        return bytes(request)
-
-    def _resume(self, runner: greenlet, *arguments: object) -> Any:
-        """Run the script up to its next call. Its denials count only if it is not rerun."""
-        denials = self.shards.dispatcher.accounts.denials
-        denials.held = None if self.shards.needs.mode == EXCLUSIVE else self.shards.denied
-        try:
-            return runner.switch(*arguments)
-        finally:
-            denials.held = None
-
-    async def _answer(self, id: int, args: list[bytes] | None, resp: int) -> bytes:
-        """The reply of a command of the script; b"": it has only let others run."""
-        if args is None:
-            if self.scripts.is_busy:  # as in Redis, TIME advances only here
-                self.session.freeze()
-            await asyncio.sleep(0)
-            return b""
-        answer = await self._run(self.table.by_id[id], args, resp)
-        if self.shards.host.monitors.feed.on:
-            self.called.append((id, self.session.database, args))
-        return answer
-
-    async def _run(self, command: Command, args: list[bytes], resp: int) -> bytes:
-        if command.place is Place.SESSION:
-            return self._run_here(command, args, resp)
-        shards = self.shards
-        shards.database, shards.resp = self.session.database, resp
-        keys = shards.keys(command, args)
-        is_locked = all(shards.needs.keys.get(key) for key in keys)
-        if not (keys and is_locked and names_all_keys(command, args)):
-            shards.needs.require(None)
-        if self.route is not None:
-            crosses = self.scripts.crosses_slots
-            if refusal := await self.route.refuse_call(command, args, crosses_slots=crosses):
-                return refusal
-        await self._set_audience(self.scripts.audience)
-        return await run_nested(shards, command, args)
-
-    async def _set_audience(self, audience: int) -> None:
-        """Pass redis.set_repl on to the shards."""
-        if audience != self.audience:
-            self.audience = audience
-            transaction, command = self.shards.transaction, [b"SHARDIS.AUDIENCE", b"%d" % audience]
-            await transaction.run([(shard, command) for shard in transaction.locks])
-
-    def _run_here(self, command: Command, args: list[bytes], resp: int) -> bytes:
-        """A command that concerns no key: PING, SELECT, TIME."""
-        reply = Reply(resp)
-        self.session.resp = resp
-        assert command.handler is not None
-        started = time.perf_counter_ns()
-        try:
-            command.handler(self.session, args, reply)
-        except CommandError as error:
-            reply.take()
-            reply.error(error.message)
-        answer = reply.take()
-        self.shards.calls.append((command.id, time.perf_counter_ns() - started, args, answer))
-        return answer

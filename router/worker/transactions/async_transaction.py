@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, Self
 
 from protocol.commands import Command as Declaration
@@ -67,7 +67,7 @@ class Transaction:
     def __init__(
         self,
         context: TransactionContext,
-        locks: Mapping[int, Mapping[bytes, bool]],
+        locks: dict[int, dict[bytes, bool]],
         mode: bytes = KEYS_ONLY,
         caller: Caller = WORKER,
         *,
@@ -82,6 +82,11 @@ class Transaction:
         self.is_granted, self._is_block = granted is not None, False
         # For a request that needs memory: creates what `borrow` raises above maxmemory.
         self.oom_error: Callable[[], Exception] | None = None
+        self.locks_late = False  # set it before locking, if more keys may be added afterwards
+        self.position = 0  # in the global order, if `locks_late`
+        # A read that goes to the publisher with the locks, and a function that gets its reply.
+        self.precheck: tuple[Command, Callable[[bytes], None]] | None = None
+        self.on_granted: Callable[[], None] | None = None
         self._has_large_copy = False
         self._borrowers: set[int] = set()
         self._granted_ms: dict[int, int] = {}  # by shard
@@ -105,6 +110,19 @@ class Transaction:
     def time_ms(self) -> int:
         """The time that all its commands see: that of the last grant."""
         return self._native.time_ms
+
+    @property
+    def core(self) -> native.Transaction:
+        return self._native
+
+    @cached_property
+    def publisher(self) -> int:
+        """The shard that publishes its messages and events. Without keys, any shard takes part."""
+        if not self.locks:
+            dispatcher = self.context.dispatcher
+            shards = range(dispatcher.shard_count)
+            self.locks[min(shards, key=lambda one: bool(dispatcher.absence_of([one])))] = {}
+        return min(self.locks)
 
     def begin_block(self) -> None:
         """Run all further commands as those of an EXEC or a script."""
@@ -236,17 +254,38 @@ class Transaction:
 
     # Locks
 
+    async def lock(self, send: Callable[[], object]) -> Replies:
+        """Take the locks, and run the commands of `send` at the time of each shard's grant."""
+        return await self._round_trip((), send)
+
+    def granted_on_time(self, shards: Iterable[int]) -> bool:
+        return all(self._granted_ms[shard] == self._native.time_ms for shard in shards)
+
     async def _acquire(self, send: Callable[[], object]) -> Replies:
         """Request all locks, with the commands of `send` right behind them.
 
         Shards see all requests in one order, so waiting cannot deadlock.
         """
+        extras: list[Command] = [[b"SHARDIS.ANCHOR"]] if self.locks_late else []
+        if self.precheck:
+            extras.append(self.precheck[0])
+        first = self.publisher if extras else -1
         with self._asking(self.locks):
-            self._send(self._lock_requests(), LOCKS | QUIET | NO_TOUCH)
+            requests = self._lock_requests()
+            if extras:
+                requests[first] = [*requests[first], *extras]
+            self._send(requests, LOCKS | QUIET | NO_TOUCH)
             send()
             replies = await self._replies(self._native.participants)
         self._take_clocks({shard: [replies[shard].pop(0)] for shard in self.locks})
         self.is_granted = True
+        if self.locks_late:
+            self.position = integer(replies[first].pop(0))
+        if self.precheck:
+            self.precheck[1](replies[first].pop(0))
+        if on_granted := self.on_granted:
+            self.on_granted = None
+            on_granted()
         return replies
 
     def _lock_requests(self) -> dict[int, Commands]:
@@ -306,7 +345,7 @@ class Transaction:
         silent = [(shard, [SILENT, *command]) for shard, command in steps]
         answers = [[bulk(item) for item in items(one)] for one in await self._write(silent)]
         if events := [word for answer in answers for word in answer[1:]]:
-            announce = {min(self.locks): [[b"SHARDIS.ANNOUNCE", *events]]}
+            announce = {self.publisher: [[b"SHARDIS.ANNOUNCE", *events]]}
             self._send(announce, self.flags)
             checked(await self._replies(announce))
         return [answer[0] for answer in answers]

@@ -19,8 +19,22 @@ class NeedsMore(Exception):
         self.keys = keys
 
 
+class LockConflict(NeedsMore):
+    """A late lock has failed. Its keys are among the needs already."""
+
+    def __init__(self) -> None:
+        super().__init__({})
+
+
 def is_script(command: Command) -> bool:
     return F.NO_MANDATORY_KEYS in command.flags
+
+
+def is_reversible(command: Command) -> bool:
+    """Whether a rollback leaves no trace of a command, so that its EXEC or script can be rerun."""
+    if command.place is Place.FANOUT:  # not DEBUG or SCRIPT FLUSH
+        return F.READONLY in command.flags or F.WRITE in command.flags
+    return command.name == "INFO" or (command.place is Place.SHARD and command.name != "MIGRATE")
 
 
 def names_all_keys(command: Command, args: list[bytes]) -> bool:

@@ -29,6 +29,11 @@ class LockedRoute:
         self._shards = shards
         self._script_slot: int | None = None
 
+    @property
+    def has_open_slots(self) -> bool:
+        """Whether a refusal can depend on which keys exist."""
+        return bool(self._routes.migrating or self._routes.importing)
+
     async def admit_exec(
         self, queued: list[tuple[int, list[bytes]]], locked: Iterable[bytes]
     ) -> None:

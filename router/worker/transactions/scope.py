@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from protocol.commands import Command, F, Response
 from protocol.merges import merge
@@ -16,7 +16,7 @@ from protocol.table import NativeTable
 from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer
-from router.worker.transactions.needs import Needs, NeedsMore
+from router.worker.transactions.needs import LockConflict, Needs, NeedsMore, is_reversible
 from router.worker.transactions.shard_client import Caller
 from router.worker.transactions.tracking import TrackingSync
 from sessions.acl.denials import Denial
@@ -25,9 +25,10 @@ from sessions.host.barriers import Barriers
 
 RETRIES_MAX: Final = 4
 """With more keys each time. After that the whole server is locked."""
+CONFLICTS_MAX: Final = 16
+"""The same for failed late locks, of which a script may meet one for each of its keys."""
 
-Call = tuple[int, int, list[bytes], bytes]
-"""A command that has run: its id, the nanoseconds that it took, its arguments, its raw reply."""
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +41,6 @@ class Services:
     context: TransactionContext
     tracking: TrackingSync
     barriers: set[asyncio.Task[None]]  # the host's tasks in flight on shards
-    # A callback because the recursion is mutual: EXEC runs scripts, and scripts run commands.
-    run_script: Callable[[Shards, Command, list[bytes]], Awaitable[bytes]]
     flushed: set[int] = field(default_factory=set)  # clients whose command has run FLUSHALL
 
 
@@ -65,6 +64,7 @@ class Shards(Caller):
         self.databases = int(self.settings["databases"])
         self.retry_args: list[bytes] | None = None  # of a command that blocks if it finds nothing
         self.in_script = False
+        self.may_guess = True  # the replies to its scripts' calls
         self.sequence = 0  # of the last command that was replicated as a whole
         self.begin(Needs())
 
@@ -73,7 +73,6 @@ class Shards(Caller):
     def begin(self, needs: Needs) -> Transaction:
         """Start a transaction, which the caller must release."""
         self.needs = needs
-        self.calls: list[Call] = []  # of an EXEC or a script, to be counted after the commit
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
         self.on_abort: list[Callable[[], None]] = []  # undo what a rollback does not
         self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
@@ -81,10 +80,11 @@ class Shards(Caller):
         self.transaction = Transaction(self.context, locks, needs.mode, self)
         return self.transaction
 
-    async def transact(self, needs: Needs, body: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def transact(self, needs: Needs, body: Callable[[], Awaitable[T]]) -> T:
         """Run `body` in a transaction, and again with more locks while it raises NeedsMore."""
         async with self.context.semaphore:
-            for retries_left in reversed(range(RETRIES_MAX + 1)):
+            retries = conflicts = 0
+            while retries <= RETRIES_MAX + 1:  # a script may also start over without guesses
                 try:
                     with self.begin(needs):
                         reply = await body()
@@ -93,7 +93,11 @@ class Shards(Caller):
                 except NeedsMore as more:
                     self.denied.clear()
                     needs.add_keys(more.keys or {})
-                    if more.keys is None or retries_left == 1:
+                    if isinstance(more, LockConflict):
+                        conflicts += 1
+                    else:
+                        retries += 1
+                    if more.keys is None or retries == RETRIES_MAX or conflicts == CONFLICTS_MAX:
                         needs.add_server(exclusive=True)
                 finally:
                     for undo in self.on_abort:
@@ -109,6 +113,14 @@ class Shards(Caller):
         """
         if self.needs.mode != EXCLUSIVE:  # otherwise nobody else can write
             self.transaction.oom_error = partial(NeedsMore, {})
+
+    def note_command(self, command: Command) -> None:
+        """A command of an EXEC or a script is about to run. It may rule out optional reruns."""
+        if not is_reversible(command):
+            self.transaction.oom_error = None
+            self.may_guess = False
+            while self.denied:  # the command may be ACL LOG
+                self.session.accounts.denials.log(self.denied.pop(0))
 
     def is_abandoned(self) -> bool:
         return self.retry_args is not None and self.session.closed

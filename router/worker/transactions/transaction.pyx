@@ -288,6 +288,14 @@ cdef class Transaction:
                 return False
         return True
 
+    def is_broken(self):
+        """Whether a participant was lost."""
+        cdef Participant participant
+        for participant in self.participants.values():
+            if participant.session.state & STATE_CLOSED or is_lost(participant, self.dispatcher):
+                return True
+        return False
+
     cdef int require_all(self) except -1:
         for participant in self.participants.values():
             if is_lost(participant, self.dispatcher):
@@ -304,6 +312,17 @@ cdef class Transaction:
         cdef bytes raw = self.participant(shard).session.take_output()
         self.require_all()
         return decode(raw, <const char *>raw + len(raw))
+
+    def rollback(self):
+        """Discard what has run in undo mode, but keep the locks."""
+        cdef Participant participant
+        for shard, participant in self.participants.items():
+            if participant.has_undo:
+                self.send(shard, RUN_RELEASE | RUN_UNDO | RUN_NO_TOUCH | RUN_REPLY_OFF,
+                          add_command(None, self.dispatcher.table, RELEASE, 0))
+                participant.has_undo = False
+                participant.redo = []
+                participant.redo_bytes = participant.redo_database = 0
 
     # Commit
 

@@ -30,7 +30,7 @@ from shards.execution.state.waiting cimport (
     BulkMessage, ParkedRun, Transaction, commands_of, headers_of, label_of, run_of,
 )
 from shards.execution.state.watches cimport watches_hold_until
-from shards.execution.undo.undo cimport Undo, is_tentative
+from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from shards.keyspace.keyspace cimport Key, Store
 from shards.keyspace.store cimport Database
 from shards.lane.effects cimport (
@@ -430,10 +430,34 @@ cdef int execute_inside(ParkedRuns parks, Transaction transaction, const Command
         if quiet:
             store.hits, store.misses = hits, misses
         if undoable:
+            if store.hits != hits or store.misses != misses:
+                (<Lookups>deferred_for(store, Lookups)).add(store, hits, misses)
             transaction.undo.end()
             published = parks.answers.channels.take_since(mark)
-            if published:
-                transaction.published = (transaction.published or []) + published
+            if transaction.published is None:
+                transaction.published = published or None
+            else:
+                transaction.published += published
+
+
+@cython.final
+cdef class Lookups:
+    """The keyspace hits and misses that a rollback takes back."""
+
+    cdef Store *store
+    cdef uint64_t hits, misses
+
+    cdef void add(self, Store *store, uint64_t hits_before, uint64_t misses_before) noexcept:
+        self.store = store
+        self.hits += store.hits - hits_before
+        self.misses += store.misses - misses_before
+
+    def commit(self):
+        pass
+
+    def rollback(self):
+        self.store.hits -= min(self.hits, self.store.hits)      # CONFIG RESETSTAT may intervene
+        self.store.misses -= min(self.misses, self.store.misses)
 
 
 # Transactions
@@ -473,12 +497,26 @@ cdef bint execute_step(ParkedRuns parks, ParkedRun parked) except -1:
         if transaction.claimed is None:
             parks.serving.end_transaction(parks.transactions.pop(id))
         return True
+    if run.flags & RUN_RELEASE and run.flags & RUN_UNDO:
+        rollback(parks, transaction)
+        return answer(parks, run, b"+OK\r\n", 1)
     if run.flags & RUN_RELEASE:
         report_debts(parks, parked)
         answer(parks, run, b"+OK\r\n", 1)
         parks.serving.end_transaction(parks.transactions.pop(id))
         return True
     return execute_commands(parks, parked, transaction, opened)
+
+
+cdef int rollback(ParkedRuns parks, Transaction transaction) except -1:
+    """Roll back what has run in undo mode, but keep the locks."""
+    if transaction.undo is not None:
+        transaction.undo.put_back()
+    transaction.undo = None
+    transaction.published = None
+    transaction.from_others = transaction.for_others = None
+    parks.runner.memory_limit.set_transit(&transaction.transit, 0)
+    return 0
 
 
 cdef inline int report_debts(ParkedRuns parks, ParkedRun release) except -1:

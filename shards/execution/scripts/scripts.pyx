@@ -18,6 +18,7 @@ from protocol.commands import F, Place
 from protocol.errors import CROSS_SLOT, INTERNAL_ERROR, CommandError
 from protocol.probes import UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
+from shards.execution.scripts.calls import register as register_calls
 from shards.execution.speculation.lock_queries import LockQueries
 from shards.lane.context import NeedKeys
 
@@ -618,5 +619,6 @@ cdef int evaluate(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
 
 
 def register(NativeLane lane not None):
+    register_calls(lane)
     for name in HOW:
         add_with_context(lane, name, evaluate)

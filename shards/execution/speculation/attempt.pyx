@@ -29,7 +29,7 @@ cdef enum:
     SLOW_NS = 5_000_000             # a script may run this long,
     CALL_NS = 100_000               # plus what each of its calls would cost from a worker,
     SCRIPT_NS_MAX = 1_000_000_000   # up to this
-    LACKING_MAX = 1 << 17
+    LACKING_MAX = 8192              # more than batch.FOUND_KEYS_MAX
     FOUND_MAX = 512
 
 # For more, locking whole shards is cheaper.

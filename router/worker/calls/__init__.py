@@ -1,0 +1,1 @@
+"""Sends the calls of a script or EXEC that fits no batch to the shards, in bulk."""

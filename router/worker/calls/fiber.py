@@ -1,0 +1,82 @@
+"""Lets synchronous code, such as a Lua script, wait for the shards in a greenlet."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeVar, cast
+
+from greenlet import getcurrent, greenlet
+
+from router.worker.transactions.transaction import Transaction
+from sessions.host.barriers import Barriers
+
+DIRECT_RESUMES_MAX: Final = 64
+"""Consecutive round trips after which a fiber yields to the event loop."""
+
+T = TypeVar("T")
+
+
+def wait(awaitable: Awaitable[T]) -> T:
+    """`await` inside a fiber."""
+    return cast("T", getcurrent().parent.switch(awaitable))
+
+
+def wait_for_replies(transaction: Transaction) -> None:
+    """Suspend the fiber until all shards have answered. Their last reply resumes it directly."""
+    if not transaction.is_answered():
+        getcurrent().parent.switch(transaction)
+
+
+async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object) -> T:
+    fiber = greenlet(function)
+    request = fiber.switch(*args)
+    while not fiber.dead:
+        is_direct = isinstance(request, Transaction)
+        try:
+            result = await (RoundTrips(host, fiber, request).done if is_direct else request)
+        except BaseException as error:
+            if fiber.dead:
+                raise
+            request = fiber.throw(error)
+        else:
+            request = result if is_direct else fiber.switch(result)
+    return cast("T", request)
+
+
+class RoundTrips:
+    """Resumes a fiber from the reactor. `done` gets its first request of any other kind."""
+
+    def __init__(self, host: Barriers, fiber: greenlet, transaction: Transaction) -> None:
+        self.done: asyncio.Future[Any] = host.loop.create_future()
+        self._host = host
+        self._fiber = fiber
+        self._transaction = transaction
+        self._left = DIRECT_RESUMES_MAX
+        transaction.on_answered = self._on_answered
+        host.schedule_flush()
+
+    def _on_answered(self) -> None:
+        self._left -= 1
+        if self._left and not self._transaction.is_broken():
+            self._resume()  # the reactor flushes after its callbacks
+        else:
+            self._host.loop.call_soon(self._resume_from_loop)
+
+    def _resume_from_loop(self) -> None:
+        self._left = DIRECT_RESUMES_MAX
+        self._resume()
+        self._host.schedule_flush()
+
+    def _resume(self) -> None:
+        if self.done.cancelled():
+            return
+        try:
+            request = self._fiber.switch()
+        except Exception as error:
+            self.done.set_exception(error)
+            return
+        if request is self._transaction:
+            request.on_answered = self._on_answered
+        else:
+            self.done.set_result(request)

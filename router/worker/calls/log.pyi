@@ -1,0 +1,36 @@
+from collections.abc import Awaitable, Callable
+from typing import final
+
+from protocol.commands import Command
+from protocol.table import NativeTable
+from router.worker.calls.transport import Call
+from router.worker.transactions.scope import Shards
+
+UNDECLARED_KEYS_MAX: int
+LOG_BYTES_MAX: int
+
+def declared_keys(
+    table: NativeTable, queued: list[tuple[int, list[bytes]]]
+) -> tuple[dict[bytes, bool], set[int]]: ...
+
+@final
+class CallLog:
+    def __init__(
+        self,
+        shards: Shards,
+        run_stepwise: Callable[[Shards, Command, list[bytes]], Awaitable[bytes]],
+        declared: int,
+    ) -> None: ...
+    @property
+    def needs_server(self) -> bool: ...
+    @property
+    def on_report(self) -> list[Callable[[], None]]: ...
+    @property
+    def sources(self) -> dict[tuple[bytes, bytes], bytes]: ...
+    @property
+    def cost(self) -> tuple[int, int, int]: ...
+    def queue(self, id: int, args: list[bytes]) -> Call: ...
+    def show(self, id: int, args: list[bytes]) -> None: ...
+    def count(self, id: int, args: list[bytes], reply: bytes, nanoseconds: int) -> None: ...
+    def flush(self) -> int: ...
+    def report(self) -> None: ...

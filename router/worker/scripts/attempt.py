@@ -1,0 +1,149 @@
+"""Runs a script in one transaction, and again until it has seen only real replies."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from copy import copy
+from typing import Final
+
+from lua.hosted import HostedScripts
+from lua.session import ScriptSession
+from protocol.commands import Command
+from protocol.errors import CommandError
+from protocol.reply import Reply
+from router.worker.calls.fiber import wait
+from router.worker.calls.guesses import Guesser, Ungroup
+from router.worker.calls.log import CallLog
+from router.worker.commands.multi_shard import run_nested
+from router.worker.transactions.async_transaction import EXCLUSIVE
+from router.worker.transactions.merge import first_error
+from router.worker.transactions.needs import NeedsMore
+from router.worker.transactions.routing import LockedRoute
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.shard_client import ShardAbsent
+
+READ_ONLY: Final = 2
+FUNCTION: Final = 4
+"""How a script was given, as the interpreter knows it."""
+
+
+def begin_script(shards: Shards, declared: int) -> CallLog:
+    """Set up the transaction of a script outside EXEC. Its first calls take the locks."""
+    transaction = shards.transaction
+    transaction.begin_block()
+    transaction.begin_undo()
+    transaction.locks_late = shards.needs.mode != EXCLUSIVE
+    if not shards.dispatcher.is_full:
+        shards.retry_on_oom()
+    return CallLog(shards, run_nested, declared)
+
+
+class Attempt:
+    """The runs of a script in the current transaction of `shards`. Use it in a fiber."""
+
+    def __init__(self, shards: Shards, log: CallLog, scripts: HostedScripts) -> None:
+        self.shards = shards
+        self.log = log
+        self.scripts = scripts
+        self.table = shards.services.native_table.table
+        self.session = ScriptSession(self.table, shards.databases, shards.settings)
+        self.route: LockedRoute | None = None
+
+    def run(
+        self, command: Command, group: list[list[bytes]], habits: dict[int, bytes | None]
+    ) -> list[bytes]:
+        """The reply to each call of the script. Raises Ungroup, NeedsMore, CommandError, ShardLost."""
+        shards, scripts = self.shards, self.scripts
+        route = self._admit(command, group[0])
+        how = READ_ONLY if command.name.endswith("_RO") else 0
+        how |= FUNCTION if command.name.startswith("FCALL") else 0
+        guesser = Guesser(self.log, self, habits, len(group))
+        scripts.is_full = shards.dispatcher.is_full
+        if not (shards.transaction.is_granted or scripts.is_full):
+            shards.transaction.on_granted = self._check_memory
+        is_accepted = False
+        try:
+            while not is_accepted:
+                self.route = route and copy(route)
+                try:
+                    replies = self._run_once(guesser, group, how)
+                    counted_error = replies[-1] if scripts.counted else b""
+                    is_accepted = guesser.end_run(counted_error)
+                finally:
+                    if how & FUNCTION and not is_accepted:
+                        scripts.functions.discard_run(group[0][1])
+        except CommandError as error:
+            if len(group) == 1 and not isinstance(error, ShardAbsent):
+                self.log.flush()  # it did not start, which may be due to a stale source
+            raise
+        finally:
+            scripts.finish(is_accepted)
+        if len(group) > 1 and first_error(replies):  # it may have been killed
+            raise Ungroup
+        self.log.on_report.append(scripts.reporter(shards.session, counted_error))
+        shards.denied += scripts.denials
+        return replies
+
+    def _run_once(self, guesser: Guesser, group: list[list[bytes]], how: int) -> list[bytes]:
+        """An empty reply ends a wrong run."""
+        session, accounts = self.shards.session, self.shards.dispatcher.accounts
+        guesser.begin_run()
+        self.scripts.begin_run()
+        replies = []
+        for args in group:
+            guesser.begin_script()
+            replies.append(self.scripts.evaluate(args, how, session, accounts, guesser) or b"")
+            if not replies[-1]:
+                break
+        return replies
+
+    def _admit(self, command: Command, args: list[bytes]) -> LockedRoute | None:
+        """Take the locks now, unless they can go with the first calls; check cluster routing."""
+        shards, gate = self.shards, self.shards.dispatcher.gate
+        in_exec = shards.transaction.is_granted
+        if gate is not None or shards.needs.mode == EXCLUSIVE or shards.dispatcher.is_full:
+            self.log.flush()
+        if gate is None:
+            return None
+        self.session.come_by(shards.session)
+        route = LockedRoute(gate, shards)
+        wait(route.admit_script(command.id, args, in_exec=in_exec))
+        shards.may_guess &= not route.has_open_slots
+        return route
+
+    def _check_memory(self) -> None:
+        if self.shards.dispatcher.is_full:  # other writes have committed since it started
+            raise NeedsMore({})
+
+    # For the Guesser
+
+    def pause(self) -> None:
+        """Let the worker serve its other clients."""
+        if self.scripts.is_busy:  # as in Redis, TIME advances only here
+            self.session.freeze()
+        wait(asyncio.sleep(0))
+
+    def refusal(self, id: int, args: list[bytes]) -> bytes | None:
+        """The error for a call that this cluster node does not serve."""
+        route, command = self.route, self.table.by_id[id]
+        assert route is not None
+        if route.has_open_slots:
+            self.shards.needs.require(dict.fromkeys(self.shards.keys(command, args), True))
+        return wait(route.refuse_call(command, args, crosses_slots=self.scripts.crosses_slots))
+
+    def run_locally(self, id: int, args: list[bytes], resp: int) -> tuple[bytes, int]:
+        """Run a command such as PING, SELECT or TIME; its reply and the nanoseconds it took."""
+        command, reply = self.table.by_id[id], Reply(resp)
+        if command.name == "TIME" and not self.session.now_us:
+            self.log.flush()  # the locks decide the time
+            self.session.freeze(self.shards.transaction.time_ms)
+        self.session.resp = resp
+        assert command.handler is not None
+        started = time.perf_counter_ns()
+        try:
+            command.handler(self.session, args, reply)
+        except CommandError as error:
+            reply.take()
+            reply.error(error.message)
+        return reply.take(), time.perf_counter_ns() - started

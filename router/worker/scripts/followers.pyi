@@ -1,0 +1,6 @@
+from sessions.core.session import Session
+
+def peek_followers(
+    session: Session, id: int, script: bytes, count_max: int
+) -> tuple[list[list[bytes]], int]: ...
+def skip_followers(session: Session, size: int) -> None: ...
