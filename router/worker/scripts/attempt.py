@@ -49,11 +49,12 @@ class Attempt:
         self.table = shards.services.native_table.table
         self.session = ScriptSession(self.table, shards.databases, shards.settings)
         self.route: LockedRoute | None = None
+        self._times_us: dict[int, int] = {}  # what TIME has told each script of the group, or 0
 
     def run(
         self, command: Command, group: list[list[bytes]], habits: dict[int, bytes | None]
     ) -> list[bytes]:
-        """The reply to each call of the script. Raises Ungroup, NeedsMore, CommandError, ShardLost."""
+        """The group's replies. Raises Ungroup, NeedsMore, CommandError, ShardLost."""
         shards, scripts = self.shards, self.scripts
         route = self._admit(command, group[0])
         how = READ_ONLY if command.name.endswith("_RO") else 0
@@ -91,9 +92,11 @@ class Attempt:
         guesser.begin_run()
         self.scripts.begin_run()
         replies = []
-        for args in group:
+        for index, args in enumerate(group):
+            self.session.now_us = self._times_us.get(index, 0)
             guesser.begin_script()
             replies.append(self.scripts.evaluate(args, how, session, accounts, guesser) or b"")
+            self._times_us[index] = self.session.now_us
             if not replies[-1]:
                 break
         return replies
@@ -136,7 +139,8 @@ class Attempt:
         """Run a command such as PING, SELECT or TIME; its reply and the nanoseconds it took."""
         command, reply = self.table.by_id[id], Reply(resp)
         if command.name == "TIME" and not self.session.now_us:
-            self.log.flush()  # the locks decide the time
+            if not self.shards.transaction.is_granted:
+                self.log.flush()  # the locks decide the time
             self.session.freeze(self.shards.transaction.time_ms)
         self.session.resp = resp
         assert command.handler is not None
