@@ -97,6 +97,12 @@ def test_an_error_in_a_pipeline_fails_only_its_own_script(world, odd):
     assert replies == [b":%d" % n for n in range(1, 7)]
 
 
+def test_pipelined_scripts_see_different_times(world):
+    text = "return redis.call('sadd', KEYS[2], table.concat(redis.call('time')))"
+    world.network.delay_us = lambda: 1000
+    assert ask(world, *[("EVAL", text, 2, A, B)] * 4) == b":1\r\n" * 4
+
+
 def test_blocked_clients_are_served_between_pipelined_scripts(world):
     together(world, *[("BLPOP", B, 0)] * 3)
     assert ask(world, *[("EVAL", PUSH, 2, A, B, 1)] * 5) == b":1\r\n" * 4 + b":2\r\n"

@@ -49,13 +49,14 @@ class Attempt:
         self.table = shards.services.native_table.table
         self.session = ScriptSession(self.table, shards.databases, shards.settings)
         self.route: LockedRoute | None = None
-        self._times_us: dict[int, int] = {}  # what TIME has told each script of the group, or 0
+        self.is_group = False
 
     def run(
         self, command: Command, group: list[list[bytes]], habits: dict[int, bytes | None]
     ) -> list[bytes]:
         """The group's replies. Raises Ungroup, NeedsMore, CommandError, ShardLost."""
         shards, scripts = self.shards, self.scripts
+        self.is_group = len(group) > 1
         route = self._admit(command, group[0])
         how = READ_ONLY if command.name.endswith("_RO") else 0
         how |= FUNCTION if command.name.startswith("FCALL") else 0
@@ -75,12 +76,12 @@ class Attempt:
                     if how & FUNCTION and not is_accepted:
                         scripts.functions.discard_run(group[0][1])
         except CommandError as error:
-            if len(group) == 1 and not isinstance(error, ShardAbsent):
+            if not self.is_group and not isinstance(error, ShardAbsent):
                 self.log.flush()  # it did not start, which may be due to a stale source
             raise
         finally:
             scripts.finish(is_accepted)
-        if len(group) > 1 and first_error(replies):  # it may have been killed
+        if self.is_group and first_error(replies):  # it may have been killed
             raise Ungroup
         self.log.on_report.append(scripts.reporter(shards.session, counted_error))
         shards.denied += scripts.denials
@@ -92,11 +93,9 @@ class Attempt:
         guesser.begin_run()
         self.scripts.begin_run()
         replies = []
-        for index, args in enumerate(group):
-            self.session.now_us = self._times_us.get(index, 0)
+        for args in group:
             guesser.begin_script()
             replies.append(self.scripts.evaluate(args, how, session, accounts, guesser) or b"")
-            self._times_us[index] = self.session.now_us
             if not replies[-1]:
                 break
         return replies
@@ -139,6 +138,8 @@ class Attempt:
         """Run a command such as PING, SELECT or TIME; its reply and the nanoseconds it took."""
         command, reply = self.table.by_id[id], Reply(resp)
         if command.name == "TIME" and not self.session.now_us:
+            if self.is_group:  # scripts use the time as a unique ID
+                raise Ungroup
             if not self.shards.transaction.is_granted:
                 self.log.flush()  # the locks decide the time
             self.session.freeze(self.shards.transaction.time_ms)
