@@ -21,7 +21,7 @@ from router.common.log import LineFormatter
 from router.common.system import report
 from router.config import Config, ConfigError, FileUnreadable, lookup
 from router.config.endpoints import availability_conflict
-from router.config.reader import read_text, source_text
+from router.config.reader import fatal_message, read_text, source_text
 from router.config.sizing import resolve_sizing
 from router.config.words import quote_word, split_words
 
@@ -99,7 +99,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
     names = (line.partition(" ")[0].lower() for line in options.split("\n"))
     config.options = {directive.name for directive in map(lookup, names) if directive}
     if conflict := availability_conflict(config.values):
-        raise Finished(1, f"\n*** FATAL CONFIG FILE ERROR ***\n{conflict}\n", error=True)
+        raise Finished(1, f"{fatal_message(conflict)}\n", error=True)
     resolve_sizing(config)
     if checks_only:
         good, text = report(config.values)

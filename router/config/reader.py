@@ -98,12 +98,12 @@ def read_lines(
                 apply(words)
         except ValueRefused as error:
             place = f"Reading the configuration file, at line {number}\n>>> '{line}'\n"
-            raise ConfigError(_fatal(f"{place}{error}")) from None
+            raise ConfigError(fatal_message(f"{place}{error}")) from None
     try:
         finish()
     except ValueRefused as error:
-        raise ConfigError(_fatal(str(error))) from None
+        raise ConfigError(fatal_message(str(error))) from None
 
 
-def _fatal(text: str) -> str:
+def fatal_message(text: str) -> str:
     return f"\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\n{text}"

@@ -83,6 +83,8 @@ async def force_failover(service: Service, caller: Caller, args: list[bytes], re
         raise CommandError(b"INPROG Failover already in progress")
     if coordinated and group.primary.is_down:  # the attempt would only delay the real failover
         raise CommandError(b"NOGOODPRIMARY Primary is down")
+    if coordinated and service.state.is_tilted:
+        raise error("This sentinel is in TILT mode. Ask another one")
     if best_replica(service.state, group) is None:
         raise CommandError(b"NOGOODSLAVE No suitable replica to promote")
     logger.info("Manual failover of '%s' requested", group.name)

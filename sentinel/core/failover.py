@@ -72,6 +72,9 @@ def _select(state: State, group: Group, failover: Failover) -> None:
         for replica in group.replicas
     ):
         return
+    if not (failover.forced or failover.coordinated) and _has_resumed(state, group):
+        _abort(state, group, "master-is-back")
+        return
     failover.chosen = best_replica(state, group)
     if failover.chosen is None:
         _abort(state, group, "no-good-slave")
@@ -81,11 +84,31 @@ def _select(state: State, group: Group, failover: Failover) -> None:
     notify(state, group, "+failover-state-send-slaveof-noone", failover.chosen)
 
 
+def _has_resumed(state: State, group: Group) -> bool:
+    """Whether a restarted primary has found no eligible replica, and is taking writes again.
+
+    Its replicas become eligible as they sync, possibly before it has answered our next PING.
+    """
+    primary = group.primary
+    if not primary.asks_sentinels:
+        return False
+    was_asking = primary.role == "slave" and not primary.replication.upstream[1]
+    if was_asking and state.now - primary.reported_at < FRESH_OFFSETS_WAIT_MS:
+        return any(
+            one.replication.link_up and one.reported_at >= primary.reported_at
+            for one in group.replicas
+            if roles.follows(state, one, primary)
+        )
+    is_new = state.now - primary.role_since < FRESH_OFFSETS_WAIT_MS
+    return primary.role == "master" and (is_new or not primary.is_down)
+
+
 def _promote(state: State, group: Group, failover: Failover) -> None:
     chosen = failover.chosen
     assert chosen is not None
     ordered_at = failover.ordered_at.get(chosen, NEVER)
-    if chosen.replication.is_blank:
+    has_withdrawn = chosen.asks_sentinels and chosen.replication.priority == 0
+    if chosen.replication.is_blank or has_withdrawn:
         _abort(state, group, "no-good-slave")
     elif chosen.role == "master" and NEVER < ordered_at <= chosen.reported_at:
         _commit(state, group, failover, chosen)

@@ -5,12 +5,17 @@ The primary pauses writes until the chosen replica has them all, so none is lost
 
 from __future__ import annotations
 
+from typing import Final
+
 from sentinel.core import roles
 from sentinel.core.environment import NEVER, Value
 from sentinel.core.events import notify
 from sentinel.core.health import log_error
 from sentinel.core.model import Failover, Group, Server
 from sentinel.core.state import State
+
+PAUSE_MS_MIN: Final = 3000
+"""Replicas acknowledge their offset only once a second."""
 
 
 def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
@@ -30,7 +35,9 @@ def request(state: State, group: Group, failover: Failover, chosen: Server) -> N
     names = [one for one in primary.listed if chosen.address.matches(state.address(*one))]
     host, port = names[0] if names else (chosen.address.host, chosen.address.port)
     # The pause holds up the other sentinels' hellos, and the PINGs behind them.
-    timeout = max(min(group.policy.failover_timeout, group.policy.down_after_milliseconds) // 2, 1)
+    timeout = min(
+        group.policy.failover_timeout, max(group.policy.down_after_milliseconds // 2, PAUSE_MS_MIN)
+    )
     words = "TO", host, str(port), "TIMEOUT", str(timeout)
     primary.link.send(group.command(primary, "FAILOVER", *words), on_reply)
     failover.ordered_at[chosen] = state.now

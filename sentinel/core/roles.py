@@ -41,6 +41,8 @@ def assign(state: State, group: Group, server: Server, primary: Server | None) -
 
 
 def follows(state: State, replica: Server, primary: Server) -> bool:
+    if not replica.replication.upstream[1]:  # a placeholder, which must not be resolved
+        return False
     upstream = state.address(*replica.replication.upstream)
     return replica.role == "slave" and primary.address.matches(upstream)
 

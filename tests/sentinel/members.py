@@ -101,7 +101,7 @@ class Member(Redis):
             *("loading:0", f"master_failover_state:{self.state}", "# Keyspace"),
             *["db0:keys=1"] * bool(self.data),
         ]
-        return super()._info()
+        return super()._info().replace(f"master_port:{UNKNOWN}", "master_port:0")
 
     def _tick(self):
         self.world.later(TICK_MS, self._tick)

@@ -77,6 +77,8 @@ def set_timeouts(demo, down_ms, failover_ms):
     for sentinel in demo.members[3:]:
         options = "down-after-milliseconds", down_ms, "failover-timeout", failover_ms
         sentinel.call("SENTINEL", "SET", GROUP, *options)
+        sentinel.call("SENTINEL", "DEBUG", "tilt-trigger", 600_000, "tilt-period", 1)
+        demo.wait_for(sentinel, ("INFO", "sentinel"), "sentinel_tilt:0")
 
 
 @pytest.fixture

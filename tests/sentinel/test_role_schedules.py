@@ -56,6 +56,15 @@ def test_a_restarted_replica_is_not_elected_before_it_has_synced(world, kept):
     world.recover()
 
 
+def test_a_replica_that_restarts_after_its_selection_is_not_promoted(world):
+    world.servers[0].kill()
+    while not (leaders := world.seen("+selected-slave")):
+        assert world.now < 120_000
+        world.run(1)
+    restart(world.hosts[leaders[0].group.failover.chosen.address.port], 3)
+    world.recover()
+
+
 def test_the_successor_dies_before_its_predecessor_resyncs(world):
     old = world.servers[0]
     old.kill()
@@ -83,6 +92,20 @@ def test_everything_restarts_with_one_replica_stale_and_one_empty(world, stop, s
     if swaps_addresses:
         primary.data, stale.data = stale.data, primary.data
     assert bool(world.recover()) == swaps_addresses
+
+
+def test_an_election_does_not_depose_a_primary_that_has_just_resumed(world):
+    for server in world.servers:
+        server.kill()
+    while not world.seen("+try-failover"):
+        assert world.now < 120_000
+        world.run(1)
+    world.cuts |= {(one, other) for one in world.sentinels for other in world.sentinels}
+    for server in world.servers:
+        server.start()
+    world.run(3000)  # the votes are delayed until the replicas have synced
+    assert not world.recover()
+    assert world.primary() is world.servers[0]
 
 
 def test_an_empty_primary_waits_for_the_operator_if_no_replica_is_eligible(world):

@@ -20,7 +20,7 @@ class View:
     id: str
     epoch: int
     primary: Address
-    is_promoting: bool
+    stage: str  # of the failover that it leads; "" for none
     link_down_ms_max: int
     replicas: Mapping[Address, bool]  # whether it might still elect each
 
@@ -36,7 +36,7 @@ class View:
             id,
             int(group["config-epoch"]),
             primary,
-            group.get("failover-state", "wait_start") not in ("wait_start", "select_slave"),
+            group.get("failover-state", ""),
             patience_ms + int(group.get("s-down-time", 0)),
             {
                 (one["ip"], int(one["port"])): "s_down" not in one["flags"].split(",")
@@ -63,7 +63,7 @@ def obstacle(
 
     It may have lost writes that its replicas have. `others` has their INFO, or None for no answer.
     """
-    if any(view.is_promoting for view in views):
+    if any(view.stage not in ("", "wait_start", "select_slave") for view in views):
         return "a failover is in progress"
     for address, info in others.items():
         name = "{}:{}".format(*address)

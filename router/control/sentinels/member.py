@@ -100,7 +100,7 @@ class Member:
             return self._no_majority()
         is_own, info = await self._identify(named)
         if replication.primary is None:
-            if is_own and not any(view.is_promoting for view in views.values()):
+            if is_own and not any(view.stage for view in views.values()):
                 return await self._request_failover([a for a in views if views[a].primary == named])
         elif info is not None and info.get("role") == "master":
             # Until the others follow the successor, only this server keeps it from being fenced.

@@ -27,7 +27,7 @@ from sessions.host.guard import Guard
 from sessions.net.admission import TOO_MANY, address_of, keep_alive
 from sessions.net.connections import Connections
 
-PREAMBLE_SECONDS: Final = 1.0
+PREAMBLE_SECONDS: Final = 5.0
 """A peer that is silent for longer is a client. A relay that was merely slow tries again."""
 CONNECT_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 0.5
