@@ -27,6 +27,12 @@ def replication_metrics(replication: Replication, read_only: str) -> Iterator[Me
         "For how long the replication stream has not advanced although it has input.",
         value=replication.stalled_seconds,
     )
+    if replication.backup_age_seconds is not None:
+        yield GaugeMetricFamily(
+            "shardis_backup_age_seconds",
+            "Age of the latest state that the continuous backup can restore.",
+            value=replication.backup_age_seconds,
+        )
     if replication.link is not None:
         yield from _link(replication.link, replication.offset, read_only)
     if replication.replicas:

@@ -217,6 +217,7 @@ class Sampler:
             "offset": look.status.replication.offset,
             "links": self.replication.add(look.at, look.status.replication),
             "peers": list(self.replication.peers),
+            "backup_age_seconds": look.status.replication.backup_age_seconds,
         }
         facts = Facts(look, self._minute[0], self.history.restarts, frame)
         frame["alerts"] = alerts(facts)

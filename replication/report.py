@@ -96,6 +96,9 @@ def replication_fields(state: RoleState, status: Status, health: Health) -> Fiel
     ]
     if state.sentinel_state:
         fields.append(("sentinel_state", state.sentinel_state))
+    if status.followers or (status.follower_seen_ms and state.primary is None):
+        age = max(int(time.time() - (status.backup_ms or status.follower_seen_ms) / 1000), 0)
+        fields += [("backup_followers", status.followers), ("backup_age_seconds", age)]
     if state.lost_replicas:
         fields.append(("lost_replicas", _one_line(state.lost_replicas)))
     if state.primary and status.link.state != "connected" and not state.serves_stale_data:

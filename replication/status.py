@@ -99,6 +99,9 @@ class Status:
     is_unused: bool = False
     sends_snapshot: bool = False  # a diskless transfer, which outlasts the shards' part in it
     stall: Stall | None = None
+    followers: int = 0  # backup followers, which are not among `replicas`
+    follower_seen_ms: int = 0  # Unix time of the first one's arrival
+    backup_ms: int = 0  # Unix time up to which a follower has stored all writes
     replicas: list[ReplicaStatus] = field(default_factory=list)
     link: LinkStatus = field(default_factory=LinkStatus)
     stats: SyncStats = field(default_factory=SyncStats)
@@ -106,7 +109,7 @@ class Status:
     def buffer_bytes(self, backlog_size: int) -> tuple[int, int]:
         """How much of the buffer counts as backlog, and how much as the replicas' output."""
         allocated = -(-self.backlog_bytes // BLOCK_BYTES) * BLOCK_BYTES
-        excess = max(allocated - backlog_size, 0) if self.replicas else 0
+        excess = max(allocated - backlog_size, 0) if self.replicas or self.followers else 0
         return allocated - excess, excess
 
     def encode(self) -> dict[str, Any]:

@@ -34,9 +34,11 @@ export function draw() {
 export function update({ replication }) {
   const changed = String(peers) !== String(replication.peers);
   peers = replication.peers;
-  find("#replication").hidden = !peers.length;
-  if (!peers.length) return;
-  say(find("#replication-summary"), `This server is a ${replication.role} at offset ${count(replication.offset)}`);
+  const age = replication.backup_age_seconds;
+  find("#replication").hidden = !peers.length && !known(age);
+  if (find("#replication").hidden) return;
+  const backup = known(age) ? `. Backup age: ${duration(age)}` : "";
+  say(find("#replication-summary"), `This server is a ${replication.role} at offset ${count(replication.offset)}${backup}`);
   fill(find("#replication table"), COLUMNS, replication.links, (row) => `${row.address} ${row.state} ${row.line}`);
   find("#replication .nothing").hidden = replication.links.length > 0;
   if (changed) history.reload();

@@ -192,9 +192,12 @@ cdef class Replica:
             return 0
         cdef bint is_replconf = has_word(args, 0, b"replconf")
         if is_replconf and has_word(args, 1, b"ack") and len(args) > 2:
-            self.acked = max(self.acked, parse_offset(args[2]))
-            if has_word(args, 3, b"fack") and len(args) > 4:
-                self.fsynced = max(self.fsynced, parse_offset(args[4]))
+            if not self.request.handshake.is_backup:
+                self.acked = max(self.acked, parse_offset(args[2]))
+                if has_word(args, 3, b"fack") and len(args) > 4:
+                    self.fsynced = max(self.fsynced, parse_offset(args[4]))
+            elif has_word(args, 3, b"stored") and len(args) > 4:
+                self._owner.record_backup(parse_offset(args[4]))
             if not self.streams and not self.closed and self.state == "online":
                 self.put_online(awaits_ack=False)
             self._owner.on_ack()

@@ -49,15 +49,25 @@ class Replicas:
         self._untrimmed_bytes = 0
         self.stats = SyncStats()
         self.is_chained = False  # the history comes from our own primary
-        self.all: tuple[Replica, ...] = ()
+        self.all: tuple[Replica, ...] = ()  # including backup followers
+        self.follower_seen_ms = self.backup_ms = 0  # see Status
         self._waiting: list[Replica] = []  # for a snapshot to begin
         self._syncs: dict[FullSync, asyncio.Task[None]] = {}
         history.on_append = self._feed
         history.bytes_needed = self._bytes_needed
 
     @property
+    def counted(self) -> list[Replica]:
+        """All but the backup followers, which can never take over."""
+        return [replica for replica in self.all if not replica.request.handshake.is_backup]
+
+    @property
+    def follower_count(self) -> int:
+        return sum(one.request.handshake.is_backup and one.acknowledges for one in self.all)
+
+    @property
     def online(self) -> list[Replica]:
-        return [replica for replica in self.all if replica.state == "online"]
+        return [replica for replica in self.counted if replica.state == "online"]
 
     @property
     def good_count(self) -> int:
@@ -95,6 +105,8 @@ class Replicas:
             return
         _log.info("Replica %s asks for synchronization", replica.name)
         self.all += (replica,)
+        if replica.request.handshake.is_backup and not self.follower_seen_ms:
+            self.follower_seen_ms = int(time.time() * 1000)
         if self._can_resume(replica):
             self._resume(replica)
         else:
@@ -118,6 +130,10 @@ class Replicas:
                 _log.warning("Diskless rdb transfer, last replica dropped, killing fork child.")
         self.has_room()
         self._on_change()
+
+    def record_backup(self, time_ms: int) -> None:
+        """A time in the future, from an earlier primary's clock, must not hide a stalled backup."""
+        self.backup_ms = min(max(self.backup_ms, time_ms), int(time.time() * 1000))
 
     def has_room(self) -> None:
         for sync in self._syncs:

@@ -56,6 +56,8 @@ class Replicator(Worker):
             table, self.history, self.stream, self.settings, self._settle, self._replicas_changed
         )
         self.replicas.stats = before.stats
+        self.replicas.follower_seen_ms = before.follower_seen_ms
+        self.replicas.backup_ms = before.backup_ms
         self.replicas.is_chained = bool(self.settings["replicaof"])
         self.waits = Waits(self.replicas, self.stream)
         self.replicas.on_ack = self.waits.recount
@@ -352,7 +354,10 @@ class Replicator(Worker):
             crashes=self._crashes,
             is_unused=self._is_unused,
             sends_snapshot=replicas.sends_snapshot,
-            replicas=[replica.status() for replica in replicas.all],
+            replicas=[replica.status() for replica in replicas.counted],
+            followers=replicas.follower_count,
+            follower_seen_ms=replicas.follower_seen_ms,
+            backup_ms=replicas.backup_ms,
             link=link,
             stats=replace(replicas.stats, input_bytes=self.traffic()[0]),
         )

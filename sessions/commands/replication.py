@@ -29,6 +29,7 @@ class Handshake:
     psync2: bool = False
     rdb_only: bool = False
     only_functions: bool = False
+    is_backup: bool = False  # shardctl backup --follow
     kind: str = "replica"  # its type in CLIENT LIST, once it is a replication link
     on_primary_port: bool = False
     relayed_for: str = ""  # the client's address, as a relay claims it
@@ -36,7 +37,7 @@ class Handshake:
     @property
     def is_replica(self) -> bool:
         """Whether it would count as one after PSYNC."""
-        return not self.rdb_only
+        return not (self.rdb_only or self.is_backup)
 
 
 @command(
@@ -73,6 +74,10 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 if _integer(value) not in (0, 1):
                     raise CommandError(NOT_A_FLAG)
                 handshake.rdb_only = value == b"1"
+            case b"backup":
+                if _integer(value) not in (0, 1):
+                    raise CommandError(NOT_A_FLAG)
+                handshake.is_backup = value == b"1"
             case b"rdb-filter-only":
                 handshake.only_functions = True
                 for name in value.split():

@@ -53,6 +53,7 @@ class Replication:
     stuck: str = ""  # why it refuses PING and writes for now
     stalled: str = ""  # why the stream is not advancing
     stalled_seconds: int = 0
+    backup_age_seconds: int | None = None  # None: no backup follower has been seen
 
     @property
     def lag_bytes(self) -> int | None:
@@ -82,6 +83,7 @@ def replication_from(info: Mapping[str, str]) -> Replication:
         stuck=info.get("stuck_reason", ""),
         stalled=info.get("stalled_reason", ""),
         stalled_seconds=_count(info, "stalled_seconds") or 0,
+        backup_age_seconds=_count(info, "backup_age_seconds"),
     )
 
 

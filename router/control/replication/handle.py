@@ -95,5 +95,11 @@ class ReplicatorHandle:
         """Its history has ended with it. The successor goes on from a later offset."""
         self.ready.clear()
         offset = max(self.status.offset, self.next_start[0])
-        self.status = Status(offset=offset, stats=self.status.stats, crashes=crashes)
+        self.status = Status(
+            offset=offset,
+            stats=self.status.stats,
+            crashes=crashes,
+            follower_seen_ms=self.status.follower_seen_ms,
+            backup_ms=self.status.backup_ms,
+        )
         self._on_status()

@@ -62,7 +62,7 @@ class RoleView:
     def section(self, state: RoleState, status: Status) -> bytes:
         """Of INFO."""
         is_constant = status is state.status and not state.has_replicator
-        if not is_constant or self._health.culprit is not None:
+        if not is_constant or status.follower_seen_ms or self._health.culprit is not None:
             return section_text("replication", replication_fields(state, status, self._health))
         if not self._section:
             fields = replication_fields(state, status, self._health)
