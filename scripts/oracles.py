@@ -52,6 +52,7 @@ class Tool:
 TOOLS: Final = {
     "helm": Tool("helm", "4.2", "kubernetes-helm"),
     "kubernetes": Tool("kube-apiserver", "1.34", "kubernetes-server"),
+    "seaweedfs": Tool("weed", "4.18", "seaweedfs"),
     "etcd": Tool("etcd", "3.4", "etcd"),
     "compose": Tool("docker-compose", "5", "docker-compose"),
 }

@@ -48,7 +48,7 @@ CHAPTERS = {
         "sketches",
     ),
     "Administration": (
-        *("configuration", "sizing", "memory", "persistence"),
+        *("configuration", "sizing", "memory", "persistence", "backup"),
         *("topologies", "replication", "sentinel", "availability", "cluster-nodes"),
         *("operations", "deploy", "shardctl", "dashboard"),
     ),

@@ -30,6 +30,7 @@ from shardctl.sharding.slots import slots
 from shardctl.storage.backup import backup, restore
 from shardctl.storage.files import export, import_
 from shardctl.storage.recover import recover
+from shardctl.storage.undo import undo
 
 
 @click.group(context_settings={"help_option_names": ["--help"]})
@@ -46,6 +47,6 @@ def main() -> None:
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
     *(config, slots, move, moves, rebalance, shards, key_groups, restart, upgrade, accept_loss),
-    *(migrate, export, import_, backup, restore, recover, failover, demo, completion),
+    *(migrate, export, import_, backup, restore, undo, recover, failover, demo, completion),
 ):
     main.add_command(subcommand)

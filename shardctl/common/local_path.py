@@ -31,3 +31,19 @@ class LocalPath(click.Path):
                 ctx,
             )
         return super().convert(value, param, ctx)
+
+
+class Location(LocalPath):
+    """A local path as a Path, or an s3:// URL as a string."""
+
+    def convert(
+        self,
+        value: str | os.PathLike[str],
+        param: click.Parameter | None,
+        ctx: click.Context | None,
+    ) -> Any:
+        if isinstance(value, str) and value.startswith("s3://"):
+            if not re.match(r"s3://[\w.-]+(/|$)", value):
+                self.fail(f"{value!r} is not of the form s3://BUCKET/PATH.", param, ctx)
+            return value
+        return super().convert(value, param, ctx)

@@ -62,8 +62,8 @@ def _listed(path: Path) -> list[Path]:
     return [path.parent / part.name for part in manifest.parts]
 
 
-def convert(files: list[Path], target: Path) -> None:
-    """Write what the files amount to. Raises BackupError unless every command applies."""
+def load(files: list[Path]) -> tuple[Keyspace, Context]:
+    """Replay the files. Raises BackupError unless every command applies."""
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
     scripts.register(lane)
@@ -77,6 +77,12 @@ def convert(files: list[Path], target: Path) -> None:
             _replay(runner, path, start)
         except (RdbError, ReplayError, CommandError) as error:
             raise BackupError(f"{path} cannot be loaded: {str(error).splitlines()[-1]}") from None
+    return keyspace, context
+
+
+def convert(files: list[Path], target: Path) -> None:
+    """Write what the files amount to. Raises BackupError unless every command applies."""
+    keyspace, context = load(files)
     with target.open("wb") as output:
         definitions = current_definitions(context)
         aux = [(b"ctime", b"%d" % time.time()), *search_fields(definitions)]

@@ -1,4 +1,4 @@
-"""shardctl backup and restore: the append-only files of a server as they were at one moment."""
+"""shardctl backup and restore: copies of a server's AOF, and continuous backups."""
 
 from __future__ import annotations
 
@@ -6,13 +6,18 @@ import shutil
 import time
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 import click
+from click.core import ParameterSource
 
+from shardctl.archive.stores import open_store
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
-from shardctl.common.local_path import LocalPath
+from shardctl.common.local_path import LocalPath, Location
 from shardctl.common.options import print_json, refuse, server_command
+from shardctl.common.quantities import BYTES, SECONDS
+from shardctl.storage.remote import failing_as, local_backup, scratch_directory, upload_backup
 from shardctl.storage.running import require_stopped
 
 TIMESTAMP_DIGITS_MAX = 11
@@ -21,14 +26,106 @@ SIZE_FILE = "backup-size"
 
 
 @click.command()
-@click.argument("directory", metavar="DIR", type=LocalPath(file_okay=False))
+@click.argument("destination", metavar="DEST", type=Location(file_okay=False))
+@click.option("--follow", is_flag=True, help="Back up continuously, until stopped.")
+@click.option("--list", "list_", is_flag=True, help="List the times that DEST covers.")
+@click.option(
+    "--verify", "check", is_flag=True, help="Check all of DEST, and load its latest state."
+)
+@click.option("--at", "moment", metavar="TIME", help="With --verify: load only this time.")
+@click.option(
+    "--retention",
+    default="7d",
+    show_default=True,
+    type=SECONDS,
+    metavar="DURATION",
+    help="How far back a continuous backup reaches.",
+)
+@click.option(
+    "--snapshot-every",
+    default="6h",
+    show_default=True,
+    type=SECONDS,
+    metavar="DURATION",
+    help="Interval between its snapshots.",
+)
+@click.option(
+    "--spool",
+    type=LocalPath(file_okay=False),
+    help="Where its data awaits upload (default: TMPDIR).",
+)
+@click.option(
+    "--spool-size",
+    default="8gb",
+    show_default=True,
+    type=BYTES,
+    metavar="SIZE",
+    help="Limit of the spool. A compressed snapshot must fit.",
+)
+@click.option(
+    "--group", default="", help="Name of the dataset (default: its Sentinel group or address)."
+)
 @server_command
-def backup(directory: Path, target: Target, as_json: bool) -> None:
-    """Back up the AOF of a running server to a new directory DIR.
+def backup(
+    *,
+    destination: Path | str,
+    follow: bool,
+    list_: bool,
+    check: bool,
+    moment: str | None,
+    target: Target,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Back up a running server to DEST, a directory or s3://BUCKET/PATH.
 
-    The backup is consistent across shards, and clients are served while it runs. It is an
-    independent copy. The server must be on this machine, with `appendonly yes`.
+    By default this copies the AOF once, consistently across shards, while clients are served. The
+    server must be on this machine, with `appendonly yes`. --follow runs on any machine, needs no
+    AOF, and keeps every second restorable.
     """
+    from shardctl.archive.follower import Options
+    from shardctl.storage import continuous
+
+    if follow + list_ + check > 1:
+        raise click.UsageError("--follow, --list and --verify exclude each other")
+    if moment is not None and not check:
+        raise click.UsageError("--at requires --verify")
+    for name in () if follow else options:
+        if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"--{name.replace('_', '-')} requires --follow")
+    if follow:
+        with failing_as("Backup"):
+            continuous.follow(destination, target, Options(**options))
+    elif list_:
+        with failing_as("Listing"):
+            continuous.list_times(destination, as_json)
+    elif check:
+        second = None if moment is None else parse_time(moment)
+        with failing_as("Verification"):
+            continuous.verify_backup(destination, second, as_json)
+    else:
+        if isinstance(destination, Path):
+            size = _back_up(destination, target)
+        else:
+            size = _back_up_to_s3(destination, target)
+        if as_json:
+            print_json({"directory": str(destination), "bytes": size})
+        else:
+            click.echo(f"{destination}: {size} bytes, verified")
+
+
+def _back_up_to_s3(url: str, target: Target) -> int:
+    with failing_as("Backup"):
+        if any((store := open_store(url)).names()):
+            refuse(f"{url} is not empty.")
+    with scratch_directory() as scratch:
+        size = _back_up(scratch, target)
+        with failing_as("Backup"):
+            upload_backup(scratch, store)
+    return size
+
+
+def _back_up(directory: Path, target: Target) -> int:
     from persistence.aof.backup import BackupError
 
     if directory.exists() and any(directory.iterdir()):
@@ -47,10 +144,7 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
         refuse(f"Backup failed: {error}")
     finally:
         shutil.rmtree(made, ignore_errors=True)
-    if as_json:
-        print_json({"directory": str(directory), "bytes": size})
-    else:
-        click.echo(f"{directory}: {size} bytes, verified")
+    return size
 
 
 def _copy_out(links: Path, directory: Path, second: int) -> int:
@@ -77,22 +171,67 @@ def _copy_out(links: Path, directory: Path, second: int) -> int:
 
 
 @click.command()
-@click.argument("source", metavar="BACKUP", type=LocalPath(exists=True, file_okay=False))
+@click.argument("source", metavar="BACKUP", type=Location(exists=True, file_okay=False))
 @click.argument("directory", metavar="DIR", type=LocalPath(file_okay=False))
 @click.option(
     "--at",
     "moment",
     metavar="TIME",
     help="Restore to this point in time: a Unix timestamp, or a local time such as "
-    "2026-01-31T12:00:00. The AOF must have been written with aof-timestamp-enabled.",
+    "2026-01-31T12:00:00. A plain backup needs aof-timestamp-enabled.",
+)
+@click.option(
+    "--before-flush",
+    is_flag=True,
+    help="Stop just before the last FLUSHALL or FLUSHDB. BACKUP may be a server's directory.",
 )
 @click.option("--force", is_flag=True, help="Replace existing AOF files.")
-def restore(source: Path, directory: Path, moment: str | None, force: bool) -> None:
+def restore(
+    source: Path | str, directory: Path, moment: str | None, force: bool, before_flush: bool = False
+) -> None:
     """Restore a backup into DIR, the data directory of a stopped server.
 
     The whole backup is validated first. Start the server with `appendonly yes` to load it; the
-    shard count may differ from the backup's.
+    shard count may differ from the backup's. To repair a running server or group, use `undo`.
     """
+    from shardctl.storage.point_in_time import is_archive
+
+    second = None if moment is None else parse_time(moment)
+    require_stopped(directory)
+    with failing_as("Restore"):
+        if before_flush or is_archive(source):
+            _restore_point(source, directory, second, before_flush, force)
+        else:
+            with local_backup(source) as local:
+                _restore_copy(local, directory, moment, force)
+    click.echo(f"Restored to {directory}. Start the server with `appendonly yes` to load it.")
+
+
+def _restore_point(
+    source: Path | str, directory: Path, second: int | None, before_flush: bool, force: bool
+) -> None:
+    from persistence.aof.backup import STATE_FILES, files_of_logs
+    from persistence.files import replacement, unloaded
+    from shardctl.storage.point_in_time import (
+        AOF_FOLDER,
+        AOF_NAME,
+        Dataset,
+        is_archive,
+        recent_archive,
+    )
+
+    with replacement.staging(directory) as staged:
+        old = files_of_logs(directory, AOF_FOLDER, AOF_NAME)
+        if old and not force:
+            refuse(f"{directory} already contains AOF files. Use --force to replace them.")
+        origin = recent_archive(source, second) if is_archive(source) else source
+        summary = Dataset(origin, staged, second, before_flush).summary()
+        unloaded.DataFiles(staged, unloaded.AOF, AOF_FOLDER).mark()
+        replacement.commit(directory, [*old, *(directory / name for name in STATE_FILES)])
+    click.echo(summary)
+
+
+def _restore_copy(source: Path, directory: Path, moment: str | None, force: bool) -> None:
     from persistence.aof.backup import (
         STATE_FILES,
         BackupError,
@@ -105,8 +244,7 @@ def restore(source: Path, directory: Path, moment: str | None, force: bool) -> N
     from persistence.files import layout, replacement, unloaded
     from shardctl.storage.validation import check_backup
 
-    second = _second(moment) if moment is not None else None
-    require_stopped(directory)
+    second = parse_time(moment) if moment is not None else None
     try:
         check_backup(source)
         _warn_if_modified(source)
@@ -130,7 +268,6 @@ def restore(source: Path, directory: Path, moment: str | None, force: bool) -> N
             f"{datetime.fromtimestamp(end).isoformat()}. Any later writes are not restored.",
             err=True,
         )
-    click.echo(f"Restored to {directory}. Start the server with `appendonly yes` to load it.")
 
 
 def _aof_size(directory: Path) -> int:
@@ -152,7 +289,7 @@ def _warn_if_modified(source: Path) -> None:
         )
 
 
-def _second(text: str) -> int:
+def parse_time(text: str) -> int:
     """Unix time of what --at says."""
     if text.isdecimal() and len(text) <= TIMESTAMP_DIGITS_MAX:
         return int(text)

@@ -5,6 +5,7 @@ Only here something compiled is needed, and only when it is: for checksums.
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -12,12 +13,14 @@ from typing import Final
 
 import click
 
+from shardctl.archive.stores import Store
 from shardctl.common.client import Client, Target
 from shardctl.common.escaping import printable
-from shardctl.common.local_path import LocalPath
+from shardctl.common.local_path import LocalPath, Location
 from shardctl.common.options import print_json, refuse, server_command
 from shardctl.common.saving import save_snapshot
 from shardctl.storage.export_formats import MODULES, Format, parse_format
+from shardctl.storage.remote import download, failing_as, locate, scratch_directory
 from shardctl.storage.running import require_stopped
 
 FILE: Final = "dump.rdb"
@@ -74,6 +77,17 @@ def _check_target(path: Path, force: bool) -> None:
         refuse(f"{path} exists and is not an RDB file. Use --force to overwrite it.")
 
 
+def _check_object(store: Store, name: str) -> None:
+    """`_check_target` for S3."""
+    from persistence.files.rdb_header import has_signature
+
+    if name in store.names(name):
+        with contextlib.closing(store.read(name)) as chunks:
+            head = next(chunks, b"")
+        if head and not has_signature(head):
+            refuse(f"{store}/{name} exists and is not an RDB file. Use --force to overwrite it.")
+
+
 def _is_current(data: Path, dbfilename: str) -> bool:
     """Whether dir/dbfilename holds the whole last snapshot."""
     from persistence.files.layout import read_manifest
@@ -91,7 +105,7 @@ def _parse_format(context: click.Context, option: click.Parameter, text: str) ->
 
 
 @click.command("export")
-@click.argument("target_path", metavar="DIR|FILE", type=LocalPath())
+@click.argument("target_path", metavar="DIR|FILE", type=Location())
 @click.option(
     "--data",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -124,7 +138,7 @@ def _parse_format(context: click.Context, option: click.Parameter, text: str) ->
 @server_command
 def export(
     *,
-    target_path: Path,
+    target_path: Path | str,
     data: Path | None,
     dbfilename: str,
     force: bool,
@@ -137,7 +151,8 @@ def export(
     """Export the dataset as a single RDB file for Redis or Valkey.
 
     A running server must be on this machine; it saves a fresh snapshot first. Without --for, the
-    file needs Redis 7.2 or Valkey, or Redis 7.4 if any hash field has a TTL.
+    file needs Redis 7.2 or Valkey, or Redis 7.4 if any hash field has a TTL. FILE may be
+    s3://BUCKET/KEY.
     """
     from persistence.files import replacement
     from persistence.files.layout import LayoutError
@@ -151,6 +166,13 @@ def export(
         wanted = replace(wanted, modules=wanted.modules + modules)
     elif modules:
         raise click.UsageError("--with-module requires --for")
+    store, name = None, FILE
+    if isinstance(target_path, str):
+        with failing_as("Export"):
+            store, name = locate(target_path, FILE)
+            if not force:
+                _check_object(store, name)
+        target_path = _scratch()
     path = target_path / FILE if target_path.is_dir() else target_path
     _check_target(path, force)
     try:
@@ -177,22 +199,26 @@ def export(
                 written = write_export(files, path, wanted, drop_field_ttls=drop_field_ttls)
     except (MergeError, LayoutError) as error:
         refuse(str(error))
+    shown = str(path) if store is None else f"{store}/{name}"
+    if store is not None:
+        with failing_as("Export"):
+            store.put(name, path)
     if written.warning:
         click.echo(f"Warning: {written.warning}", err=True)
     if as_json:
         details = {"rdb_version": written.version, "dropped_field_ttls": written.dropped_ttls}
-        print_json({"file": str(path), "bytes": written.size, **details})
+        print_json({"file": shown, "bytes": written.size, **details})
     else:
-        click.echo(f"{path}: {written.size} bytes")
+        click.echo(f"{shown}: {written.size} bytes")
 
 
 @click.command("import")
 @click.argument(
-    "files",
+    "sources",
     metavar="FILE...",
     nargs=-1,
     required=True,
-    type=LocalPath(exists=True),
+    type=Location(exists=True),
 )
 @click.argument("directory", metavar="DIR", type=LocalPath(file_okay=False))
 @click.option("--dbfilename", default=FILE, show_default=True, help="The server's dbfilename.")
@@ -205,11 +231,11 @@ def export(
     help="What to do if several files have the same key: fail, or keep the first or the last.",
 )
 def import_(
-    files: tuple[Path, ...], directory: Path, dbfilename: str, force: bool, duplicates: str
+    sources: tuple[Path | str, ...], directory: Path, dbfilename: str, force: bool, duplicates: str
 ) -> None:
     """Import RDB files or AOFs into DIR, the data directory of a stopped server.
 
-    Several files, such as one from each primary of a cluster, are merged.
+    Several files, such as one from each primary of a cluster, are merged. s3:// URLs work too.
     FILE may come from Redis or Valkey; for a multi-part AOF, pass its directory. All of it is
     validated first. Start the server with `appendonly no` to load it, then run CONFIG SET
     appendonly yes if you want an AOF, and keep that setting for later starts.
@@ -225,6 +251,10 @@ def import_(
         raise click.BadParameter("must be a file name, not a path", param_hint="--dbfilename")
     require_stopped(directory)
     plain = directory / dbfilename
+    with failing_as("Import"):
+        files = [
+            download(one, FILE, _scratch()) if isinstance(one, str) else one for one in sources
+        ]
     try:
         with replacement.staging(directory) as staged:
             if plain.is_dir():
@@ -249,6 +279,11 @@ def import_(
     except (BackupError, layout.LayoutError, OSError) as error:
         refuse(f"Import failed: {error}")
     click.echo(f"Imported to {plain}. Start the server with `appendonly no` to load it.")
+
+
+def _scratch() -> Path:
+    """A directory that is deleted when the command ends."""
+    return click.get_current_context().with_resource(scratch_directory())
 
 
 def _warn(text: str) -> None:

@@ -218,7 +218,7 @@ def test_no_change_reaches_another_hard_link(tmp_path, change, result):
 
 
 @pytest.mark.parametrize("words", [("backup",), ("export",), ("restore", "."), ("import", ".")])
-@pytest.mark.parametrize("url", ["s3://x/y", "me@host:backups"])
+@pytest.mark.parametrize("url", ["gs://x/y", "me@host:backups"])
 def test_a_url_is_not_taken_for_a_directory(tmp_path, monkeypatch, words, url):
     monkeypatch.chdir(tmp_path)
     for module in ("backup", "files"):

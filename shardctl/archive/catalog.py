@@ -1,0 +1,89 @@
+"""Which positions a set of objects can rebuild. No I/O.
+
+Histories form a tree: after a promotion, the new replication ID shares its parent's bytes up to the
+branch offset. Adjacent segments are merged, so the size depends on gaps and not on the stream.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+
+from sortedcontainers import SortedList
+
+from shardctl.archive.objects import Branch, Entry, Mark, Snapshot
+
+
+class Catalog:
+    def __init__(self, entries: Iterable[Entry] = ()) -> None:
+        self.snapshots: set[Snapshot] = set()
+        self.branches: dict[str, Branch] = {}
+        self.latest: Mark | None = None
+        self._ranges: dict[str, SortedList] = {}  # disjoint (start, end), by replication ID
+        for entry in entries:
+            self.add(entry)
+
+    def add(self, entry: Entry) -> None:
+        """O(log gaps), amortized"""
+        if isinstance(entry, Snapshot):
+            self.snapshots.add(entry)
+        elif isinstance(entry, Branch):
+            self.branches[entry.replid] = max(entry, self.branches.get(entry.replid, entry))
+        else:
+            for mark in entry.marks:
+                self.latest = max(mark, self.latest or mark)
+            start, end = entry.start, entry.end
+            ranges = self._ranges.setdefault(entry.replid, SortedList())
+            at = ranges.bisect_right((end, sys.maxsize))
+            while at and ranges[at - 1][1] >= start:
+                at -= 1
+                other = ranges.pop(at)
+                start, end = min(start, other[0]), max(end, other[1])
+            ranges.add((start, end))
+
+    def knows(self, replid: str) -> bool:
+        """O(snapshots)"""
+        return replid in self._ranges or any(one.replid == replid for one in self.snapshots)
+
+    def lineage(self, replid: str, offset: int = sys.maxsize) -> dict[str, int]:
+        """A history and its ancestors, each with the offset up to which it applies. O(depth)"""
+        limits = {replid: offset}
+        while (branch := self.branches.get(replid)) and branch.parent not in limits:
+            replid, offset = branch.parent, min(offset, branch.offset)
+            limits[replid] = offset
+        return limits
+
+    def bases(self, replid: str, offset: int = sys.maxsize) -> list[Snapshot]:
+        """The snapshots on the way to a position, newest first. O(snapshots)"""
+        limits = self.lineage(replid, offset)
+        usable = (one for one in self.snapshots if one.offset <= limits.get(one.replid, -1))
+        return sorted(usable, reverse=True)
+
+    def reach(self, replid: str, offset: int) -> int:
+        """How far a history's stream continues from an offset without a gap. O(gaps)"""
+        for start, end in sorted(
+            (start, min(end, limit))
+            for history, limit in self.lineage(replid).items()
+            for start, end in self._ranges.get(history, ())
+        ):
+            if start <= offset < end:
+                offset = end
+        return offset
+
+    def covers(self, mark: Mark) -> bool:
+        """O(snapshots + gaps)"""
+        bases = self.bases(mark.replid, mark.offset)
+        return bool(bases) and self.reach(mark.replid, bases[0].offset) >= mark.offset
+
+    def resume_offset(self, replid: str, backlog_start: int) -> int | None:
+        """The first missing offset that the backlog can still supply. O(snapshots * gaps)"""
+        ends = (self.reach(replid, base.offset) for base in self.bases(replid))
+        return min((end for end in ends if end >= backlog_start), default=None)
+
+    def is_abandoned(self, mark: Mark) -> bool:
+        """Whether a failover has discarded writes that the mark includes. O(depth)"""
+        current = self.lineage((self.latest or mark).replid)
+        for replid, offset in self.lineage(mark.replid, mark.offset).items():
+            if replid in current:
+                return mark.offset > min(offset, current[replid])
+        return False

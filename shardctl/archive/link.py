@@ -1,0 +1,105 @@
+"""A backup follower's connections to a server: the replication link, and time marks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from protocol.requests import encode
+from replication.replica.errors import LinkError
+from replication.replica.payload import Payload
+from shardctl.archive.objects import ID, Mark
+from shardctl.archive.stores import CHUNK_BYTES, ArchiveError
+from shardctl.common.client import Client, ProtocolError, ServerError, Target, connect
+
+LINE_BYTES_MAX: Final = 4096
+POLL_SECONDS: Final = 0.1
+SYNC_TIMEOUT_SECONDS: Final = 60.0
+
+
+def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
+    """Also returns INFO replication. The time is read last, so a mark has no later write."""
+    info = dict(re.findall(r"^(\w+):(.*)\r$", client.call("INFO", "replication"), re.MULTILINE))
+    if "master_replid" not in info:
+        raise ArchiveError(f"{client.target} is not a data server")
+    seconds, microseconds = map(int, client.call("TIME"))
+    time_ms = seconds * 1000 + microseconds // 1000
+    return Mark(time_ms, info["master_replid"], int(info["master_repl_offset"])), info
+
+
+class Link:
+    """Every method raises OSError, ProtocolError or ServerError."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self._socket = connect(target)
+        self._unread = b""
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def sync(self, replid: str, offset: int | None, *, rdb_only: bool = False) -> Mark | None:
+        """Returns the position of the snapshot that follows, or None if the stream continues."""
+        target = self._target
+        if target.password or target.user:
+            self._call("AUTH", *([target.user] if target.user else []), target.password)
+        try:
+            self._call("REPLCONF", "backup", 1)
+        except ServerError as error:
+            if str(error).startswith("ERR Unrecognized"):
+                raise ArchiveError(f"{target} does not support backup followers: {error}") from None
+            raise
+        self._call("REPLCONF", "capa", "eof", "capa", "psync2", "rdb-only", int(rdb_only))
+        self._socket.settimeout(max(SYNC_TIMEOUT_SECONDS, target.timeout_seconds))
+        reply = self._call("PSYNC", *(("?", -1) if offset is None else (replid, offset + 1)))
+        if found := re.fullmatch(rf"\+FULLRESYNC {ID} (\d+)", reply):
+            return Mark(0, found[1], int(found[2]))
+        if reply != f"+CONTINUE {replid}":
+            raise ProtocolError(f"unexpected reply to PSYNC: {reply!r}")
+        return None
+
+    def snapshot(self) -> Iterator[bytes]:
+        try:
+            payload = Payload(self._line())
+        except LinkError as error:
+            raise ProtocolError(str(error)) from None
+        while not payload.done:
+            yield payload.feed(self._receive())
+        self._unread = payload.rest
+
+    def poll(self) -> bytes:
+        """The next bytes of the stream; empty if none arrive soon."""
+        self._socket.settimeout(POLL_SECONDS)
+        try:
+            return self._receive()
+        except TimeoutError:
+            return b""
+
+    def acknowledge(self, offset: int, stored_ms: int) -> None:
+        self._send("REPLCONF", "ACK", offset, "STORED", stored_ms)
+
+    def _send(self, *words: object) -> None:
+        self._socket.sendall(encode([str(word).encode(errors="surrogateescape") for word in words]))
+
+    def _call(self, *words: object) -> str:
+        self._send(*words)
+        reply = self._line().decode(errors="replace")
+        if reply.startswith("-"):
+            raise ServerError(reply[1:])
+        return reply
+
+    def _line(self) -> bytes:
+        data = b""
+        while b"\r\n" not in data:
+            if len(data) > LINE_BYTES_MAX:
+                raise ProtocolError("the reply is too long")
+            data = (data + self._receive()).lstrip(b"\n")  # keepalives
+        line, _, self._unread = data.partition(b"\r\n")
+        return line
+
+    def _receive(self) -> bytes:
+        data, self._unread = self._unread or self._socket.recv(CHUNK_BYTES), b""
+        if not data:
+            raise ConnectionError("the server closed the connection")
+        return data

@@ -1,0 +1,115 @@
+"""Turns an archive into the base and incr file of an AOF, whose replay expires nothing."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from persistence.files.rdb_header import read_fields
+from protocol.errors import ProtocolError
+from protocol.requests import encode
+from protocol.resp import Scanner
+from shardctl.archive.objects import Mark, Snapshot, format_time, unpack
+from shardctl.archive.reader import Archive
+from shardctl.archive.stores import CHUNK_BYTES, ArchiveError
+
+FLUSHES: Final = (b"FLUSHALL", b"FLUSHDB")
+NOT_WRITES: Final = (b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH")
+BULK_BYTES_MAX: Final = 1 << 40
+
+
+class Flush(NamedTuple):
+    database: int | None  # None: more than one
+    size: int  # of the incr file before the flush's transaction
+    offset: int = 0  # in the stream, after it
+
+    def __str__(self) -> str:
+        return "FLUSHALL" if self.database is None else f"FLUSHDB of database {self.database}"
+
+
+class Point(NamedTuple):
+    """What has been rebuilt."""
+
+    description: str
+    warnings: list[str]
+    database: int | None = None  # the only one that was flushed
+
+
+def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
+    """Stop at the mark, or before the last flush up to it. Raises ArchiveError, OSError."""
+    catalog, warnings = archive.catalog, []
+    snapshot = archive.base_of(mark)
+    flush = _write_files(archive, snapshot, mark, base, incr)
+    while before_flush and flush is None:
+        older = catalog.bases(snapshot.replid, snapshot.offset - 1)
+        if older and catalog.reach(snapshot.replid, older[0].offset) >= snapshot.offset:
+            mark = Mark(min(mark.time_ms, snapshot.time_ms), snapshot.replid, snapshot.offset)
+            snapshot = older[0]
+        else:
+            until = min(mark.time_ms, snapshot.time_ms)
+            if older and (lost := next(archive.lost_segments(older[0].time_ms, until), "")):
+                raise ArchiveError(lost)
+            earlier = [one for one in archive.marks if one.time_ms < until]
+            if not earlier:
+                raise ArchiveError("the backup contains no FLUSHALL or FLUSHDB")
+            mark = earlier[-1]
+            warnings.append(f"The gap after {format_time(mark.second)} may hide a later flush.")
+            snapshot = archive.base_of(mark)
+        flush = _write_files(archive, snapshot, mark, base, incr)
+    if catalog.is_abandoned(mark):
+        warnings.append("This time is on an abandoned branch: a failover discarded some writes.")
+    if not before_flush or flush is None:
+        return Point(f"as of {format_time(mark.second)}", warnings)
+    os.truncate(incr, flush.size)
+    limits = catalog.lineage(mark.replid)
+    later = (
+        one for one in archive.marks if flush.offset <= one.offset <= limits.get(one.replid, 0)
+    )
+    when = format_time(next(later, mark).time_ms // 1000)
+    return Point(f"just before the {flush} at about {when}", warnings, flush.database)
+
+
+def _write_files(
+    archive: Archive, snapshot: Snapshot, mark: Mark, base: Path, incr: Path
+) -> Flush | None:
+    with base.open("wb") as file:
+        file.writelines(unpack(archive.store, snapshot.name))
+    database = max(int((read_fields(base) or {}).get(b"repl-stream-db", b"0")), 0)
+    try:
+        return write_commands(archive.stream(snapshot, mark), snapshot.offset, database, incr)
+    except ProtocolError as error:
+        raise ArchiveError(f"the stream after {snapshot.name} is corrupt: {error}") from None
+
+
+def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Path) -> Flush | None:
+    """Write the complete transactions of a stream, and return the last flush among them."""
+    scanner, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), False
+    last: Flush | None = None
+    flushed: set[int | None] = set()  # by the current transaction
+    chunks = (
+        one[at : at + CHUNK_BYTES] for one in stream for at in range(0, len(one), CHUNK_BYTES)
+    )
+    with path.open("wb") as file:
+        size = committed = file.write(encode([b"SELECT", b"%d" % database]))
+        for chunk in chunks:
+            for args in scanner.feed(chunk):
+                name, data = args[0].upper(), encode(args)
+                offset += len(data)
+                if name in NOT_WRITES:
+                    continue
+                size += file.write(data)
+                if name == b"SELECT":
+                    database = int(args[1])
+                elif name in (b"MULTI", b"EXEC"):
+                    in_multi = name == b"MULTI"
+                elif name in FLUSHES:
+                    flushed.add(database if name == b"FLUSHDB" else None)
+                if not in_multi:
+                    if flushed:
+                        only = flushed.pop() if len(flushed) == 1 else None
+                        last, flushed = Flush(only, committed, offset), set()
+                    committed = size
+        file.truncate(committed)
+    return last

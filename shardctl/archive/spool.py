@@ -1,0 +1,104 @@
+"""Bounded disk space for objects that await upload, so that a slow store never stalls a sync."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import itertools
+import os
+import tempfile
+import threading
+from collections import deque
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+import xxhash
+
+from persistence.files.durable import put_in_place, sync_file
+from shardctl.archive.objects import Branch, Entry, Snapshot, pack, parse
+from shardctl.archive.stores import PARTIAL, ArchiveError
+
+OBJECTS_MAX: Final = 50_000
+SNAPSHOT_SHARE: Final = 0.9
+"""The rest of the space is reserved for the stream."""
+
+
+class SpoolFull(OSError):
+    pass
+
+
+class Spool:
+    """It takes over what a dead follower of the same destination has left. Thread-safe."""
+
+    def __init__(self, parent: Path | None, destination: str, bytes_max: int) -> None:
+        key = f"shardis-spool-{os.getuid()}-{xxhash.xxh3_64_hexdigest(os.fsencode(destination))}"
+        for slot in itertools.count():
+            self.path = Path(parent or tempfile.gettempdir(), f"{key}-{slot}")
+            self.path.mkdir(0o700, parents=True, exist_ok=True)
+            if self.path.lstat().st_uid != os.getuid():
+                raise ArchiveError(f"{self.path} belongs to another user")
+            self._descriptor = os.open(self.path, os.O_RDONLY)
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            os.close(self._descriptor)
+        self.snapshots: deque[Entry] = deque()
+        self.stream: deque[Entry] = deque()  # a queue of its own, never stuck behind a snapshot
+        self._bytes_max = bytes_max
+        self._bytes = 0
+        self._lock = threading.Lock()
+        for path in self.path.glob(f"{PARTIAL}*"):
+            path.unlink()
+        for entry in parse(sorted(os.listdir(self.path))):
+            self._enqueue(entry)
+
+    def __len__(self) -> int:
+        return len(self.snapshots) + len(self.stream)
+
+    def close(self) -> None:
+        with contextlib.suppress(OSError):  # not empty
+            self.path.rmdir()
+        os.close(self._descriptor)
+
+    def write(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
+        """Compress and enqueue an object. Raises OSError, including SpoolFull."""
+        partial = self.path / f"{PARTIAL}{stem}"
+
+        def require_room() -> None:
+            used = self._bytes + partial.stat().st_size
+            if used > share * self._bytes_max or len(self) >= OBJECTS_MAX:
+                raise SpoolFull(f"the spool {self.path} is full (see --spool-size)")
+
+        def bounded() -> Iterator[bytes]:
+            for chunk in chunks:
+                require_room()
+                yield chunk
+
+        try:
+            (entry,) = parse([pack(stem, bounded(), partial)])
+            require_room()
+            sync_file(partial)
+            if not (self.path / entry.name).exists():
+                put_in_place(partial, self.path / entry.name)
+                self._enqueue(entry)
+        finally:
+            partial.unlink(missing_ok=True)
+        return entry
+
+    def write_branch(self, branch: Branch) -> None:
+        (self.path / branch.name).touch()
+        self._enqueue(branch)
+
+    def release(self, queue: deque[Entry]) -> None:
+        """Delete the first object of a queue."""
+        path = self.path / queue[0].name
+        with self._lock:
+            self._bytes -= path.stat().st_size
+        path.unlink()
+        queue.popleft()
+
+    def _enqueue(self, entry: Entry) -> None:
+        with self._lock:
+            self._bytes += (self.path / entry.name).stat().st_size
+        (self.snapshots if isinstance(entry, Snapshot) else self.stream).append(entry)

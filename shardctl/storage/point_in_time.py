@@ -1,0 +1,98 @@
+"""Rebuilds and loads the dataset of an earlier time, for restore, undo and backup --verify.
+
+It needs the compiled extensions, and as much memory as the dataset.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import click
+
+from persistence.aof import manifest as manifests
+from shardctl.archive.objects import BRANCH, GROUP, SEGMENT, SNAPSHOT
+from shardctl.archive.reader import Archive
+from shardctl.archive.rebuild import Point, rebuild
+from shardctl.archive.stores import ArchiveError, open_store
+from shardctl.common.escaping import printable
+from shardctl.storage.aof_flush import rebuild_before_flush
+from shardctl.storage.aof_import import load
+from shardctl.storage.remote import local_backup
+
+AOF_FOLDER: Final = "appendonlydir"
+AOF_NAME: Final = "appendonly.aof"
+LAG_SECONDS_MAX: Final = 5
+POLL_SECONDS: Final = 0.25
+
+
+def is_archive(source: Path | str) -> bool:
+    return any(
+        name.startswith(GROUP) or any(kind.fullmatch(name) for kind in (BRANCH, SEGMENT, SNAPSHOT))
+        for name in open_store(source).names()
+    )
+
+
+def await_archive(
+    source: Path | str, is_ready: Callable[[Archive], bool], seconds: float
+) -> Archive:
+    """The archive once it is ready, or as it is after the timeout."""
+    store, deadline = open_store(source), time.monotonic() + seconds
+    while not is_ready(archive := Archive(store)) and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+    return archive
+
+
+def recent_archive(source: Path | str, second: int | None) -> Archive:
+    """Give a running follower the time to upload what has just happened."""
+    now = time.time()
+    wanted = now if second is None else min(now, second - 1)
+
+    def is_ready(archive: Archive) -> bool:
+        return not time.time() - LAG_SECONDS_MAX < archive.marks[-1].time_ms / 1000 <= wanted
+
+    return await_archive(source, is_ready, LAG_SECONDS_MAX)
+
+
+class Dataset:
+    """Writes an AOF below `directory`, and loads it. Raises ArchiveError, BackupError, OSError."""
+
+    def __init__(
+        self, source: Archive | Path | str, directory: Path, second: int | None, before_flush: bool
+    ) -> None:
+        log, manifest = directory / AOF_FOLDER, manifests.Manifest(AOF_NAME)
+        log.mkdir()
+        base, incr = log / manifest.new_base(True).name, log / manifest.add_increment().name
+        self.point: Point
+        if isinstance(source, Archive):
+            mark = source.mark_at(second)
+            self.point = rebuild(source, mark, base, incr, before_flush=before_flush)
+        elif second is not None:
+            raise ArchiveError(f"{source} is not a continuous backup, which --at needs here")
+        else:
+            with local_backup(source) as local:
+                self.point = rebuild_before_flush(local, base)
+            incr.touch()
+        manifests.write(log, manifest)
+        self.keyspace, self.context = load([base, incr])
+        self.keyspace.now_ms = 0  # nothing expires here
+        self.databases = [one for one in range(self.context.databases) if self.keyspace.size(one)]
+        for warning in self.point.warnings:
+            click.echo(printable(f"Warning: {warning}"), err=True)
+
+    def count(self) -> tuple[int, int]:
+        """The keys in `databases`, and how many of them are past their deadline. O(keys)"""
+        keyspace, now_ms = self.keyspace, time.time() * 1000
+        expired = sum(
+            0 < (keyspace.expire_ms(database, key) or 0) <= now_ms
+            for database in self.databases
+            if keyspace.expiring_size(database)
+            for key in keyspace.keys(database)
+        )
+        return sum(map(keyspace.size, self.databases)), expired
+
+    def summary(self) -> str:
+        keys, expired = self.count()
+        return f"{keys:,} keys {self.point.description}; {expired:,} of them have expired since."

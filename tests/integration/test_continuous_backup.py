@@ -1,0 +1,163 @@
+"""backup --follow, restore and undo with real servers."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+
+from shardctl.archive.reader import Archive
+from shardctl.archive.stores import ArchiveError, open_store
+from shardctl.storage.point_in_time import Dataset
+from tests.support.backups import covered_second, following, run
+from tests.support.replicas import await_info, await_sync, call, follow, full_syncs, info, until
+from tests.support.servers import ROOT
+from tests.support.shardctl import command
+
+pytestmark = pytest.mark.distributed
+OK = b"+OK\r\n"
+LIBRARY = "#!lua name=kept\nredis.register_function('one', function() return 1 end)"
+
+
+@pytest.fixture
+def start(own_server):
+    def start(*options, shards=1):
+        extra = ("--repl-diskless-sync-delay", "0", *map(str, options))
+        return own_server(shards=shards, workers=1, extra=extra)
+
+    return start
+
+
+@pytest.fixture
+def archive(tmp_path_factory):
+    return tmp_path_factory.mktemp("archive")
+
+
+@pytest.fixture
+def keys_at(archive, tmp_path_factory):
+    def keys_at(second):
+        scratch = tmp_path_factory.mktemp("loaded")
+        dataset = Dataset(Archive(open_store(archive)), scratch, second, before_flush=False)
+        return {key.decode() for key in dataset.keyspace.keys(0)}
+
+    return keys_at
+
+
+def send(server, script):
+    with server.client(60) as client:
+        for line in script.split(";"):
+            assert not client.call(*line.split()).startswith(b"-"), line
+
+
+def test_a_flush_is_undone_and_restored_from_the_archive_and_from_the_aof(start, archive, tmp_path):
+    server = start("--appendonly", "yes", shards=2)
+    undo = ("undo", archive, "-p", server.port)
+    send(server, "FT.CREATE idx PREFIX 1 doc: SCHEMA t TEXT; HSET doc:1 t shoe; SADD a 1 2")
+    with following(server.port, archive, tmp_path):
+        covered_second(archive)
+        call(server, "FUNCTION", "LOAD", LIBRARY)
+        call(server, "SET", b"\xff\0", b"\r\n*1\r\n$8\r\nFLUSHALL\r\n\xfe")
+        send(server, "MULTI; SET saved 1 PX 500; PERSIST saved; SUNIONSTORE b a; PUBLISH c m; EXEC")
+        send(server, "MSET c 1 d 2; RENAME c e; JSON.SET j $ [1]; XADD s * f v; BF.ADD bf x")
+        send(server, "FT.ALIASADD alias idx; SELECT 3; SET other 1 EX 9999")
+        digest = call(server, "DEBUG", "DIGEST")
+        send(server, "MULTI; MSET c 1 d 3; FLUSHALL; EXEC; SET d since")
+        assert "FLUSHALL" in run(*undo, "--before-flush", answer="n\n", code=1)
+        assert call(server, "DBSIZE") == b":1\r\n"
+        assert "Restored 10 keys, kept 1," in run(*undo, "--before-flush", answer="y\n")
+        assert call(server, "GET", "d") == b"$5\r\nsince\r\n"
+        until(lambda: b"doc:1" in call(server, "FT.SEARCH", "alias", "shoe"))
+        run(*undo, "--before-flush", "--overwrite", "--yes", "--wait", 0)
+        assert call(server, "DEBUG", "DIGEST") == digest
+        for source in (archive, server.directory):
+            run("restore", source, tmp_path / source.name, "--before-flush")
+            restored = start("--dir", tmp_path / source.name, "--appendonly", "yes", shards=2)
+            assert call(restored, "DEBUG", "DIGEST") == digest
+            assert call(restored, "FCALL", "one", 0) == b":1\r\n"
+            assert b"idx" in call(restored, "FT._LIST")
+            restored.kill()
+        send(server, "SELECT 3; FLUSHDB; SELECT 0; DEL a")
+        assert "Restored 1 keys, kept 0," in run(*undo, "--before-flush", "--yes")
+        assert call(server, "EXISTS", "a") == b":0\r\n"
+    assert "Verified" in run("backup", "--verify", archive)
+    send(server, "FLUSHALL")
+    assert "has not caught up" in run(*undo, "--before-flush", "--wait", 0.1, code=1)
+
+
+def test_a_follower_is_no_replica_and_survives_kills_and_outages(
+    start, archive, keys_at, tmp_path, caplog
+):
+    server = start("--repl-backlog-size", "16kb")
+    assert "backup_age_seconds" not in info(server)
+    words = command(server, "backup", "--follow", archive, "--spool", tmp_path)
+    with subprocess.Popen(words, cwd=ROOT) as process:
+        try:
+            send(server, "SET first 1")
+            first = covered_second(archive)
+            await_info(server, backup_followers=1, connected_slaves=0)
+            assert call(server, "WAIT", 1, 700) == b":0\r\n"
+            send(server, "CONFIG SET min-replicas-to-write 1")
+            assert call(server, "SET", "a", 1).startswith(b"-NOREPLICAS")
+            send(server, "CONFIG SET min-replicas-to-write 0")
+            assert not (server.directory / "shardis-replicated").exists()
+            away = archive.rename(tmp_path / "away")
+            send(server, "SET spooled 1")
+            until(lambda: list(tmp_path.glob("shardis-spool-*/stream-*")))
+        finally:
+            process.kill()
+    await_info(server, backup_followers=0)
+    assert info(server).keys() & {"lost_replicas", "backup_age_seconds"} == {"backup_age_seconds"}
+    send(server, "SET missed 1")
+    away.rename(archive)
+    with following(server.port, archive, tmp_path, spool_size=100_000):
+        assert keys_at(covered_second(archive)) == {"first", "spooled", "missed"}
+        assert full_syncs(server) == 1
+        archive.rename(away)
+        until(lambda: "Upload failed" in caplog.text)
+        assert call(server, "SET", "large", os.urandom(3 << 20)) == OK
+        until(lambda: "is full" in caplog.text)
+        await_info(server, backup_followers=0)
+        send(server, "DEL large first")
+        away.rename(archive)
+        assert keys_at(covered_second(archive)) == {"spooled", "missed"}
+        assert "backlog no longer has" in caplog.text
+    assert keys_at(first) == {"first"}
+    oldest = min(archive.glob("snapshot-*"))
+    with following(server.port, archive, tmp_path, retention=1, snapshot_every=2):
+        send(server, "SET last 1")
+        covered_second(archive)
+        until(lambda: not oldest.exists())
+    assert keys_at(None) == {"spooled", "missed", "last"}
+
+
+def test_a_follower_ahead_of_the_new_primary_branches(start, archive, keys_at, tmp_path):
+    old, new = start(), start()
+    follow(new, old)
+    with following(old.port, archive, tmp_path):
+        send(old, "SET shared 1")
+        covered_second(archive)
+        await_sync(old, new)
+        send(new, "REPLICAOF NO ONE; SET new 1")
+        send(old, "SET lost 1")
+        abandoned = covered_second(archive)
+        old.kill()
+        await_info(new, backup_followers=1)
+        assert keys_at(covered_second(archive)) == {"shared", "new"}
+    assert full_syncs(new) == 0
+    assert keys_at(abandoned) == {"shared", "lost"}
+    assert "abandoned" in run("restore", archive, tmp_path / "restored", "--at", abandoned)
+    send(new, "DEBUG CHANGE-REPL-ID")
+    with (
+        pytest.raises(ArchiveError, match="another group"),
+        following(new.port, archive, tmp_path) as running,
+    ):
+        running.result(60)
+
+
+def test_a_server_that_would_count_the_follower_as_a_replica_is_refused(oracle, archive, tmp_path):
+    with (
+        pytest.raises(ArchiveError, match="does not support"),
+        following(oracle.port, archive, tmp_path) as running,
+    ):
+        running.result(60)

@@ -1,0 +1,53 @@
+"""A backup follower in a thread of the test process, and shardctl's other commands in process."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from click.testing import CliRunner
+
+from shardctl.archive.follower import Follower, Options
+from shardctl.archive.reader import Archive
+from shardctl.archive.stores import ArchiveError, open_store
+from shardctl.common.client import Target
+from shardctl.main import main
+from tests.support.replicas import until
+
+
+def run(*words, code=0, answer=None):
+    result = CliRunner().invoke(main, [*map(str, words)], answer, catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+@contextlib.contextmanager
+def following(port, destination, spool, *, retention=3600, snapshot_every=3600, spool_size=1 << 30):
+    options = Options(retention, snapshot_every, spool, spool_size, "")
+    follower = Follower(Target(port=port), open_store(destination), options)
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(follower.run)
+        try:
+            yield running
+        finally:
+            follower.stopping.set()
+            running.result()
+
+
+def covered_second(destination):
+    """Wait for a restorable second that has all earlier writes, and none made after the return."""
+    store, since_ms = open_store(destination), time.time() * 1000
+
+    def second():
+        time.sleep(0.2)
+        with contextlib.suppress(ArchiveError):
+            archive = Archive(store)
+            # The offset of the first new mark may have been read before this call.
+            marks = [mark for mark in archive.marks if mark.time_ms > since_ms][1:]
+            if marks and not archive.problem(marks[-1]):
+                return marks[-1].second
+
+    found = until(second)
+    until(lambda: time.time() > found + 0.002)
+    return found

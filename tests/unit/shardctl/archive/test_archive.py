@@ -1,0 +1,149 @@
+"""Archives built without a server: failover schedules, retention, and damaged objects."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections import deque
+
+import pytest
+
+from protocol.requests import encode
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.objects import Branch, Mark, pack, parse, segment_stem, snapshot_stem, unpack
+from shardctl.archive.reader import Archive
+from shardctl.archive.rebuild import write_commands
+from shardctl.archive.retention import prune
+from shardctl.archive.segmenter import Segmenter
+from shardctl.archive.spool import Spool, SpoolFull
+from shardctl.archive.stores import DirectoryStore
+from tests.support.backups import run
+from tests.support.soak import scaled
+
+A = "a" * 40
+EMPTY_RDB = b"REDIS0011\xff" + bytes(8)
+
+
+def put(directory, stem, chunks):
+    return (directory / "new").rename(directory / pack(stem, chunks, directory / "new"))
+
+
+def commands(script):
+    return b"".join(encode(line.encode().split()) for line in script.split(";"))
+
+
+@pytest.mark.parametrize("seed", range(scaled(4, 300)))
+def test_every_mark_restores_its_history_through_failovers_kills_and_retention(tmp_path, seed):
+    """Two followers. The dataset is the stream itself, so a snapshot is a prefix of it."""
+    rng, store = random.Random(seed), DirectoryStore(tmp_path)
+    replid, history, truth, followers = A, b"", {}, {}
+    for now in range(1000, 61_000, 1000):
+        if rng.random() < 0.1:  # the followers may be ahead of the new primary, or behind it
+            history = history[: max(len(history) - rng.randrange(30), 0)]
+            branch = Branch(len(history), rng.randbytes(20).hex(), replid)
+            (tmp_path / branch.name).touch()
+            replid, followers = branch.replid, {}
+        history = truth[now] = history + rng.randbytes(rng.randrange(20))
+        followers.pop(rng.randrange(12), None)
+        for index in range(2):
+            offset = 0
+            if index not in followers:
+                offset = Catalog(parse(store.names())).resume_offset(replid, len(history) - 30)
+                at = Mark(now, replid, len(history) if offset is None else offset)
+                followers[index] = Segmenter(at, lambda *args: put(tmp_path, *args)), deque()
+            if offset is None or rng.random() < 0.05:
+                put(tmp_path, snapshot_stem(replid, len(history), now), [history])
+            segmenter, pending = followers[index]
+            pending.append(Mark(now, replid, len(history)))
+            segmenter.feed(history[segmenter.offset :][: rng.randrange(30)])
+            segmenter.take_marks(pending, {replid: len(history)})
+    marks, count = Archive(store).marks, len(list(store.names()))
+    for cutoff in (0, 30_000, 50_000, 99_000):
+        prune(store, cutoff)
+        archive = Archive(store)
+        assert {marks[-1], *(one for one in marks if one.time_ms >= cutoff)} <= {*archive.marks}
+        for mark in set(archive.marks):
+            base = archive.base_of(mark)
+            restored = b"".join([*unpack(store, base.name), *archive.stream(base, mark)])
+            assert restored == truth[mark.time_ms]
+        assert not list(archive.lost_segments(0, 99_000))
+    assert len(list(store.names())) < count
+
+
+@pytest.fixture
+def pieces(tmp_path):
+    """Seconds 100 to 102 and 110, with a second snapshot after the flush."""
+    paths, offset = [put(tmp_path, snapshot_stem(A, 0, 99_000), [EMPTY_RDB])], 0
+    for second, script in {
+        100: "SET a 1 PXAT 100500; PERSIST a; SET gone 1 PXAT 200000",
+        101: "ping; SET b 1",
+        102: "SET c 1; flushall",
+        110: "SET d 1",
+    }.items():
+        if second == 110:
+            paths.append(put(tmp_path, snapshot_stem(A, offset, 109_000), [EMPTY_RDB]))
+        mark = Mark(second * 1000 - 50, A, offset + len(data := commands(script)))
+        paths.append(
+            put(tmp_path, segment_stem(A, offset, mark.offset, mark.time_ms, [mark]), [data])
+        )
+        offset = mark.offset
+    return paths
+
+
+def test_only_covered_seconds_are_restored(tmp_path, pieces):
+    restore = ("restore", tmp_path, tmp_path / "out", "--force")
+    listed = run("backup", "--list", tmp_path).splitlines()
+    assert [line.split()[-1] for line in listed] == ["covered", "gap", "covered"]
+    for second in (99, 103, 109, 111):
+        assert "not covered" in run(*restore, "--at", second, code=1)
+    output = run(*restore, "--at", 100)
+    assert output.startswith("2 keys")
+    assert "1 of them have expired" in output
+    assert run(*restore, "--before-flush").startswith("4 keys just before the FLUSHALL")
+    assert "no FLUSHALL" in run(*restore, "--before-flush", "--at", 101, code=1)
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_a_bad_piece_is_named_and_replaces_nothing(tmp_path, pieces, is_missing):
+    out, piece = tmp_path / "out", pieces[2]
+    run("restore", tmp_path, out)
+    before = {path: path.read_bytes() for path in out.glob("*/*")}
+    piece.unlink() if is_missing else piece.write_bytes(piece.read_bytes()[:-1])
+    for option in (("--at", 101), ("--before-flush",)):
+        assert piece.name[:64] in run("restore", tmp_path, out, "--force", *option, code=1)
+    assert piece.name[:64] in run("backup", "--verify", tmp_path, code=1)
+    assert {path: path.read_bytes() for path in out.glob("*/*")} == before
+
+
+@pytest.mark.parametrize(("index", "named"), [(0, f"snapshot-{A}"), (1, f"stream-{A}-{0:016}")])
+def test_a_missing_first_piece_is_not_taken_for_retention(tmp_path, pieces, index, named):
+    pieces[index].unlink()
+    assert named in run("backup", "--verify", tmp_path, code=1)
+
+
+def test_retention_does_not_rely_on_a_corrupt_snapshot(tmp_path, pieces):
+    pieces[4].write_bytes(b"corrupt")
+    prune(DirectoryStore(tmp_path), 109_500)
+    assert all(path.exists() for path in pieces)
+    output = run("restore", tmp_path, tmp_path / "out", code=1)
+    assert pieces[4].name in output
+
+
+def test_an_incomplete_transaction_is_left_out(tmp_path):
+    stream = commands("SET a 1; MULTI; FLUSHDB; EXEC")
+    assert write_commands([stream[:-1]], 0, 5, tmp_path / "incr") is None
+    assert (tmp_path / "incr").read_bytes() == commands("SELECT 5; SET a 1")
+    assert write_commands([stream], 0, 5, tmp_path / "incr").database == 5
+
+
+def test_a_spool_is_bounded_private_and_inherited(tmp_path):
+    first, second = Spool(tmp_path, "there", 1000), Spool(tmp_path, "there", 1000)
+    kept = first.write(snapshot_stem(A, 0, 0), [os.urandom(900)])
+    with pytest.raises(SpoolFull):
+        first.write(snapshot_stem(A, 1, 0), [os.urandom(100)])
+    assert os.listdir(second.path) == []
+    first.close()
+    second.close()
+    heir = Spool(tmp_path, "there", 1000)
+    assert list(heir.snapshots) == [kept]
+    heir.close()
