@@ -84,6 +84,7 @@ def draw(rng):
 def test_random_commands_match_a_single_shard(seed, monkeypatch):
     monkeypatch.setattr(reduction, "REDUCED_BYTES_MIN", 0)
     monkeypatch.setattr(reduction, "SAMPLE_MIN", 1)
+    monkeypatch.setattr(reduction, "NARROWED_MEMBERS_MIN", 10)
     if seed % 2:
         monkeypatch.setattr("router.worker.commands.operands.LARGE_BYTES", 32)
         monkeypatch.setattr(reduction, "LARGE_BYTES", 32)

@@ -52,6 +52,9 @@ async def run_with_copies(
             if is_large and (is_selective or target is None):
                 home = largest.shard
             reduced = Sources(shards, strategy, sources, sizes, reduction)
+            bound = sizes[reduced.bound]
+            if is_large and is_selective and 2 * bound.size > largest.size:
+                home = bound.shard  # it would otherwise be copied whole
             if reduction and await reduced.reaches_limit():
                 return b":%d\r\n" % reduction.limit
             return await run_reduced(shards, command, args, reduced, home, target)

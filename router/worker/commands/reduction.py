@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
-from itertools import compress
 from typing import Final, NamedTuple
 
 from protocol.knobs import knob
@@ -32,6 +31,8 @@ LENT_BYTES_MAX: Final = 512 << 10
 """Of the small values that one round trip fetches."""
 SCANNED_RATIO_MAX: Final = 8
 """Scores that may be checked for each one that a fold spares from being copied."""
+NARROWED_MEMBERS_MIN: Final = 256
+"""A shorter bound is sent as it is."""
 SAMPLE_MIN: Final = 64
 SAMPLE_MAX: Final = 1 << 15
 SAMPLE_GROWTH: Final = 8
@@ -128,8 +129,8 @@ class Sources:
         local = (key for key, one in operands.items() if one.shard == home and key != self.bound)
         scratch = next(local, self.bound)
         partials = {shard: self._trims(some, scratch) for shard, some in remote.items()}
-        for shard in compress(partials, partials.values()):
-            await self._send_bound(shard, beside_bound, next(iter(partials[shard])))
+        trimming = {shard: next(iter(some)) for shard, some in partials.items() if some}
+        await self._send_bound(trimming, beside_bound)
         await self._add_folds(remote, partials, scratch)
         steps = [(shard, request(scratch, some)) for shard, some in partials.items() if some]
         answers = await transaction.run(steps, QUIET | NO_TOUCH) if steps else []
@@ -189,17 +190,26 @@ class Sources:
             return [b"SDIFFSTORE", scratch, self.bound, *keys]
         return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
 
-    async def _send_bound(self, to: int, beside: list[bytes], scratch: bytes) -> None:
-        """Copy the bound. A difference first removes the members of the sources beside it."""
+    async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
+        """Copy the bound to these shards, each given with one of its keys.
+
+        A difference first removes the members of the sources `beside` it.
+        """
         transaction, bound = self.shards.transaction, self.bound
-        shard, _, size, _ = self.operands[bound]
+        shard, _, _, members = self.operands[bound]
         subtracts = self.strategy.selective is Selection.DIFFERENCE
-        if not (subtracts and shard != to and len(beside) > 1 and size > REDUCED_BYTES_MIN):
-            await self._copy([bound], to)
-            return
-        step = shard, request(scratch, {bound: [self._subtraction(scratch, beside[1:])]})
-        (lent,) = results_of(*await transaction.run([step], QUIET | NO_TOUCH))
-        await transaction.borrow(bound, to, lent, shard, bound)
+        narrows = subtracts and len(beside) > 1 and members >= NARROWED_MEMBERS_MIN
+        lent = b""
+        for to, scratch in targets.items():
+            if to == shard:
+                continue
+            is_reusable = lent.startswith(b"$")  # the chunks of a large value come only once
+            if narrows and not is_reusable:
+                step = shard, request(scratch, {bound: [self._subtraction(scratch, beside[1:])]})
+                (lent,) = results_of(*await transaction.run([step], QUIET | NO_TOUCH))
+            elif not is_reusable:
+                (lent,) = await transaction.look([(shard, [b"SHARDIS.LEND", bound])])
+            await transaction.borrow(bound, to, lent, shard, bound)
 
     async def _add_folds(
         self,
