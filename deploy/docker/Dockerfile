@@ -9,14 +9,14 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
-RUN python -m venv /opt/shardis && /opt/shardis/bin/pip install --no-cache-dir .
+RUN python -m venv /opt/shardis && /opt/shardis/bin/pip install --no-cache-dir ".[s3]"
 
 FROM python:${PYTHON}-slim
 RUN useradd --system --uid 999 --home-dir /data --shell /usr/sbin/nologin shardis \
     && install -d -o shardis -g shardis -m 0750 /data
 COPY --from=build /opt/shardis /opt/shardis
 COPY deploy/docker/shardis.conf /etc/shardis/shardis.conf
-COPY --chmod=755 deploy/docker/answers deploy/docker/entrypoint /usr/local/bin/
+COPY --chmod=755 deploy/docker/answers deploy/docker/entrypoint deploy/docker/group-member /usr/local/bin/
 RUN ln -s entrypoint /usr/local/bin/redis-server && ln -s entrypoint /usr/local/bin/valkey-server
 ENV PATH=/opt/shardis/bin:$PATH
 USER shardis

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
 import textwrap
@@ -15,8 +17,11 @@ from pathlib import Path
 import pytest
 
 from protocol.version import SHARDIS_VERSION
+from protocol.words import split_words
 from router.config import DIRECTIVES, Config
 from shardctl.main import main
+from tests.support.launcher import LAUNCHER
+from tests.support.resp_client import bulk
 from tests.support.servers import ROOT, Shardis, free_port
 
 DEPLOY = ROOT / "deploy"
@@ -51,6 +56,31 @@ def test_the_health_check_tells_who_serves(own_server: Callable[..., Shardis]) -
 def test_the_health_check_succeeds_without_a_password(shardis: Shardis) -> None:
     assert answers(shardis.port) == 0
     assert answers(free_port()) == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "replies", "code"),
+    [
+        ([], b"-LOADING\r\n", 1),
+        ([], b"-NOPRIMARY\r\n", 1),
+        ([], b"-NOAUTH\r\n+OK\r\n-DAMAGED\r\n", 1),
+        (["--started"], b"-NOPRIMARY\r\n", 0),
+        (["--alive"], b"-LOADING\r\n", 0),
+        (["--alive"], b"HTTP/1.1 400\r\n", 1),
+        (["--synced"], b"-NOAUTH\r\n-WRONGPASS\r\n-NOAUTH\r\n", 1),
+        (["--synced"], b"+PONG\r\n" + bulk(b"sentinel_state:syncing\r\n"), 1),
+        (["--synced"], b"-MASTERDOWN\r\n" + bulk(b"sentinel_state:ready\r\n"), 0),
+    ],
+)
+def test_the_health_check_modes(monkeypatch, options, replies, code):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(SECONDS_MAX)
+        monkeypatch.setenv("SHARDCTL_PORT", str(listener.getsockname()[1]))
+        monkeypatch.setenv("SHARDCTL_PASSWORD", "secret")
+        command = [DEPLOY / "docker/answers", *options]
+        with subprocess.Popen(command) as probe, listener.accept()[0] as connection:
+            connection.sendall(replies)
+            assert probe.wait(SECONDS_MAX) == code
 
 
 def test_the_configurations_of_containers_are_valid() -> None:
@@ -124,6 +154,50 @@ def test_systemd_understands_the_unit(tmp_path: Path) -> None:
     )
     done = run("systemd-analyze", "verify", unit)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_sentinel_unit_is_valid_and_its_command_reports_ready(tmp_path):
+    text = (DEPLOY / "systemd/shardis-sentinel.service").read_text()
+    program, _, *options = re.search(r"^ExecStart=(.*)", text, re.MULTILINE)[1].split()
+    port = free_port()
+    (tmp_path / "sentinel.conf").write_text(f"port {port}\n")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"\0shardis-test-{port}")
+        manager.settimeout(SECONDS_MAX)
+        command = ["env", f"NOTIFY_SOCKET=@shardis-test-{port}", sys.executable, "-m", "sentinel"]
+        sentinel = LAUNCHER.start([*command, "sentinel.conf", *options], tmp_path, tmp_path / "log")
+        try:
+            while b"READY=1" not in manager.recv(4096):
+                pass
+            assert answers(port) == 0
+        finally:
+            sentinel.terminate()
+            assert sentinel.wait(SECONDS_MAX) == 0
+    if shutil.which("systemd-analyze") is None:
+        pytest.skip("no systemd-analyze to ask")
+    unit = tmp_path / "shardis-sentinel.service"
+    unit.write_text(text.replace(program, "/bin/true"))
+    done = run("systemd-analyze", "verify", "--man=no", unit)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_sentinel_container_keeps_its_state_and_takes_new_settings(tmp_path):
+    def start(password):
+        env = {"PATH": f"{tmp_path}:{os.defpath}", "SHARDCTL_PASSWORD": password}
+        env |= {"SHARDIS_HOST": "a", "SHARDIS_SERVERS": "a b c", "SHARDIS_SENTINELS": "a b c"}
+        subprocess.check_call([DEPLOY / "docker/group-member", "sentinel"], cwd=tmp_path, env=env)
+        return [split_words(line) for line in config.read_text().splitlines() if line]
+
+    (tmp_path / "shardis-sentinel").symlink_to("/bin/true")
+    config = tmp_path / "sentinel.conf"
+    assert ["sentinel", "known-replica", "main", "c", "6380"] in start("old")
+    state = ["myid 1", "current-epoch 3", "config-epoch main 2", "leader-epoch main 3"]
+    state += ["monitor main b 6380 2", "known-replica main a 6380", "known-sentinel main c 26379 2"]
+    config.write_text("".join(f"sentinel {line}\n" for line in [*state, "auth-pass main old"]))
+    password = "a \"b\" 'c' \\ $d\nport 1"
+    lines = start(password)
+    assert all(["sentinel", *line.split()] in lines for line in state)
+    assert [line[3] for line in lines if line[1] in ("monitor", "auth-pass")] == ["b", password]
 
 
 def test_the_page_names_every_file() -> None:

@@ -1,0 +1,77 @@
+# Build deploy/docker/Dockerfile and push it to your registry.
+image:
+  repository: shardis
+  tag: latest
+  pullPolicy: IfNotPresent
+  pullSecrets: [] # such as [{name: registry}]
+
+auth:
+  # A Secret with the key password, and optionally readonly-password and metrics-password.
+  # By default, the chart generates all three.
+  existingSecret: ""
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt. Setting it switches all ports to TLS.
+  existingSecret: ""
+  authClients: false
+
+# Keep this below the memory limit, to leave room for buffers and process overhead.
+maxmemory: 3gb
+# More lines for shardis.conf.
+config: ""
+# Use whole CPUs: the limit sets the default numbers of shards and workers.
+resources:
+  limits: {cpu: "2", memory: 4Gi}
+
+# Kubernetes does not allow changing these after the installation.
+persistence:
+  size: 20Gi
+  sentinelSize: 1Gi
+  storageClass: ""
+
+sentinel:
+  # More lines for sentinel.conf.
+  config: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+metrics:
+  enabled: true
+  # Needs the Prometheus Operator.
+  serviceMonitor: false
+  serviceMonitorLabels: {}
+
+backup:
+  # s3://bucket/prefix, or a directory under /backup. Setting it starts the continuous backup.
+  destination: ""
+  # A Secret with AWS_ACCESS_KEY_ID and the other AWS_ variables.
+  existingSecret: ""
+  # A PersistentVolumeClaim to mount at /backup.
+  existingClaim: ""
+  serviceAccountName: ""
+  retention: 7d
+  snapshotEvery: 6h
+  # Must hold one compressed snapshot.
+  spoolSize: 8gb
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+
+# "required" needs three nodes. With "preferred", one node's failure may take down the group.
+antiAffinity: required
+topologyKey: kubernetes.io/hostname
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 999
+  fsGroup: 999
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# Must cover the handover (up to 30 seconds) and the final save.
+terminationGracePeriodSeconds: 300
+clusterDomain: cluster.local
