@@ -37,8 +37,8 @@ def run(pump):
 def test_random_traffic_arrives_intact(relay, seed):
     (pump, *ends), rng = relay, Random(seed)
     sent, received = [bytearray(), bytearray()], [bytearray(), bytearray()]
-    for step in range(1500):
-        side, size = rng.randrange(2), rng.choice((1, 100, 65_535, 65_536, 65_537))
+    for step in range(2000):
+        side, size = rng.randrange(2), rng.choice((1, 100, 131_071, 131_072, 131_073))
         with contextlib.suppress(BlockingIOError):
             if step < 300 and rng.random() < 0.5:
                 data = rng.randbytes(size)
@@ -57,7 +57,7 @@ def test_a_peer_that_does_not_read_stops_the_sender(relay, side):
         with contextlib.suppress(BlockingIOError):
             total += relay[side].send(bytes(65_536))
         run(relay[0])
-    assert total < relay[side].getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) + 3 * 65_536
+    assert total < relay[side].getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) + 2 * 131_072
 
 
 @pytest.mark.parametrize("drains", [False, True])

@@ -9,7 +9,7 @@ from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint32_t, uint64_t
 from posix.unistd cimport close
 
-from sessions.net.poller cimport Poller, epoll_event
+from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
 
 cdef extern from "sys/epoll.h" nogil:
     int epoll_ctl(int, int, int, epoll_event *)
@@ -24,7 +24,8 @@ cdef extern from "sys/socket.h" nogil:
         MSG_NOSIGNAL, SHUT_WR
 
 cdef enum:
-    CHUNK_BYTES = 65536
+    CHUNK_BYTES = 131072
+    ROUNDS_MAX = 8              # of one tick, before the process's other clients are served
 
 
 @cython.final
@@ -96,6 +97,16 @@ cdef class Pump(Poller):
                 raise AssertionError("buffer out of bounds")
             if end.interest != interest_of(end) or not (end.interest or end.peer.interest):
                 raise AssertionError("stalled relay")
+
+    def tick(self):
+        """Under load, more is ready after each round. Polling for it saves a turn of the loop."""
+        cdef epoll_event events[EVENTS_MAX]
+        cdef int count
+        for _ in range(ROUNDS_MAX):
+            count = epoll_wait(self.epoll_fd, events, EVENTS_MAX, 0)
+            self.serve(events, count)
+            if count <= 1:
+                break
 
     cdef int serve(self, const epoll_event *events, int count) except -1:
         cdef End end
