@@ -12,7 +12,7 @@ from shardctl.archive.stores import ArchiveError, open_store
 from shardctl.storage.point_in_time import Dataset
 from tests.support.backups import covered_second, following, run
 from tests.support.replicas import await_info, await_sync, call, follow, full_syncs, info, until
-from tests.support.servers import ROOT
+from tests.support.servers import ROOT, free_port
 from tests.support.shardctl import command
 
 pytestmark = pytest.mark.distributed
@@ -132,8 +132,19 @@ def test_a_follower_is_no_replica_and_survives_kills_and_outages(
 
 
 def test_a_follower_ahead_of_the_new_primary_branches(start, archive, keys_at, tmp_path):
-    old, new = start(), start()
-    follow(new, old)
+    address = free_port()
+    old, new = (
+        start("--primary-port", port, "--protected-mode", "no") for port in (free_port(), address)
+    )
+    follow(old, new)
+    with following(address, archive, tmp_path):  # first a planned switch, behind one address
+        covered_second(archive)
+        send(new, "FAILOVER")
+        await_info(old, role="master", backup_followers=1)
+        await_info(new, role="slave")
+        assert "backup_age_seconds" not in info(new)
+        covered_second(archive)
+    await_sync(old, new)
     with following(old.port, archive, tmp_path):
         send(old, "SET shared 1")
         covered_second(archive)
@@ -144,7 +155,7 @@ def test_a_follower_ahead_of_the_new_primary_branches(start, archive, keys_at, t
         old.kill()
         await_info(new, backup_followers=1)
         assert keys_at(covered_second(archive)) == {"shared", "new"}
-    assert full_syncs(new) == 0
+    assert (full_syncs(new), len(list(archive.glob("snapshot-*")))) == (2, 1)
     assert keys_at(abandoned) == {"shared", "lost"}
     assert "abandoned" in run("restore", archive, tmp_path / "restored", "--at", abandoned)
     send(new, "DEBUG CHANGE-REPL-ID")

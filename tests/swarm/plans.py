@@ -23,6 +23,7 @@ FIRST_SEEDS = dict.fromkeys(
     ),
     2000,
 )
+FIRST_SEEDS["continuous_backup"] = 5000
 SETTINGS: dict[str, tuple[Any, ...]] = {
     "shards": (1, 2, 2, 3, 3, 4),
     "io-workers": (1, 2, 2, 3),

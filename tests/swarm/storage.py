@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from random import Random
 
+from tests.support.backups import covered_second, following
 from tests.support.faulty_disk import HUNG_SECONDS, copy_live
 from tests.support.resp_client import encode
 from tests.support.shardctl import shardctl
@@ -117,6 +118,27 @@ def backup(group: Group, node: Node, random: Random) -> None:
                 primary.restart()
                 group.await_replication()
             check_contents(group, primary)
+
+
+@feature
+def continuous_backup(group: Group, node: Node, random: Random) -> None:
+    """Follow the primary under load, and restore a second in the middle of it."""
+    group.await_replication()
+    with _scratch_server(group, random) as scratch:
+        folder = scratch.directory / "archive"
+        folder.mkdir()
+        every = random.choice([2, 3600])
+        with following(group.primary.port, folder, scratch.directory, snapshot_every=every):
+            with group.load.suspended("maintenance"):  # a snapshot waits for background jobs
+                covered_second(folder)
+            began = time.monotonic()
+            second = covered_second(folder)
+        with group.load.suspended():
+            done = shardctl(None, "restore", folder, scratch.data, "--at", second)
+            assert done.returncode == 0, done
+            scratch.settings["appendonly"] = "yes"
+            scratch.boot()
+            check_contents(group, scratch, prefix_from=began)
 
 
 def _persist(group: Group, random: Random) -> float:
