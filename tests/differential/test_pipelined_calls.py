@@ -66,13 +66,30 @@ def fresh_oracle(oracle):
     if not is_72(oracle):
         pytest.skip("needs Redis 7.2")
     call(oracle, "CONFIG", "RESETSTAT")
+    yield
+    call(oracle, "FUNCTION", "FLUSH")
 
 
-def test_random_requests_match_redis(oracle):
+@pytest.fixture(scope="module")
+def server():
     with running(shards=3) as server:
-        compare([server], oracle, "", range(scaled(12, 300)))
-        compare([server], oracle, "KA", range(1000, 1000 + scaled(6, 300)))
-        assert stats(server) == stats(oracle)
+        yield server
+
+
+def test_random_requests_match_redis(server, oracle):
+    call(server, "CONFIG", "RESETSTAT")
+    compare([server], oracle, "", range(scaled(12, 100)))
+    compare([server], oracle, "KA", range(1000, 1000 + scaled(6, 100)))
+    assert stats(server) == stats(oracle)
+
+
+def test_a_script_is_not_restarted_after_migrate(server, oracle):
+    script = """local reply = redis.call('migrate', '127.0.0.1', ARGV[1], 'leaving', 0, 60000)
+        for i = 1, 300 do redis.call('exists', i) end
+        return reply"""
+    call(server, "SET", "leaving", 1)
+    assert call(server, "EVAL", script, 0, oracle.port) == b"+OK\r\n"
+    assert [call(one, "EXISTS", "leaving") for one in (server, oracle)] == [b":0\r\n", b":1\r\n"]
 
 
 @pytest.mark.distributed

@@ -118,6 +118,20 @@ def server(request: pytest.FixtureRequest, server_pool: ServerPool) -> Shardis:
     return server_pool.get(Configuration(shards=request.param, extra=options))
 
 
+def test_a_write_after_a_wrong_guess_leaves_a_script_killable(server: Shardis) -> None:
+    script = """redis.call('DBSIZE')
+        while true do
+            redis.call('EXISTS', 'a')
+            if redis.call('EXISTS', 'b') == 1 then redis.call('SET', 'c', 1) end
+        end"""
+    with server.client(SECONDS_MAX) as client:
+        client.pipeline([("SET", "a", 1), ("DEL", "b", "c")])
+        client.send(encode("EVAL", script, 0))
+        until(server, b"+OK", "SCRIPT", "KILL")
+        assert b"killed by user" in client.read_reply()
+        assert client.call("DEL", "a", "c") == b":1\r\n"
+
+
 def figures(client: RespClient) -> dict[str, str]:
     text = client.call("INFO", "memory").decode()
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)

@@ -5,10 +5,11 @@ import logging
 from dataclasses import replace
 from itertools import count
 from random import Random
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
+from shards.execution.batch.replay import run_part
 from tests.sim.sharers import Sharer, calm_world, each_seed, live, trouble
 from tests.sim.test_batching import CALM, A, B, C, Connection, direct, rest, together
 from tests.sim.test_scripts import DEADLY, MORTAL, Scripts
@@ -203,6 +204,7 @@ while true do
 end
 redis.call('rename', 's1', 's2')
 """
+COPY_ALL = "for _, key in ipairs(KEYS) do redis.call('copy', 's2', key) end"
 
 
 @pytest.mark.parametrize("victim", ["worker", "shard"])
@@ -244,3 +246,24 @@ def test_a_kill_at_every_hop_leaves_all_or_nothing(seed, victim, monkeypatch):
         else:
             assert digests(world, lost) in (before, after), hops
     assert hops > 5
+
+
+def test_a_shard_that_dies_in_the_commit_can_redo_the_accepted_run(monkeypatch):
+    monkeypatch.setattr("router.worker.calls.guesses.WARM_UP_TRIPS", 0)
+    for index in range(3):
+        world = unbatched(1, replace(CALM, workers=1, logged=True))
+        host, shard = world.workers[0].host, world.shards[index]
+        host.coordinator.debts = debts = Mock()
+        Mortal(world, 7).send(("EVAL", DRAIN + COPY_ALL, 3, A, B, C))
+        while not host.transactions.commits:
+            assert world.clock.step()
+        size = shard.keyspace.size(0)
+        expected = shard.run(["SHARDIS.DIGEST"])
+        with patch.object(world.random, "choice", return_value=shard):
+            world.kill_shard()
+        live(world, [])
+        _, number, time_ms, database, commands = debts.owe.call_args.args
+        successor = world.shards[index]
+        run_part(successor.executor.runner, commands, number, database, time_ms)
+        assert size > 0
+        assert successor.run(["SHARDIS.DIGEST"]) == expected

@@ -67,7 +67,7 @@ class Attempt:
         is_accepted = False
         try:
             while not is_accepted:
-                self.route = route and copy(route)
+                self.route = None if route is None else copy(route)
                 try:
                     replies = self._run_once(guesser, group, how)
                     counted_error = replies[-1] if scripts.counted else b""

@@ -115,8 +115,10 @@ class Shards(Caller):
             self.transaction.oom_error = partial(NeedsMore, {})
 
     def note_command(self, command: Command) -> None:
-        """A command of an EXEC or a script is about to run. It may rule out optional reruns."""
+        """A command of an EXEC or a script is about to run. It may rule out reruns."""
         if not is_reversible(command):
+            if self.in_script:  # its later keys are unknown, and it cannot restart for them
+                self.needs.require(None)
             self.transaction.oom_error = None
             self.may_guess = False
             while self.denied:  # the command may be ACL LOG
