@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 
 from protocol.commands import Command, F, Place
-from protocol.errors import OUT_OF_MEMORY, CommandError
+from protocol.errors import LOADING, OUT_OF_MEMORY, CommandError
 from protocol.instants import time_reply
 from protocol.strategies import Local
 from router.worker.calls.fiber import run_in_fiber, wait
@@ -23,7 +23,7 @@ from router.worker.transactions.merge import array, integer, null
 from router.worker.transactions.needs import Needs, is_reversible, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.shard_client import ShardAbsent
+from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 from router.worker.transactions.watches import COPY
 from sessions.host.admin_blocks import ABORTED
 from sessions.host.barriers import Rejected
@@ -95,7 +95,12 @@ class Block:
         if self._has_scripts or any(map(may_write, self._commands)):
             transaction.begin_undo()
         log = CallLog(shards, run_nested, self._declared)
-        replies = await run_in_fiber(shards.host, self._run_commands, log)
+        try:
+            replies = await run_in_fiber(shards.host, self._run_commands, log)
+        except ShardLost:
+            if self._has_scripts or not all(map(is_reversible, self._commands)):
+                raise  # it may have had effects outside the shards
+            raise ShardAbsent(LOADING) from None
         await transaction.commit()
         log.report()
         return array(replies)

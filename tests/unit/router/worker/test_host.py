@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import struct
 from collections.abc import Iterator
 from typing import Any
 
@@ -131,6 +132,14 @@ def words(raw: bytes) -> list[list[bytes]]:
 def answered(host: PlayedHost, shard: int, reply: bytes) -> list[list[bytes]]:
     """Answer the one run that waits at a shard; its commands."""
     return words(host.answer(shard, reply))
+
+
+def answered_call(host: PlayedHost, shard: int, reply: bytes) -> bytes:
+    """Answer a SHARDIS.CALLS that has one call (protocol/calls.pxd); that call in RESP."""
+    result = struct.pack("=QQQqB", len(reply), 0, 0, 0, 0) + reply
+    ((name, calls, *_),) = answered(host, shard, bulk(result))
+    assert name == b"SHARDIS.CALLS"
+    return calls[struct.calcsize("=QIHBBB") :]
 
 
 def array(*items: bytes) -> bytes:
@@ -411,7 +420,7 @@ def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedH
     host.tick()
     hop(host, 0, CLOCK)
     hop(host, 1, CLOCK, b":1\r\n")
-    assert answered(host, 0, OK) == [[b"SET", host.key(0), b"v"]]
+    assert answered_call(host, 0, OK) == encode("SET", host.key(0), "v")
     assert host.runs(1) == []
     assert answered(host, 0, OK) == [[b"SHARDIS.COMMIT"]]
     assert client.take().endswith(array(OK, OK))
@@ -424,7 +433,7 @@ def test_an_exec_publishes_under_its_own_locks_while_a_slot_migrates(host: Playe
     hop(host, 2, CLOCK)
     answered(host, 2, OK)
     assert host.runs(0) == []
-    assert answered(host, 2, b":0\r\n") == [[b"PUBLISH", b"x", b"y"]]
+    assert answered_call(host, 2, b":0\r\n") == encode("PUBLISH", "x", "y")
 
 
 def test_an_exec_is_aborted_when_a_shard_dies_before_the_commit(host: PlayedHost) -> None:
@@ -432,7 +441,7 @@ def test_an_exec_is_aborted_when_a_shard_dies_before_the_commit(host: PlayedHost
     client = client_of(host, ["MULTI"], ["DEL", host.key(0)], ["DEL", host.key(1)], ["EXEC"])
     hop(host, 0, CLOCK)
     hop(host, 1, CLOCK)
-    answered(host, 1, b"")
+    answered_call(host, 1, b":0\r\n")
     host.topology({1: 1, 2: 1})
     host.tick()
     assert client.take().endswith(b"-EXECABORT Transaction discarded because of: " + LOADING[1:])
