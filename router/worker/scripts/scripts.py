@@ -39,6 +39,7 @@ SOURCE_BYTES_MAX: Final = 64 << 10  # that a profile keeps
 GROUP_SIZE_MAX: Final = 48
 GROUP_COST: Final = 1000, 512 << 10, 6 << 10
 """What a group should have at most; see `CallLog.cost`."""
+GROUP_ATTEMPTS_MAX: Final = 2
 GROUP_BACKOFF_RUNS: Final = 64
 # An interpreter with more forgets its scripts when it is done.
 IDLE_BYTES_MAX: Final = knob("idle-interpreter-bytes", 32 << 20, lowest=0)
@@ -144,9 +145,12 @@ class ScriptHost:
         allowance = len(needs.keys) + (GROUP_COST[0] if len(group) > 1 else 0)
         if profile.needs_server:
             needs.add_server(exclusive=True)
+        attempts = 0
 
         async def attempt() -> list[bytes]:
-            if len(group) > 1 and needs.mode == EXCLUSIVE:
+            nonlocal attempts
+            attempts += 1
+            if len(group) > 1 and (needs.mode == EXCLUSIVE or attempts > GROUP_ATTEMPTS_MAX):
                 raise Ungroup
             shards.transaction.precheck = precheck
             log = begin_script(shards, allowance)
