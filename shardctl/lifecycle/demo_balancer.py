@@ -10,8 +10,6 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from router.worker.primary_port.pump import Pump
-
 CONNECT_SECONDS: Final = 1.0
 POLL_SECONDS: Final = 0.1
 
@@ -20,6 +18,8 @@ class Balancer:
     """Runs in a thread until it is closed. Raises OSError."""
 
     def __init__(self, host: str, port: int, backends: Iterable[int]) -> None:
+        from router.worker.primary_port.pump import Pump  # shardctl starts without extensions
+
         self._listener = socket.create_server((host, port))
         self._listener.setblocking(False)
         self._backends = deque((host, one) for one in backends)

@@ -8,7 +8,6 @@ from typing import Final
 
 import click
 
-from router.config.endpoints import endpoints_of
 from shardctl.common.client import Client, Target
 from shardctl.common.escaping import printable
 from shardctl.common.options import print_json, refuse, server_command
@@ -44,6 +43,8 @@ def failover(target: Target, as_json: bool, group: str) -> None:
 
 def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
     """Also returns the target's group, if it is a server."""
+    from router.config.endpoints import endpoints_of  # shardctl starts without the server's code
+
     with Client(target, exact=True) as client:
         if "_mode:sentinel" in client.call("INFO", "server"):
             return Client(target), ""

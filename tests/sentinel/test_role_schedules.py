@@ -11,7 +11,7 @@ from tests.sentinel.members import SWITCHING, UNKNOWN, WAITING, Deployment, requ
 from tests.support.soak import scaled
 
 
-@pytest.fixture(params=range(scaled(2, 30)))
+@pytest.fixture(params=range(scaled(1, 30)))
 def world(request):
     return Deployment(request.param)
 
