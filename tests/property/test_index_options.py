@@ -103,6 +103,14 @@ def test_a_use_restarts_the_timer_of_a_temporary_index(shard, monkeypatch, use):
     assert (idle_at(20), idle_at(22)) == ([], [b"i"])
 
 
+def test_a_temporary_index_is_not_idle_during_its_build(shard, monkeypatch):
+    shard.ask("HSET a n 1")
+    monkeypatch.setattr(idle, "monotonic", lambda: 0)
+    shard.ask("FT.CREATE i TEMPORARY 10 SCHEMA n TAG")
+    monkeypatch.setattr(idle, "monotonic", lambda: 11)
+    assert shard.catalog.idle_indexes() == []
+
+
 def test_a_rollback_restores_the_synonyms(shard):
     shard.ask("FT.CREATE i SCHEMA t TEXT")
     shard.ask("FT.SYNUPDATE i 1 Boy")

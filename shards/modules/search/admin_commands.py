@@ -23,7 +23,7 @@ from shards.modules.search.schema.parser import (
 from shards.modules.search.schema.synonyms import parse_update
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from shards.lane.context import Context
     from shards.modules.search.index.index import Index
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     Handler = Callable[[Context, list[bytes], Reply], None]
 
 UNKNOWN_INDEX: Final = b"Unknown Index name"
+CREATE_COMMANDS: Final = ("FT.CREATE", "FT._CREATEIFNX", "FT._RESTOREIFNX")
 ALL_SHARDS: Final = FanOut(Response.ALL_SUCCEEDED, Request.DEFAULT)
 ADDS: Final[dict[str, Any]] = {"flags": F.WRITE | F.DENYOOM, "cross": ALL_SHARDS}
 REMOVES: Final[dict[str, Any]] = {"flags": F.WRITE, "cross": ALL_SHARDS}
@@ -81,6 +82,8 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     if is_conditional(args) and exists(ctx, args[1]):
         return None
     definition = parse_create(args)
+    if definition.idle_seconds_max is not None:  # its expiry deletes the documents
+        require_write_access(ctx, CREATE_COMMANDS, args[1], definition.prefixes)
     from shards.modules.search.index.catalog import catalog_of
 
     catalog_of(ctx).create(definition)
@@ -158,12 +161,16 @@ def drop(ctx: Context, args: list[bytes], *, deletes: bool) -> list[bytes] | Non
     return [b"FT.DROPINDEX", index.definition.name]
 
 
-def delete_documents(ctx: Context, name: bytes, index: Index) -> None:
+def require_write_access(
+    ctx: Context, commands: Iterable[str], name: bytes, prefixes: Iterable[bytes]
+) -> None:
     """Permission depends on the prefixes and not on the keys, so that all shards agree."""
-    if not ctx.replaying:
-        writable = permitted_keys(ctx, ("FT.DROPINDEX", "FT.DROP"), name, WRITE)
-        if not writable.covers(index.definition.prefixes):
-            raise CommandError(b"NOPERM No permissions to delete all keys that the index covers")
+    if not ctx.replaying and not permitted_keys(ctx, commands, name, WRITE).covers(prefixes):
+        raise CommandError(b"NOPERM No permissions to delete all keys that the index covers")
+
+
+def delete_documents(ctx: Context, name: bytes, index: Index) -> None:
+    require_write_access(ctx, ("FT.DROPINDEX", "FT.DROP"), name, index.definition.prefixes)
     keys = ctx.search.follower.documents(index)
     for key in keys:
         ctx.delete(key, 0)

@@ -255,6 +255,26 @@ def test_users_see_only_the_keys_that_they_may_read(server, client):
         run(server, "ACL DELUSER teens")
 
 
+@pytest.mark.parametrize(
+    ("rules", "is_allowed"),
+    [("~a*", False), ("%R~*", False), ("%R~* (+hset ~*)", False), ("~a* ~b* -@dangerous", True)],
+)
+def test_a_temporary_index_needs_write_access_to_its_keys(server, client, rules, is_allowed):
+    user = f"ACL SETUSER tenant on nopass +@all {rules}".split()
+    assert client.call(*user) == client.call("AUTH", "tenant", "x") == OK
+    definition = ("i", "PREFIX", 2, "a", "b", "TEMPORARY", 500, "SCHEMA", "n", "TAG")
+    try:
+        for command in (
+            ("FT.CREATE", *definition),
+            ("FT._CREATEIFNX", *definition),
+            ("FT._RESTOREIFNX", "SCHEMA", 27, serialized_index(27)),
+        ):
+            assert client.call(*command).startswith(OK if is_allowed else b"-NOPERM")
+            assert (call(server, "FT.DROPINDEX", "i") == OK) == is_allowed
+    finally:
+        run(server, "ACL DELUSER tenant")
+
+
 def test_definitions_survive_restarts_and_reach_new_shards():
     with running("--appendonly", "yes", shards=1) as server:
         keys = add_documents(server, range(50))

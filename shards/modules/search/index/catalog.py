@@ -246,6 +246,8 @@ class Catalog:
 
     def idle_indexes(self) -> list[bytes]:
         """The TEMPORARY indexes that are due here. A replica leaves that to its primary."""
+        for index in self.follower.building():  # workers may be holding back its queries
+            index.was_used = True
         return self.idle_times.expired(is_suspended=self._ctx.keyspace.replica)
 
     def progress(self, index: Index) -> float:
