@@ -2,6 +2,8 @@
 
 import time
 
+from protocol.commands import F
+
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, uint32_t, uint8_t
@@ -13,6 +15,8 @@ from sessions.buffers.input cimport input_free, input_size
 from sessions.buffers.output cimport output_bytes, output_free, output_is_whole
 from sessions.buffers.ring cimport ring_count, ring_free, ring_is_whole
 from sessions.stats.feed cimport Feed
+
+cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 
 
 cdef class Subscribed:
@@ -167,12 +171,16 @@ cdef class ClientState:
     @property
     def has_commands_due(self):
         """Whether commands that Redis would have run by now are held up; see net/orphans."""
-        return bool(
-            self.state & (STATE_BARRIER | STATE_PAUSED)
-            and not self.state & (STATE_CLOSING | STATE_CLOSED)
-            and (input_size(&self.input) or self.attention & ATTENTION_MULTI)
-            and not self.is_link and not self.waits_indefinitely
-        )
+        if self.state & STATE_CLOSED or self.is_link or self.waits_indefinitely:
+            return False
+        # A shard may return a script, or a block with one, without having run it.
+        if self.state & STATE_BLOCKED:
+            return self.last_command >= 0 and not (
+                self.rules.table.specs[self.last_command].flags & FLAG_BLOCKING)
+        if self.attention & ATTENTION_SCRIPT and ring_count(&self.ring):
+            return True
+        return bool(self.state & (STATE_BARRIER | STATE_PAUSED) and not self.state & STATE_CLOSING
+                    and (input_size(&self.input) or self.attention & ATTENTION_MULTI))
 
     @property
     def input_bytes(self):

@@ -291,6 +291,22 @@ def test_blocks_run_although_their_clients_close_at_once(
         side.reset()
 
 
+@pytest.mark.parametrize("keys", ["0", "1 a"])
+@pytest.mark.parametrize("in_block", [False, True])
+def test_scripts_run_although_their_clients_close_at_once(
+    sides: tuple[Side, Side], keys: str, in_block: bool
+) -> None:
+    script = f"EVAL redis.call('move','c',1);redis.call('incr','a');redis.call('incr','b') {keys}"
+    lines = ["MULTI", script, "EXEC"] if in_block else ["PING", script]
+    for side in sides:
+        for count in range(1, 6):
+            with side.server.client(PATIENCE_SECONDS) as client:
+                client.send(b"".join(encode(*line.split()) for line in lines * count))
+        until(lambda side=side: side.ask("MGET a b") == encode(15, 15))
+        until(lambda side=side: side.field("clients", "connected_clients") == 1)
+        side.reset()
+
+
 def test_a_closed_client_does_not_wait_for_the_pause_of_its_block(sides: tuple[Side, Side]) -> None:
     lines = ["MULTI", "ROLE", "EXEC", "MULTI", "INCR a", PAUSE, "EXEC", "INCR a"]
     for side in sides:
