@@ -19,12 +19,13 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
-from libc.string cimport memset
+from libc.string cimport memcpy, memset
 
 from actors.ipc.page cimport SharedPage, page_worker
 from lua.debugger cimport Debugger
 from lua.functions cimport Functions
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller, Interpreter
+from lua.json cimport json_settings
 from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
 from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -79,6 +80,7 @@ cdef class HostedScripts(Caller):
     cdef int64_t started_ns             # of the first run
     cdef Interpreter interpreter        # of the last run; None after `finish`
     cdef uint64_t seed                  # of math.random, before the first run
+    cdef bytes json                     # the settings of cjson, likewise
 
     def __init__(self, NativeTable table not None, size_t bytes_max, bint deprecated_api=True):
         self.deprecated_api = deprecated_api
@@ -96,7 +98,7 @@ cdef class HostedScripts(Caller):
         self.refusals, self.denials, self.lines = [], [], []
         self.line_count = 0
         if self.interpreter is not None:
-            self.interpreter.machine.chance = self.seed
+            self._restore_state()
 
     def evaluate(self, list arguments not None, int how, Session session not None, accounts,
                  calls):
@@ -113,7 +115,7 @@ cdef class HostedScripts(Caller):
         if self.interpreter is None:
             self.interpreter = (
                 self.functions.interpreter if how & EVALUATE_FUNCTION else self.scripts.interpreter)
-            self.seed = self.interpreter.machine.chance
+            self._save_state()
         self.interpreter.log = self._hold_line
         self.command = self.scripts.table.lookup_list(arguments)
         self.act_for(session.permissions.number, session.id, session)
@@ -151,10 +153,24 @@ cdef class HostedScripts(Caller):
         if self.is_busy:
             Caller.end_busy(self)
         if not is_accepted and self.interpreter is not None:
-            self.interpreter.machine.chance = self.seed
+            self._restore_state()
         self.is_busy = False
         self.started_ns = self.lines_written = 0
         self.interpreter = None
+
+    cdef int _save_state(self) except -1:
+        cdef size_t size = 0
+        cdef char *settings = json_settings(self.interpreter.machine.state, &size)
+        self.json = settings[:size]
+        self.seed = self.interpreter.machine.chance
+        return 0
+
+    cdef int _restore_state(self) except -1:
+        cdef size_t size = 0
+        cdef char *settings = json_settings(self.interpreter.machine.state, &size)
+        memcpy(settings, <const char *>self.json, size)
+        self.interpreter.machine.chance = self.seed
+        return 0
 
     def _hold_line(self, *line):
         self.line_count += 1

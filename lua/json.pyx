@@ -18,7 +18,7 @@ from lua.api cimport (
     lua_pushstring, lua_pushvalue, lua_rawgeti, lua_rawset, lua_rawseti, lua_setfield, lua_State,
     lua_toboolean, lua_tolstring, lua_tonumber, lua_touserdata, lua_type, lua_typename,
     lua_CFunction, luaL_argerror, luaL_checkinteger, luaL_checklstring, luaL_checkoption,
-    luaL_error, upvalue,
+    luaL_error, upvalue, LUA_REGISTRYINDEX, lua_rawget,
 )
 from lua.machine cimport machine
 from lua.scratch cimport (
@@ -561,10 +561,27 @@ cdef void add(lua_State *L, const char *name, lua_CFunction function) noexcept:
     lua_setfield(L, -3, name)
 
 
+cdef char registry_key      # by its address
+
+
+cdef char *json_settings(lua_State *L, size_t *size) noexcept:
+    lua_pushlightuserdata(L, &registry_key)
+    lua_rawget(L, LUA_REGISTRYINDEX)
+    cdef char *settings = <char *>lua_touserdata(L, -1)
+    lua_pop(L, 1)
+    size[0] = sizeof(Settings)
+    return settings
+
+
 cdef int new_json(lua_State *L) noexcept:
     cdef Settings *settings
+    cdef size_t size = 0
     lua_newtable(L)
     settings = <Settings *>lua_newuserdata(L, sizeof(Settings))
+    if json_settings(L, &size) == NULL:     # the first instance is the global one
+        lua_pushlightuserdata(L, &registry_key)
+        lua_pushvalue(L, -2)
+        lua_rawset(L, LUA_REGISTRYINDEX)
     settings.sparse_convert = 0
     settings.sparse_ratio = 2
     settings.sparse_safe = 10

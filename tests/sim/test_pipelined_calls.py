@@ -149,6 +149,12 @@ def test_discarded_runs_leave_no_trace(world, caplog):
     assert evaluate(world, "return math.random(1000000)") == b":%b\r\n" % first
 
 
+def test_a_rerun_starts_with_the_original_cjson_settings(world):
+    text = "local before = cjson.encode(1.2345) cjson.encode_number_precision(2) %s return before"
+    assert evaluate(world, text % (EACH % "redis.call('get', k)")) == b"$6\r\n1.2345\r\n"
+    assert evaluate(world, "return cjson.encode(1.2345)") == b"$3\r\n1.2\r\n"
+
+
 def test_a_wrong_guess_cannot_loop_forever(world):
     loop = EACH % "local v = redis.call('get', k) while v + 0 ~= i do end"
     assert evaluate(world, f"{loop} return 1") == b":1\r\n"

@@ -28,7 +28,7 @@ from router.worker.scripts.attempt import Attempt, begin_script
 from router.worker.scripts.followers import peek_followers, skip_followers
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, bulk, items
-from router.worker.transactions.needs import Needs
+from router.worker.transactions.needs import LockConflict, Needs
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardClient
 
@@ -36,6 +36,7 @@ NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 INTERPRETERS_MAX: Final = 16  # scripts that run here at once; more wait
 PROFILES_MAX: Final = 512
 SOURCE_BYTES_MAX: Final = 64 << 10  # that a profile keeps
+CONTENDED_BYTES_MAX: Final = 2 << 10  # of the key names that it keeps
 GROUP_SIZE_MAX: Final = 48
 GROUP_COST: Final = 1000, 512 << 10, 6 << 10
 """What a group should have at most; see `CallLog.cost`."""
@@ -51,6 +52,7 @@ class Profile:
 
     source: bytes | None = None  # its text or library, which a shard must confirm
     needs_server: bool = False
+    contended: set[bytes] = field(default_factory=set)  # keys of attempts that met a lock conflict
     group_size: int = 1
     backoff: int = 0  # executions left without a group
     habits: dict[int, bytes | None] = field(default_factory=dict)  # see Guesser
@@ -154,9 +156,13 @@ class ScriptHost:
                 raise Ungroup
             shards.transaction.precheck = precheck
             log = begin_script(shards, allowance)
-            replies = await run_in_fiber(
-                shards.host, self._evaluate, shards, log, command, group, source, profile
-            )
+            try:
+                replies = await run_in_fiber(
+                    shards.host, self._evaluate, shards, log, command, group, source, profile
+                )
+            except LockConflict:
+                add_contended(shards, profile)
+                raise
             await shards.transaction.commit()
             load = max(map(truediv, log.cost, GROUP_COST)) / len(group)
             profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))
@@ -225,6 +231,15 @@ class ScriptHost:
         calls = [shards.call(shard, ask) for shard in range(len(shards.epochs))]
         found = first_known(await asyncio.gather(*calls, return_exceptions=True))
         return found[0] == b"1" if found else None
+
+
+def add_contended(shards: Shards, profile: Profile) -> None:
+    """After a conflict, also lock the keys of earlier ones, instead of restarting for each."""
+    profile.contended.update(shards.needs.keys)
+    if sum(map(len, profile.contended)) > CONTENDED_BYTES_MAX:
+        profile.contended.clear()
+    elif shards.dispatcher.absence_of(range(shards.count)) is None:
+        shards.needs.add_keys(dict.fromkeys(sorted(profile.contended), True))
 
 
 def has_text(command: Command) -> bool:
