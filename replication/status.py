@@ -18,6 +18,8 @@ DRAIN_SECONDS_MAX: Final = 2.0
 """By then the watchdog has noticed a shard that holds up the stream."""
 STALL_SECONDS_MIN: Final = 2
 """Longer than the second between a replica's acknowledgements."""
+SILENT_REPLICA: Final = "is not acknowledging"
+"""Ends the reason of a stall that does not hold up the server's own offset."""
 
 
 class Stall(NamedTuple):

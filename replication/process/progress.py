@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from replication.status import STALL_SECONDS_MIN, Stall, Status
+from replication.status import SILENT_REPLICA, STALL_SECONDS_MIN, Stall, Status
 from replication.stream.source import Stream
 
 
@@ -24,11 +24,16 @@ class Progress:
         self._waiting = {key: self._waiting.get(key, now) for key in self._pending(status)}
 
     def longest_stall(self, status: Status) -> Stall | None:
+        """A silent replica must not hide a stall of this server."""
         now = time.monotonic()
         stalls = (
             Stall(int(now - self._waiting.get(key, now)), key[0]) for key in self._pending(status)
         )
-        return max((one for one in stalls if one.seconds >= STALL_SECONDS_MIN), default=None)
+        return max(
+            (one for one in stalls if one.seconds >= STALL_SECONDS_MIN),
+            key=lambda one: (not one.reason.endswith(SILENT_REPLICA), one),
+            default=None,
+        )
 
     def _drained(self) -> None:
         self._is_draining = False
@@ -43,4 +48,4 @@ class Progress:
             is_loading = one.offset == 0 and one.lag_seconds < STALL_SECONDS_MIN
             is_behind = one.acknowledges and one.offset < status.offset
             if one.state == "online" and is_behind and not is_loading:
-                yield f"replica {one.ip}:{one.port} is not acknowledging", one.offset
+                yield f"replica {one.ip}:{one.port} {SILENT_REPLICA}", one.offset

@@ -20,6 +20,7 @@ from typing import Final
 
 import xxhash
 
+from replication.status import SILENT_REPLICA
 from shardctl.archive.catalog import Catalog
 from shardctl.archive.link import POLL_SECONDS, Link, read_mark
 from shardctl.archive.objects import GROUP, Branch, Entry, Mark, format_time, parse, snapshot_stem
@@ -265,8 +266,7 @@ class Follower:
                     self._replicas = [
                         replace(source, host=one.host, port=one.port, path="") for one in replicas
                     ]
-                is_current = not {"stalled_seconds", "master_link_down_since_seconds"} & {*info}
-                if is_current and info["repl_backlog_active"] == "1":
+                if has_current_offset(info):
                     self._observed = asked, mark
                     if len(self._marks) < PENDING_MARKS_MAX:
                         self._marks.append(mark)
@@ -315,6 +315,13 @@ class Follower:
         if self._stored_ms and self._source is not None:
             prune(self._store, self._stored_ms - int(self._options.retention * 1000))
             self.stopping.wait(min(self._options.retention / 4, PRUNE_SECONDS))
+
+
+def has_current_offset(info: dict[str, str]) -> bool:
+    """Whether the offset in this INFO includes the latest writes, and can serve as a mark."""
+    if "stalled_reason" in info and not info["stalled_reason"].endswith(SILENT_REPLICA):
+        return False
+    return info["repl_backlog_active"] == "1" and "master_link_down_since_seconds" not in info
 
 
 def _default_group(client: Client, target: Target) -> str:

@@ -40,9 +40,11 @@ def await_archive(
 ) -> Archive:
     """The archive once it is ready, or as it is after the timeout."""
     store, deadline = open_store(source), time.monotonic() + seconds
-    while not is_ready(archive := Archive(store)) and time.monotonic() < deadline:
+    while True:
+        is_last = time.monotonic() >= deadline  # one listing may take longer than the timeout
+        if is_ready(archive := Archive(store)) or is_last:
+            return archive
         time.sleep(POLL_SECONDS)
-    return archive
 
 
 def recent_archive(source: Path | str, second: int | None) -> Archive:
@@ -51,7 +53,7 @@ def recent_archive(source: Path | str, second: int | None) -> Archive:
     wanted = now if second is None else min(now, second - 1)
 
     def is_ready(archive: Archive) -> bool:
-        return not time.time() - LAG_SECONDS_MAX < archive.marks[-1].time_ms / 1000 <= wanted
+        return not now - LAG_SECONDS_MAX < archive.marks[-1].time_ms / 1000 <= wanted
 
     return await_archive(source, is_ready, LAG_SECONDS_MAX)
 
