@@ -6,6 +6,7 @@ and user that was changed at run time:
 - If the file still says what the old process loaded or last wrote, the runtime value is kept.
 - If the entry was edited too, the file wins and the conflict is logged.
 - A conflict never leaves a user without a password who had one, or was disabled or deleted.
+- With sentinel-group, the role is always kept.
 """
 
 from __future__ import annotations
@@ -42,6 +43,8 @@ class RuntimeState:
             loaded, current = config.loaded[name], config[name]
             if current != loaded and (is_carried(name) or name == "replicaof"):
                 state.directives[name] = as_text(name, loaded), as_text(name, current)
+        if config["sentinel-group"]:
+            state.directives["replicaof"] = config.loaded["replicaof"], config["replicaof"]
         users = acl.definitions()
         for user in sorted(users.keys() | acl.loaded.keys()):
             if users.get(user) != acl.loaded.get(user):
@@ -65,6 +68,7 @@ class RuntimeState:
         kept = []
         for name, (loaded, current) in self.directives.items():
             in_file = name in config.given and name not in config.options
+            in_file &= not (name == "replicaof" and config["sentinel-group"])
             if in_file and as_text(name, config.requested(name)) not in (loaded, current):
                 logger.warning("Upgrade: the edited config file overrides the value of %s", name)
             elif name == "replicaof":  # REPLICAOF changes it, CONFIG SET cannot

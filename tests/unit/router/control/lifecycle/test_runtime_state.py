@@ -98,3 +98,13 @@ def test_acl_save_is_not_an_edit() -> None:
     asyncio.run(old.save_file())
     old.delete([b"u"])
     assert b"u" not in upgrade(old).users
+
+
+@pytest.mark.parametrize("primary", ["", "h 7", "? 0"])
+@pytest.mark.parametrize("edit", ["", "replicaof other 8"])
+def test_a_redeployed_file_cannot_change_the_role_in_a_sentinel_group(primary, edit) -> None:
+    shared = "sentinel-group main\nsentinel-addresses h:1\n"
+    old = start(shared)
+    old.config.commit({"replicaof": primary})
+    old.config.rewrite()
+    assert upgrade(old, shared + edit).config["replicaof"] == primary
