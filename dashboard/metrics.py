@@ -167,9 +167,9 @@ OF_SHARDS: Final = (
 )
 """Names after `shardis_shard_`, and the fields in INFO."""
 LIMITS: Final = ("client-output-buffer-limit", "io-threads", "databases")
+"""Directives that are asked for."""
 EMPTY_DATABASES_MAX: Final = 16
 """Later databases have no series while they are empty."""
-"""Directives that are asked for."""
 CLUSTER_COUNTERS: Final = {
     "cluster_stats_messages_sent": "cluster_messages_sent_total",
     "cluster_stats_messages_received": "cluster_messages_received_total",
@@ -310,7 +310,8 @@ class Scrape(Collector):
                 fields["avg_ttl"] /= 1000
                 for field, family in families.items():
                     family.add_metric([name], fields[field])
-        count = 1 if self._extras.cluster else int(self._extras.limits.get("databases", 1))
+        databases = self._extras.limits.get("databases", EMPTY_DATABASES_MAX)
+        count = 1 if self._extras.cluster else int(databases)
         for number in range(min(count, EMPTY_DATABASES_MAX)):
             if f"db{number}" not in self._look.info:
                 for field in ("keys", "expires"):

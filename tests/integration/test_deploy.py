@@ -200,6 +200,21 @@ def test_a_sentinel_container_keeps_its_state_and_takes_new_settings(tmp_path):
     assert [line[3] for line in lines if line[1] in ("monitor", "auth-pass")] == ["b", password]
 
 
+def test_the_limited_users_cannot_read_the_main_password(tmp_path, own_server):
+    env = {"PATH": f"{tmp_path}:{os.defpath}", "TMPDIR": str(tmp_path), "SHARDCTL_PASSWORD": "main"}
+    env |= {f"SHARDIS_{name}": "a" for name in ("HOST", "SERVERS", "SENTINELS")}
+    env |= {"SHARDIS_READONLY_PASSWORD": "r", "SHARDIS_METRICS_PASSWORD": "m"}
+    (tmp_path / "shardis-server").symlink_to("/bin/true")
+    subprocess.check_call([DEPLOY / "docker/group-member", "server"], cwd=tmp_path, env=env)
+    with own_server(shards=1, workers=1).client() as client:
+        for line in (tmp_path / "server.conf").read_text().splitlines():
+            if line.startswith("user "):
+                client.call("ACL", "SETUSER", *split_words(line)[1:])
+        for login in (("readonly", "r"), ("metrics", "m")):
+            assert client.call("AUTH", *login) == b"+OK\r\n"
+            assert client.call("CONFIG", "GET", "requirepass").startswith(b"-NOPERM")
+
+
 def test_the_page_names_every_file() -> None:
     page = (DEPLOY / "README.md").read_text()
     for path in DEPLOY.iterdir():
