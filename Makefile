@@ -149,7 +149,8 @@ build-asan build-debug: build-%: copy-% .stamps/run
 # Recording a stack for every Python object is slow. For full allocation and free stacks in a
 # report, rerun with ASAN_FRAMES=30.
 ASAN_FRAMES ?= 2
-ASAN_COMMON = detect_leaks=0:malloc_context_size=$(ASAN_FRAMES)
+# greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
+ASAN_COMMON = detect_leaks=0:detect_stack_use_after_return=1:malloc_context_size=$(ASAN_FRAMES)
 SANITIZED = env PYTHONPATH=$(CURDIR)/build/asan PYTHONMALLOC=malloc \
     LD_PRELOAD=$(shell cc -print-file-name=libasan.so):$(shell cc -print-file-name=libubsan.so) \
     ASAN_OPTIONS=$(ASAN_COMMON) UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1
@@ -172,9 +173,8 @@ asan-unit: build-asan .stamps/test oracles
 	    -p no:cacheprovider -p no:faulthandler --capture=sys $(ASAN_UNIT) $(ARGS)
 
 # Only the servers are sanitized here. A sanitizer report in a server's log fails the run.
-# greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
 asan-server: build-asan $(PROBES) .stamps/test oracles
-	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=$(ASAN_COMMON):detect_stack_use_after_return=1" \
+	@SHARDIS_TEST_WRAPPER="$(SANITIZED)" \
 	    SHARDIS_PIPELINES=4 $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
 	    -k "not lookups and not spoilt" $(ASAN_SERVER) $(ARGS)
 
