@@ -268,6 +268,10 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         members.go_on(config, supervisor.plan.slots)
         dashboard.open()
         write_pidfile(startup.pidfile)
+        refusals.hold_during_load(is_replicated=replication.is_replicated)
+
+    if startup.predecessor.lives:
+        refusals.hold_during_load(is_replicated=replication.is_replicated)
 
     admin.upgrade = Upgrade(
         config,

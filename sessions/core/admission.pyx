@@ -231,7 +231,8 @@ cdef int admit(Session session, const CommandSpec *spec, const char *raw) except
         session._refuse(spec.id, SUBSCRIBED_ONLY % name)
         return REFUSED
     if unlikely(session.attention & ATTENTION_REFUSE):
-        if dispatcher.loads_briefly and not flags & FLAG_LOADING:
+        if dispatcher.loads_briefly and not flags & FLAG_LOADING and not (
+                dispatcher.refused_ping and <int32_t>spec.id == dispatcher.ping_id):
             return postpone(session)
         if (session.attention & ATTENTION_MULTI and dispatcher.refused_writes
                 and queues_writing_script(session, spec, raw)):

@@ -22,7 +22,7 @@ import pytest
 
 from tests.support import processes
 from tests.support.moving import PATIENCE_SECONDS, Load
-from tests.support.replicas import until
+from tests.support.replicas import follow, until
 from tests.support.retrying import Retrying
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import as_json, command
@@ -216,3 +216,15 @@ def test_an_upgrade_is_refused_under_tini(start, monkeypatch) -> None:
     with start(shards=1, workers=1).client() as client:
         assert b"can't upgrade under tini" in client.call("SHARDIS", "UPGRADE", 0)
         assert client.call("PING") == b"+PONG\r\n"
+
+
+def test_sentinels_hear_from_a_primary_that_loads(start, oracle) -> None:
+    server = start("--key-load-delay", "1000000", "--repl-diskless-sync-delay", "0")
+    fill(server)
+    follow(oracle, server)
+    with server.client() as client:
+        client.call("SHUTDOWN", "UPGRADE", 0)
+    until(lambda: server.log(1000).count("Server initialized") == 2)
+    with server.client(timeout=PATIENCE_SECONDS) as client:
+        assert client.call("PING").startswith(b"-LOADING")
+        assert b"role:master" in client.call("INFO")

@@ -11,6 +11,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from protocol.errors import LOADING
+
 if TYPE_CHECKING:
     from router.control.supervisor.supervisor import Supervisor
 
@@ -50,19 +52,30 @@ class Refusals:
         self._loads_briefly = False
         self.awaits_indexes = False  # that snapshot is loaded, but its search indexes are not built
         self._announced_loaded = False
+        self._holds_commands = False
+        self._loading_ping = b""
+
+    def hold_during_load(self, *, is_replicated: bool) -> None:
+        """Make commands wait for the start's load instead of failing with LOADING.
+
+        A replicated server still answers PING that way: sentinels would take silence for a crash.
+        """
+        self._holds_commands = True
+        self._loading_ping = LOADING if is_replicated else b""
 
     @property
     def state(self) -> dict[str, Any]:
         """What a process has to be told."""
         loading = self.supervisor is not None and self.supervisor.answers_loading
         disk_error, restrictions = next(iter(self._writes.values()), b""), self.restrictions
+        loading_ping = self._loading_ping if loading else b""
         return {
             "loading": loading or self._loading or self.awaits_indexes,
             "writes": disk_error or restrictions.writes,
             "data": restrictions.data,
-            "ping": restrictions.ping or disk_error,  # so that monitors notice
+            "ping": restrictions.ping or disk_error or loading_ping,  # so that monitors notice
             "loads_async": self._loads_async,
-            "loads_briefly": self._loads_briefly,
+            "loads_briefly": self._loads_briefly or (loading and self._holds_commands),
         }
 
     @property

@@ -106,7 +106,7 @@ class Supervisor:
     async def start(self, before_clients: Callable[[], Awaitable[None]] | None = None) -> None:
         """Fork everything and wait until it serves. Raises StartError (after killing all).
 
-        With `before_clients`, connections wait for the load and that step, and get no LOADING.
+        `before_clients` runs after the load, and before any client can use the data.
         """
         gc.collect()
         gc.freeze()  # what was imported is shared with the children and never looked at again
@@ -114,15 +114,15 @@ class Supervisor:
         try:
             # Shards first: a worker that accepts a client can serve it, or say what is being done.
             await self._begin_all(self.shards)
-            if before_clients is None:
-                await self._short_load()
-            else:
-                await self._load()
-                await before_clients()
+            await self._short_load()
             self.had_long_load = self._is_long_load = self.is_loading
+            if before_clients is not None and not self._is_long_load:
+                await before_clients()
             await self._begin_all(self.coordinators)
             await self._load()
             if self._is_long_load:
+                if before_clients is not None:
+                    await before_clients()
                 await self.informed(self.workers)
                 self._is_long_load = False
         except BaseException:
