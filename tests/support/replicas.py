@@ -20,8 +20,10 @@ PROMPT: Final = ("--repl-diskless-sync-delay", "0", "--repl-ping-replica-period"
 
 
 @contextlib.contextmanager
-def running(*options: str, shards: int = 2, transport: str = "tcp") -> Iterator[Shardis]:
-    server = Shardis(Configuration(shards, extra=(*PROMPT, *options), transport=transport))
+def running(
+    *options: str, shards: int = 2, transport: str = "tcp", kind: type[Shardis] = Shardis
+) -> Iterator[Shardis]:
+    server = kind(Configuration(shards, extra=(*PROMPT, *options), transport=transport))
     try:
         server.start()
         yield server

@@ -7,15 +7,23 @@ import pytest
 from tests.support.migrations import PATIENCE_SECONDS, run
 from tests.support.replicas import call, info, restart, running, until
 from tests.support.search import CREATE, add_documents, found, index_info
-from tests.support.servers import Shardis
+from tests.support.servers import ROOT, Shardis
 
 pytestmark = pytest.mark.usefixtures("ours_only")
-SLOW = ("FT.CREATE", "slow", "SCHEMA", *(w for n in range(300) for w in ("n", "AS", n, "TEXT")))
+SLOW = ("FT.CREATE", "slow", "SCHEMA", "n", "AS", "endless", "TEXT")
+
+
+class WithEndlessBuilds(Shardis):
+    def command(self) -> list[str]:
+        words = super().command()
+        at = words.index("router.main")
+        words[at - 1 : at + 1] = "-P", str(ROOT / "tests/support/endless_builds.py")
+        return words
 
 
 @pytest.fixture(scope="module", params=[1, 2])
 def server(request: pytest.FixtureRequest) -> Iterator[Shardis]:
-    with running(shards=request.param) as server:
+    with running(shards=request.param, kind=WithEndlessBuilds) as server:
         add_documents(server, range(3000))
         run(server, CREATE)
         yield server
@@ -26,7 +34,7 @@ def test_the_timeout_covers_the_wait_for_a_build(server):
         assert len(found(client)) == 3000
         client.call(*SLOW)
         for name in ("FT.SEARCH", "FT.AGGREGATE"):
-            query = (name, "slow", "@1:none", "TIMEOUT", 20)
+            query = (name, "slow", "@endless:none", "TIMEOUT", 20)
             alone, after = client.pipeline([query, ("PING",)])
             assert after == b"+PONG\r\n"
             in_block = client.pipeline([("MULTI",), query, ("EXEC",)])[-1]
@@ -48,7 +56,7 @@ def test_only_queries_on_new_fields_wait_after_an_alter(server):
             [
                 ("FT.ALTER", "slow", "SCHEMA", "ADD", *SLOW[3:]),
                 ("FT.SEARCH", "slow", "@color:{red}", "TIMEOUT", 600_000),
-                ("FT.SEARCH", "alias", "@1:none", "TIMEOUT", 1),
+                ("FT.SEARCH", "alias", "@endless:none", "TIMEOUT", 1),
                 ("FT.SEARCH", "slow", "none", "TIMEOUT", 1),
             ]
         )
@@ -80,14 +88,17 @@ def test_an_abandoned_cursor_counts_as_memory_until_it_expires(server):
 
 
 def test_loading_includes_the_indexes_until_the_directive_says_otherwise():
-    with running(shards=1) as primary, running(shards=1) as replica:
-        call(primary, "EVAL", "for n = 1, 20000 do redis.call('HSET', n, 'n', n) end", 0)
+    with (
+        running(shards=1, kind=WithEndlessBuilds) as primary,
+        running(shards=1, kind=WithEndlessBuilds) as replica,
+    ):
+        call(primary, "EVAL", "for n = 1, 2000 do redis.call('HSET', n, 'n', n) end", 0)
         call(primary, *SLOW)
         restart(primary, "SAVE", wait=False)
         until(lambda: float(info(primary, "persistence").get("loading_indexed_perc", 0)) > 0)
         assert call(primary, "DBSIZE").startswith(b"-LOADING")
         run(primary, "CONFIG SET search-wait-on-load no")
-        until(lambda: call(primary, "DBSIZE") == b":20000\r\n")
+        until(lambda: call(primary, "DBSIZE") == b":2000\r\n")
         assert info(primary, "search")["search_indexes_building"] == "1"
         run(primary, "CONFIG SET repl-diskless-sync-delay 0")
         call(replica, "REPLICAOF", "127.0.0.1", primary.port)
@@ -95,4 +106,4 @@ def test_loading_includes_the_indexes_until_the_directive_says_otherwise():
         assert call(replica, "DBSIZE").startswith(b"-LOADING")
         assert info(replica, "persistence")["loading"] == "1"
         run(primary, "FT.DROPINDEX slow")  # the stream is applied meanwhile
-        until(lambda: call(replica, "DBSIZE") == b":20000\r\n")
+        until(lambda: call(replica, "DBSIZE") == b":2000\r\n")
