@@ -38,12 +38,14 @@ class Indexing:
         self._timer: asyncio.Handle | None = None
         self._is_due = True  # a slice will run soon, or `start` will schedule one
         self._checks_idle = False
+        self._has_all_keys = False
         self.on_idle_indexes: Callable[[], object] = lambda: None
         """The first shard calls this repeatedly while a TEMPORARY index is due there."""
         self._runner.context.on_search = self._adopt
 
     async def load(self, waits: Callable[[], bool]) -> None:
         """The keys are loaded. Build the indexes too, unless or until `waits` returns False."""
+        self._has_all_keys = True
         catalog, started = self._catalog, time.monotonic()
         if catalog is None or not catalog.indexes:
             return
@@ -59,6 +61,7 @@ class Indexing:
 
     def start(self) -> None:
         self._is_due = False
+        self._has_all_keys = True  # a new shard skips `load`
         if self._catalog is not None:
             for index in self._catalog.indexes.values():
                 index.was_used = True  # loading is not idle time
@@ -67,6 +70,7 @@ class Indexing:
     def _adopt(self, catalog: Catalog) -> None:
         self._catalog = catalog
         catalog.on_work = self._wake
+        catalog.has_all_keys = lambda: self._has_all_keys
 
     def _wake(self) -> None:
         """Publish a build at once, so that workers hold back the very next query."""

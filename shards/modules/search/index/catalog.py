@@ -46,6 +46,8 @@ class Catalog:
         self.aliases: dict[bytes, bytes] = {}
         self.on_work: Callable[[], object] = lambda: None
         """Called when `run_slice` has something new to do."""
+        self.has_all_keys: Callable[[], bool] = lambda: True
+        """False while the shard loads its keys at startup. The builds follow that."""
         self.follower = Follower(ctx, lambda: self.on_work())
         self.idle_times = IdleTimes()
         self._sizes: dict[Index, int] = {}
@@ -252,6 +254,8 @@ class Catalog:
 
     def progress(self, index: Index) -> float:
         """Of its build, from 0 to 1. Vectors that await their graph are found, but more slowly."""
+        if not self.has_all_keys():
+            return 0
         backlog: int = sum(getattr(field, "backlog", 0) for field in index.fields.values())
         in_graphs = 1 if backlog <= BACKLOG_MAX else max(0, 1 - backlog / max(len(index.ids), 1))
         return min(self.follower.progress(index), in_graphs)
