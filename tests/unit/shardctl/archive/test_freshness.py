@@ -21,8 +21,10 @@ class Clock:
 
     monotonic = time
 
-    def sleep(self, seconds):
+    def advance(self, seconds):
         self.now += seconds
+
+    sleep = advance
 
 
 @pytest.mark.parametrize("shards_respond", [True, False])
@@ -36,7 +38,7 @@ def test_a_silent_replica_neither_stops_marks_nor_hides_a_stall(monkeypatch, sha
     watcher = progress.Progress(stream)
     for _ in range(2):
         watcher.check(status)
-        clock.sleep(5)
+        clock.advance(5)
         if not shards_respond:
             stream.after_drain = lambda drained: None
     info = {"repl_backlog_active": "1", "stalled_reason": watcher.longest_stall(status).reason}
@@ -52,7 +54,7 @@ def test_a_slow_listing_is_not_taken_for_a_stopped_follower(
 
     def list_slowly(store):
         listed.append(Mark((clock.now - 2) * 1000 if is_running else 0, "a", 0))
-        clock.sleep(60)
+        clock.advance(60)
         return SimpleNamespace(marks=listed[-1:])
 
     monkeypatch.setattr(point_in_time, "Archive", list_slowly)
