@@ -81,6 +81,21 @@ def test_a_block_of_renames_takes_few_round_trips(world):
     assert all(direct(world, "GET", b"live:%d" % n) == b"%d" % n for n in range(N))
 
 
+def test_copies_to_one_scratch_key_share_round_trips(world):
+    probe = [("COPY", B, C), ("INCR", C), ("UNLINK", C)]
+    replies = ask(world, ("SET", B, 6), ("MULTI",), *probe * N, ("EXEC",))
+    assert replies.endswith(b":1\r\n:7\r\n:1\r\n" * N)
+    assert messages(world) < 30
+
+
+def test_a_copy_sees_earlier_writes_to_its_source(world):
+    step = [("COPY", B, C, "REPLACE"), ("INCR", B), ("COPY", B, C, "REPLACE")]
+    step += [("COPY", C, A, "REPLACE"), ("INCRBY", A, 10)]
+    replies = ask(world, ("SET", B, 0), ("MULTI",), *step * 9, ("EXEC",))
+    expected = (b":%d\r\n" % value for n in range(1, 10) for value in (1, n, 1, 1, n + 10))
+    assert replies.endswith(b"".join(expected))
+
+
 PUSH = "redis.call('set', 'item' .. ARGV[1], 1) return redis.call('rpush', KEYS[2], ARGV[1] + 0)"
 
 

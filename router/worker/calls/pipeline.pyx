@@ -67,7 +67,7 @@ cdef class Pipeline:
         self.table = self.dispatcher.table
         self.commands = self.table.table.by_id
         self.in_flight = []
-        self.busy = set()
+        self.busy, self.dirty = set(), set()
 
     def __dealloc__(self):
         buffer_free(&self.scratch)
@@ -150,6 +150,7 @@ cdef int submit(Pipeline self, Call call) except -1:
         advance(self)
     if self.busy and (self.is_ordered or not self.busy.isdisjoint(call.keys or ())):
         self.busy.update(call.keys or ())
+        self.dirty.update(call.keys or ())
         return continue_with(self, call, START)
     return start(self, call)
 
@@ -167,6 +168,7 @@ cdef int advance(Pipeline self) except -1:
     self.transport.round_trip()
     self.in_flight = []
     self.busy.clear()
+    self.dirty.clear()
     self.transfers = 0
     for call in calls:
         if call.stage == START:
@@ -431,14 +433,15 @@ cdef int start_transfer(Pipeline self, Call call) except -1:
     strategy = self.commands[call.id].cross
     source, target = call.keys[:2]
     cdef bint is_move = self.table.specs[call.id].strategy == CROSS_MOVE
+    lent = remote_keys(self, call) if self.table.specs[call.id].strategy == CROSS_COMPUTE else []
     if is_move:
         args = split_command(call.raw)
         try:
             peek, take, _ = strategy.peek(args), strategy.take(args), strategy.give(args)
         except CommandError as error:
             return set_reply(self, call, b"-%b\r\n" % error.message)
-    if self.transfers >= TRANSFERS_MAX or not (
-            continues_flow(self, call) or self.busy.isdisjoint(call.keys)):
+    can_read = self.dirty.isdisjoint(lent) if lent else self.busy.isdisjoint(call.keys)
+    if self.transfers >= TRANSFERS_MAX or not (can_read or continues_flow(self, call)):
         advance(self)
     if not self.transfers:
         self.is_near_oom = self.shards.context.copy_budget.is_near_oom
@@ -446,6 +449,7 @@ cdef int start_transfer(Pipeline self, Call call) except -1:
         return run_alone(self, call)
     self.transfers += len(call.keys) - 1
     self.busy.update(call.keys)
+    self.dirty.update([key for key in call.keys if key not in lent])
     call.results = []
     call.nanoseconds = 0
     if continues_flow(self, call):
@@ -458,8 +462,8 @@ cdef int start_transfer(Pipeline self, Call call) except -1:
         add_quiet(self, call, peek)
         add_quiet(self, call, [b"TYPE", source])
         add_quiet(self, call, [b"TYPE", target])
-    elif self.table.specs[call.id].strategy == CROSS_COMPUTE:
-        for key in remote_keys(self, call):
+    elif lent:
+        for key in lent:
             add_quiet(self, call, [b"SHARDIS.LEND", key])
     else:
         add_quiet(self, call, [b"SHARDIS.LEND", source])
