@@ -68,7 +68,7 @@ cdef class Subscribed:
     cdef list after_reply                   # (time, push) held for the current reply; or None
     cdef object arrivals                    # deque of (bytes, time) for buffered input; or None
     cdef size_t arrived_bytes               # their sum
-    cdef dict left                          # (kind, name) -> when all shards had its UNSUBSCRIBE
+    cdef dict left                          # kind -> name -> when all shards had its UNSUBSCRIBE
     cdef bint catches_up                    # `after_reply` has replayed messages and needs sorting
 
 cdef class ClientState:

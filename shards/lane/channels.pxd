@@ -31,16 +31,8 @@ cdef struct Member:
     bint neighbour              # the port of another shard: it hears no keyspace events from here
     bint overrun                # it has not read for too long, and hears nothing until it does
 
-cdef class Interest:
-    """A channel or a pattern that somebody has subscribed to."""
-    cdef readonly bytes name
-    cdef readonly int64_t clients       # of all members
-    cdef int64_t *by_member             # owned, `size` of them
-    cdef uint32_t size
-
 cdef class Channels:
-    cdef readonly list by_kind          # SubscriptionKind -> {name: Interest}
-    cdef dict patterns                  # the last of these
+    cdef readonly list by_kind          # SubscriptionKind -> SubscriberCounts
     cdef Member *members                # owned, by number
     cdef uint32_t count                 # of members
     cdef bint due                       # one of them is
@@ -72,6 +64,5 @@ cdef class Channels:
     cdef int forget(self, uint32_t member) except -1
     cdef int lose(self, uint32_t member) except -1
     cdef Member *_member(self, uint32_t member) except NULL
-    cdef void _mark(self, Interest interest) noexcept
     cdef void _append(self, Member *member, uint8_t kind, uint32_t number, const char *channel,
                       size_t n, const char *message, size_t m) noexcept

@@ -90,12 +90,6 @@ def forwarded(bytes data not None):
 
 
 @cython.final
-cdef class Interest:
-    def __dealloc__(self):
-        free(self.by_member)
-
-
-@cython.final
 cdef class Channels:
     def __cinit__(self):
         self.by_kind = [SubscriberCounts() for _ in range(3)]
@@ -177,12 +171,6 @@ cdef class Channels:
         return 0
 
     # -- messages
-
-    cdef void _mark(self, Interest interest) noexcept:
-        cdef uint32_t i
-        for i in range(interest.size):
-            if interest.by_member[i]:
-                self.members[i].receives = True
 
     cdef void _append(self, Member *member, uint8_t kind, uint32_t number, const char *channel,
                       size_t n, const char *message, size_t m) noexcept:
