@@ -29,6 +29,7 @@ from lua.json cimport json_settings
 from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
 from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.table cimport NativeTable
 from sessions.core.session cimport Session
 from sessions.stats.counts cimport CommandCounts
@@ -39,6 +40,7 @@ cdef uint32_t FLAG_WRITE = F.WRITE
 
 cdef enum:
     HELD_LINES_MAX = 4096       # of redis.log; more are written once the run is known to be exact
+    HELD_NS_MAX = 1_000_000_000
 
 logger = logging.getLogger("shardis")
 
@@ -77,6 +79,7 @@ cdef class HostedScripts(Caller):
     cdef list lines                     # of redis.log, held back
     cdef int64_t line_count             # in this run
     cdef int64_t lines_written          # in any run
+    cdef int64_t lines_due_ns
     cdef int64_t started_ns             # of the first run
     cdef Interpreter interpreter        # of the last run; None after `finish`
     cdef uint64_t seed                  # of math.random, before the first run
@@ -175,6 +178,8 @@ cdef class HostedScripts(Caller):
     def _hold_line(self, *line):
         self.line_count += 1
         if self.line_count > self.lines_written:
+            if not self.lines:
+                self.lines_due_ns = clock_ns(CLOCK_MONOTONIC) + HELD_NS_MAX
             self.lines.append(line)
 
     cdef bint _is_killed(self, Machine *m) except -1:
@@ -187,7 +192,8 @@ cdef class HostedScripts(Caller):
         cdef bint is_killed = self.is_killed(m)
         self.started_ns = m.started_ns
         self.is_busy = m.flags & SCRIPT_BUSY != 0
-        if len(self.lines) > (0 if self.is_busy else HELD_LINES_MAX):
+        if self.lines and (self.is_busy or len(self.lines) > HELD_LINES_MAX
+                           or clock_ns(CLOCK_MONOTONIC) > self.lines_due_ns):
             for line in self.lines:
                 logger.log(*line)
             self.lines, self.lines_written = [], self.line_count
