@@ -15,7 +15,7 @@ SCHEMA = (
 PARAMS = "PARAMS", 2, "q", struct.pack("f", 1)
 
 
-@pytest.fixture(scope="module", params=[1, 3])
+@pytest.fixture(params=[1, 3])
 def server(request):
     rng, documents = random.Random(0), {}
     for n in range(40):

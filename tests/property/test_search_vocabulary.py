@@ -70,7 +70,7 @@ def test_postings_and_stems_match_the_model(seed):
     assert vocabulary.memory() <= 24 * 1400  # only the records of the ids remain
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def thinned():
     """A vocabulary with free numbers and merged pages, and its non-empty words."""
     rng, vocabulary = random.Random(0), create()
