@@ -56,7 +56,7 @@ def lone() -> Iterator[Shardis]:
 def test_what_a_script_has_done_is_undone_when_its_worker_dies(
     lone: Shardis, declared: bool
 ) -> None:
-    """It has changed a key in each shard. Without declared keys it has the whole server."""
+    """It has changed a key in each shard."""
     keys = [key_in(shard) for shard in range(SHARDS)]
     workers = lone.worker_pids()
     with lone.client() as client:

@@ -12,6 +12,7 @@ from redis.retry import Retry
 
 from tests.sentinel.fleet import PATIENCE_SECONDS, Fleet
 from tests.support.certificates import HAS_OPENSSL, certificates
+from tests.support.replicas import info
 from tests.support.servers import free_ports
 
 pytestmark = pytest.mark.distributed
@@ -41,6 +42,8 @@ class Pair(Fleet):
             assert one.ask(f"CONFIG SET {settings} primary-port-timeout 120") == "OK"
         self.primary.ask("REPLICAOF NO ONE")
         self.follow(self.replica, self.primary)
+        # A link from before the promotion can still show as up, so compare the histories.
+        self.until(lambda: len({info(one)["master_replid"] for one in self.processes}) == 1)
         self.shows(self.replica, "master_link_status:up")
         self.shows(self.replica, "relayed_clients:0")
         self.primary.ask("FLUSHALL")

@@ -21,7 +21,8 @@ def add_documents(server: Server, numbers: range) -> set[bytes]:
 
 
 def found(client: RespClient, query: str = "*", index: str = "docs") -> set[bytes]:
-    total, *keys = ask(client, "FT.SEARCH", index, query, "NOCONTENT", "LIMIT", 0, 10_000)
+    options = "NOCONTENT", "LIMIT", 0, 10_000, "TIMEOUT", 60_000  # it may wait for a build
+    total, *keys = ask(client, "FT.SEARCH", index, query, *options)
     assert int(total) == len(keys) == len(set(keys))
     return set(keys)
 

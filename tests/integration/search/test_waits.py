@@ -82,8 +82,12 @@ def test_an_abandoned_cursor_counts_as_memory_until_it_expires(server):
     until(lambda: ",docs=3000," in info(server, "search")["search_index_0"])
     before, padding = size(), "x" * 1000
     rows = f"APPLY '{padding}' AS p SORTBY 1 @n MAX 3000"
-    run(server, f"FT.AGGREGATE docs * {rows} WITHCURSOR COUNT 1 MAXIDLE 1000")
+    query = f"FT.AGGREGATE docs * {rows} TIMEOUT 0 WITHCURSOR COUNT 1"
+    _, lasting = run(server, query)
     until(lambda: size() > before + 2_000_000)
+    _, abandoned = run(server, f"{query} MAXIDLE 1000")  # it may expire before any INFO
+    assert int(abandoned) != 0
+    run(server, f"FT.CURSOR DEL docs {int(lasting)}")
     until(lambda: size() < before + 100_000)
 
 
