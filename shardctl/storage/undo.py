@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,6 +24,11 @@ if TYPE_CHECKING:
 
 BATCH_KEYS_MAX: Final = 500
 BATCH_BYTES_MAX: Final = 4 << 20
+LARGE_KEY_BYTES: Final = 1_000_000  # below any proto-max-bulk-len or client-query-buffer-limit
+SERVER_WIDE_ERRORS: Final = (
+    *("BUSY", "CLUSTERDOWN", "DAMAGED", "LOADING", "MASTERDOWN", "MISCONF"),
+    *("NOAUTH", "NOPRIMARY", "NOREPLICAS", "OOM", "READONLY", "STUCK"),
+)
 
 
 @click.command()
@@ -79,19 +85,23 @@ def undo(
     click.echo("\n".join(map(printable, plan)), err=as_json)
     if not yes:
         click.confirm("Write them back?", abort=True, err=True)
+    counts = Counter(restored=0, kept=0, expired=0, rejected=0)
     with Client(target, exact=True) as client:
-        for _, command in definitions:
+        for label, command in definitions:
             try:
                 client.call(*command)
             except ServerError as error:
-                if "already exists" not in str(error):
-                    raise
-        counts = _write_keys(dataset, client, overwrite)
+                if not _is_defined(client, command, error):
+                    _skip(label, error, counts)
+        _write_keys(dataset, target, client, overwrite, counts)
     if as_json:
         print_json(counts)
     else:
         text = "Restored {restored:,} keys, kept {kept:,}, skipped {expired:,} expired."
         click.echo(text.format_map(counts))
+    if counts["rejected"]:
+        click.echo(f"Undo is incomplete: {counts['rejected']:,} rejected, listed above.", err=True)
+        raise SystemExit(1)
 
 
 def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) -> Archive:
@@ -137,19 +147,54 @@ def _definitions(
         yield " ".join([*words, code.splitlines()[0]]), [*words, code]
 
 
-def _write_keys(dataset: Dataset, client: Client, overwrite: bool) -> Counter[str]:
+def _is_defined(client: Client, command: list[str], error: ServerError) -> bool:
+    if command[0].startswith("FT.ALIAS"):
+        (info,) = client.call_all([["FT.INFO", command[1]]])
+        return isinstance(info, list) and info[:2] == ["index_name", command[2]]
+    return "already exists" in str(error)
+
+
+def _skip(label: str, error: ServerError, counts: Counter[str]) -> None:
+    """Report a rejected item, or raise if the server would reject the rest too."""
+    if str(error).partition(" ")[0] in SERVER_WIDE_ERRORS:
+        raise ServerError(f"{error} (at {label}). Repeat the undo to finish it.")
+    counts["rejected"] += 1
+    click.echo(printable(f"Skipped {label}: {error}"), err=True)
+
+
+def _send_large(target: Target, database: int, command: list[str]) -> object:
+    """Use a separate connection, because the server closes one that exceeds its limits."""
+    with Client(target, exact=True) as client:
+        client.call("SELECT", str(database))
+        try:
+            return client.call_all([command])[0]
+        except (ConnectionError, ssl.SSLEOFError):
+            return ServerError(
+                "the server closed the connection. "
+                "Check proto-max-bulk-len and client-query-buffer-limit."
+            )
+
+
+def _write_keys(
+    dataset: Dataset, target: Target, client: Client, overwrite: bool, counts: Counter[str]
+) -> None:
     from persistence.rdb.dump import dump
 
-    counts = Counter(restored=0, kept=0, expired=0)
     options = ["ABSTTL", "REPLACE"] if overwrite else ["ABSTTL"]
     now_ms = int(client.call("TIME")[0]) * 1000
     batch: list[list[str]] = []
 
+    def record(command: list[str], reply: object) -> None:
+        if not isinstance(reply, ServerError):
+            counts["restored"] += 1
+        elif str(reply).startswith("BUSYKEY"):
+            counts["kept"] += 1
+        else:
+            _skip(f"key {command[1]!r} in database {database}", reply, counts)
+
     def send() -> None:
         for command, reply in zip(batch, client.call_all(batch), strict=True):
-            if isinstance(reply, ServerError) and not str(reply).startswith("BUSYKEY"):
-                raise ServerError(f"{reply} (at key {command[1]!r}). Repeat the undo to finish it.")
-            counts["kept" if isinstance(reply, ServerError) else "restored"] += 1
+            record(command, reply)
         batch.clear()
 
     for database in dataset.databases:
@@ -161,10 +206,15 @@ def _write_keys(dataset: Dataset, client: Client, overwrite: bool) -> Counter[st
             if payload is None:
                 counts["expired"] += 1
                 continue
-            batch.append(["RESTORE", _text(key), str(deadline), _text(payload), *options])
+            command = ["RESTORE", _text(key), str(deadline), _text(payload), *options]
+            if len(key) + len(payload) >= LARGE_KEY_BYTES:
+                reply = _send_large(target, database, command)
+                client.call("TIME")  # raises after a crash or failover, which is not a rejection
+                record(command, reply)
+                continue
+            batch.append(command)
             size += len(key) + len(payload)
             if len(batch) >= BATCH_KEYS_MAX or size >= BATCH_BYTES_MAX:
                 send()
                 size = 0
         send()
-    return counts

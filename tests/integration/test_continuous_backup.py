@@ -172,3 +172,21 @@ def test_a_server_that_would_count_the_follower_as_a_replica_is_refused(oracle, 
         following(oracle.port, archive, tmp_path) as running,
     ):
         running.result(60)
+
+
+def test_undo_names_rejected_items_and_restores_the_rest(start, archive, tmp_path):
+    server = start()
+    undo = ("undo", archive, "-p", server.port, "--before-flush", "--yes")
+    send(server, "FT.CREATE idx SCHEMA t TEXT; FT.ALIASADD taken idx; FT.ALIASADD free idx")
+    for key, size in {"a": 1, "fits": 1_010_000, "over": 1 << 20, "huge": 8 << 20, "z": 1}.items():
+        call(server, "SET", key, os.urandom(size))
+    digest = call(server, "DEBUG", "DIGEST")
+    with following(server.port, archive, tmp_path):
+        covered_second(archive)
+        send(server, "FLUSHALL; FT.CREATE taken SCHEMA t TEXT; CONFIG SET proto-max-bulk-len 1mb")
+        output = run(*undo, code=1)
+        for text in ("key 'over'", "key 'huge'", " taken: ", "Restored 3 keys", "3 rejected"):
+            assert text in output
+        send(server, "FT.DROPINDEX taken; CONFIG SET proto-max-bulk-len 512mb")
+        assert "Restored 2 keys, kept 3," in run(*undo)
+    assert call(server, "DEBUG", "DIGEST") == digest
