@@ -13,7 +13,7 @@ from random import Random
 
 from tests.support.resp_client import RespClient
 from tests.swarm.ledger import Outcome, Write
-from tests.swarm.nodes import PROGRESS_SECONDS, until
+from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
 from tests.swarm.topologies import Group
 
 Command = Sequence[bytes | str | int]
@@ -42,6 +42,15 @@ class Client:
         self.group, self.random = group, random
         self._connection: RespClient | None = None
         self._disruptions = 0
+        self._entry: Node | None = None  # the server whose primary-port it uses
+
+    def _connect(self) -> RespClient:
+        if not self.group.has_relays:
+            return self.group.primary.client(PROGRESS_SECONDS)
+        self._entry = self.random.choice((self.group.primary, *self.group.replicas))
+        if (port := self._entry.settings.get("primary-port")) is None:
+            raise RefusedError
+        return RespClient(port, timeout=PROGRESS_SECONDS)
 
     def close(self) -> None:
         if self._connection is not None:
@@ -51,6 +60,8 @@ class Client:
     @property
     def was_disrupted(self) -> bool:
         """Whether there has been a fault or a role change since it connected."""
+        if self._entry and "primary-port" not in self._entry.settings:
+            return True
         return bool(self._disruptions % 2) or self._disruptions != self.group.disruptions
 
     def send(self, *commands: Command) -> list[bytes]:
@@ -58,7 +69,7 @@ class Client:
         try:
             if self._connection is None:
                 self._disruptions = self.group.disruptions
-                self._connection = self.group.primary.client(PROGRESS_SECONDS)
+                self._connection = self._connect()
             replies = self._connection.pipeline(commands)
         except TimeoutError:
             raise AssertionError(f"no reply to {str(commands)[:300]}") from None
@@ -66,6 +77,10 @@ class Client:
             self.close()
             assert self.was_disrupted, f"disconnected for no reason: {str(commands)[:300]}"
             raise RefusedError from error
+        if replies and replies[0].startswith(b"-NOPRIMARY") and self.was_disrupted:
+            self.close()
+            raise RefusedError
+        self.group.relayed += self._entry in self.group.replicas
         if any(map(REDIRECTION.match, replies)):
             self.close()
         return replies

@@ -24,6 +24,7 @@ FIRST_SEEDS = dict.fromkeys(
     2000,
 )
 FIRST_SEEDS["continuous_backup"] = 5000
+FIRST_SEEDS["relay"] = 150_000
 SETTINGS: dict[str, tuple[Any, ...]] = {
     "shards": (1, 2, 2, 3, 3, 4),
     "io-workers": (1, 2, 2, 3),
@@ -59,6 +60,7 @@ class Plan:
         self.settings = {name: self.random(name).choice(some) for name, some in SETTINGS.items()}
         self.workloads = [name for name in WORKLOADS if name == "writes" or self._has(0.65, name)]
         self.has_knobs = self._has(0.75, "knobs")
+        self.has_relays = self.topology == "standalone" and self._has(0.4, "relay")
         self.steps: list[Step] = []
         self._add_setup()
         self._add_random_steps()
@@ -107,5 +109,5 @@ class Plan:
 
     def __str__(self) -> str:
         settings = " ".join(f"--{name} {value!r}" for name, value in self.settings.items())
-        heading = f"seed {self.seed}: {self.topology}, {settings}"
+        heading = f"seed {self.seed}: {self.topology}{' with relays' * self.has_relays}, {settings}"
         return "\n".join([heading, *(f"  {at}. {step}" for at, step in enumerate(self.steps))])

@@ -32,6 +32,7 @@ def run(plan: Plan) -> None:
     print(f"{knobs.VARIABLE}={setting}")
     with TOPOLOGIES[plan.topology](plan.settings, plan.random("shapes"), setting) as group:
         try:
+            group.has_relays = plan.has_relays
             group.start()
             group.await_replication()
             group.has_indexes = "searches" in workloads
@@ -41,7 +42,7 @@ def run(plan: Plan) -> None:
                 group.load = load
                 for number, step in enumerate(plan.steps):
                     _take_step(plan, number, step, group, load)
-            print(f"requests served: {dict(load.served)}")
+            print(f"requests served: {dict(load.served)}; through relays: {group.relayed}")
         except BaseException as error:
             error.add_note(f"Repeat this run with SHARDIS_SWARM_SEEDS={plan.seed}")
             for node in group.nodes:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from tests.support.servers import free_port
 from tests.swarm.ledger import Ledger
 from tests.swarm.nodes import Node, until
 
@@ -29,6 +30,8 @@ class Group(contextlib.ExitStack):
         super().__init__()
         self.ledger = Ledger()
         self.has_indexes = False
+        self.has_relays = False
+        self.relayed = 0  # requests answered through a replica
         self.nodes: list[Node] = []  # including those that were removed
         self.replicas: tuple[Node, ...] = ()
         self.disruptions = 0  # odd while clients may be disconnected
@@ -42,6 +45,8 @@ class Group(contextlib.ExitStack):
         """The first server has the planned shape, and the others a random one."""
         shape = {"shards": self._random.randint(1, 3), "io-workers": self._random.randint(1, 2)}
         settings = self._settings | (shape if self.nodes else {})
+        if self.has_relays:
+            settings |= {"primary-port": free_port(), "protected-mode": "no"}
         node = Node(f"node{len(self.nodes)}", settings, self._knobs)
         self.nodes.append(node)
         self.callback(node.kill)
@@ -61,6 +66,7 @@ class Group(contextlib.ExitStack):
         node.await_fields("replication", master_link_status="up")
 
     def remove_replica(self, node: Node) -> None:
+        node.settings.pop("primary-port", None)  # its relayed clients may be disconnected
         node.crash()
         self.replicas = tuple(one for one in self.replicas if one is not node)
 
