@@ -13,10 +13,12 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest import mock
 from unittest.mock import Mock
 
 import pytest
 
+from actors.system.disk_queue import DiskQueue
 from persistence.files import layout, snapshot_set
 from persistence.rdb.interleaving import interleave
 from router.control.clients.refusals import Refusals
@@ -80,7 +82,9 @@ def start(directory: Path, name: str = NAME, *, copy: bool = True) -> str:
     restored = saver.is_restoring = restoring.begin_restore(directory, name)
     sources = snapshot_set.sources(directory, name, [((0, 16383),)], 0, restored=restored)
     value = value_in(*(source.path for source in sources))
-    asyncio.run(saver.loaded())
+    # No thread: if it is still exiting at the next fork, the child inherits ASan's allocator lock.
+    with mock.patch.object(DiskQueue, "_start", DiskQueue._work):
+        asyncio.run(saver.loaded())
     return value
 
 
