@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from protocol.commands import F, Place, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, quoted
@@ -68,7 +68,7 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
             case b"primary-port" if port := session.settings.get("primary-port"):
                 if value.lower() != (b"tls" if session.settings["tls-port"] else b"tcp"):
                     raise CommandError(b"ERR primary-port needs tls-port on all servers or on none")
-                reply.integer(session.settings["primary-announce-port"] or port)
+                reply.integer(cast("int", session.settings["primary-announce-port"] or port))
                 return
             case b"rdb-only":
                 if _integer(value) not in (0, 1):

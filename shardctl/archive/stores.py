@@ -39,7 +39,7 @@ def open_store(location: Path | str) -> Store:
 
 @contextlib.contextmanager
 def _request(store: Store, name: str, *errors: type[Exception]) -> Iterator[None]:
-    caught = (OSError, *errors)
+    caught: tuple[type[Exception], ...] = (OSError, *errors)
     try:
         yield
     except caught as error:

@@ -191,7 +191,8 @@ class ScriptHost:
         return self._evaluate(shards, log, command, [args], source, self._profile(name))[0]
 
     def _profile(self, name: tuple[bytes, bytes]) -> Profile:
-        profile = self.profiles[hash(name)] = self.profiles.pop(hash(name), None) or Profile()
+        known: Profile | None = self.profiles.pop(hash(name), None)
+        profile = self.profiles[hash(name)] = known or Profile()
         if len(self.profiles) > PROFILES_MAX:
             self.profiles.popitem(last=False)
         return profile
