@@ -1,9 +1,11 @@
 from collections.abc import Callable
+from typing import final
 
 from pyroaring import BitMap
 
 from shards.modules.search.schema.definition import Field
 
+@final
 class Vocabulary:
     """The inverted index of one TEXT or TAG field. Terms are identified by number."""
 

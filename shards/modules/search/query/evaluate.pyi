@@ -1,3 +1,5 @@
+from typing import final
+
 from pyroaring import BitMap
 
 from shards.modules.search.fields.vocabulary import Vocabulary
@@ -7,12 +9,14 @@ from shards.modules.search.query.nodes import Node
 from shards.modules.search.query.options import QueryOptions
 from shards.modules.search.schema.definition import Field
 
+@final
 class Match:
     """An evaluated clause."""
 
     def terms(self) -> list[Match]: ...
     def all_words(self) -> dict[Vocabulary, list[int]]: ...
 
+@final
 class Evaluator:
     """Evaluates one query."""
 

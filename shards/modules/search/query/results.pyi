@@ -1,7 +1,10 @@
+from typing import final
+
 from shards.modules.search.index.access import View
 from shards.modules.search.query.options import SearchOptions
 from shards.modules.search.query.run import Matches
 
+@final
 class ResultLoader:
     """Loads the documents of one FT.SEARCH."""
 

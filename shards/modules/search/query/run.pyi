@@ -1,5 +1,6 @@
 from array import array
 from collections.abc import Iterable
+from typing import final
 
 from pyroaring import BitMap
 
@@ -8,8 +9,9 @@ from shards.modules.search.query.evaluate import Evaluator, Match
 from shards.modules.search.query.limits import Deadline
 from shards.modules.search.query.options import QueryOptions
 from shards.modules.search.query.relevance import Relevance
-from shards.modules.search.query.scoring import Features, Statistics
+from shards.modules.search.query.scoring import _Features, _Statistics
 
+@final
 class Matches:
     """The documents of this shard that match a query."""
 
@@ -26,6 +28,6 @@ class Matches:
     def __init__(self, view: View, query: bytes, options: QueryOptions) -> None: ...
     @property
     def relevance(self) -> Relevance: ...
-    def statistics(self) -> Statistics: ...
-    def features(self, ids: BitMap) -> dict[int, Features]: ...
-    def scores(self, ids: BitMap, statistics: Iterable[Statistics]) -> array[float]: ...
+    def statistics(self) -> _Statistics: ...
+    def features(self, ids: BitMap) -> dict[int, _Features]: ...
+    def scores(self, ids: BitMap, statistics: Iterable[_Statistics]) -> array[float]: ...

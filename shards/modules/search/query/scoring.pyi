@@ -1,5 +1,5 @@
 from collections.abc import Iterable, Sequence
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, final
 
 DEFAULT_TANH_FACTOR: int
 SCORERS: tuple[str, ...]
@@ -7,17 +7,20 @@ B: float
 
 # Of one document: its boost, its norm, and a list of (term key, weighted frequency).
 # Without terms to score, the list is None and the boost is the score.
-Features: TypeAlias = Sequence[Any]
+_Features: TypeAlias = Sequence[Any]
 # One shard's share of the corpus statistics:
 # - its number of documents;
 # - each TEXT field's weight and number of words;
 # - each query term's key, weight and number of documents, where None stands for an IDF of 1;
 # - for BM25STD.NORM, the features of the matches that could have the highest score.
-Statistics: TypeAlias = Sequence[Any]
+_Statistics: TypeAlias = Sequence[Any]
 
+@final
 class Scorer:
     """A function from a document's features to its score."""
 
-    def __init__(self, name: str, shards: Iterable[Statistics], tanh_factor: int = ...) -> None: ...
-    def rank(self, features: Features) -> float: ...
-    def __call__(self, features: Features) -> float: ...
+    def __init__(
+        self, name: str, shards: Iterable[_Statistics], tanh_factor: int = ...
+    ) -> None: ...
+    def rank(self, features: _Features) -> float: ...
+    def __call__(self, features: _Features) -> float: ...

@@ -1,9 +1,10 @@
-from typing import Any
+from typing import Any, final
 
 from shards.modules.search.index.access import View
 
 def survey(view: View, args: list[bytes]) -> Any: ...
 
+@final
 class Search:
     """Runs one FT.SEARCH on a shard."""
 
