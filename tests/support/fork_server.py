@@ -17,6 +17,7 @@ import socket
 import sys
 from typing import Any
 
+from actors.system.disk_queue import DiskQueue
 from actors.system.process import die_with_parent
 from protocol.cluster_mode import is_cluster_node
 from protocol.datatypes import DATA_TYPES
@@ -83,6 +84,8 @@ if __name__ == "__main__":
     # The imports fill ASan's quarantine, which every child would copy page by page to recycle it.
     if purge := getattr(ctypes.CDLL(None), "__sanitizer_purge_allocator", None):
         purge()
+        # Unlike glibc's, its allocator is not fork-safe: a child can inherit a thread's lock.
+        DiskQueue._start = DiskQueue._work
     own_pid = os.getpid()
     with socket.socket(fileno=int(sys.argv[1])) as requests:
         started = serve(requests)

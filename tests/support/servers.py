@@ -187,8 +187,9 @@ class Server:
             time.sleep(0.005)
         if not wait:
             return self
+        log = self.log()  # kill() deletes it
         self.kill()
-        raise ServerError(f"{self.name}: no PONG within {START_SECONDS} s\n{self.log()}")
+        raise ServerError(f"{self.name}: no PONG within {START_SECONDS} s\n{log}")
 
     @property
     def slowness(self) -> float:
