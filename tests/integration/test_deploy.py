@@ -128,6 +128,11 @@ def test_the_changelog_begins_with_this_version() -> None:
     assert versions[0] == SHARDIS_VERSION
 
 
+def test_the_chart_has_this_version() -> None:
+    chart = (DEPLOY / "helm" / "shardis" / "Chart.yaml").read_text().splitlines()
+    assert {f"version: {SHARDIS_VERSION}", f'appVersion: "{SHARDIS_VERSION}"'} <= set(chart)
+
+
 def test_the_replicated_pair_is_configured_to_connect() -> None:
     text = (DEPLOY / "docker" / "compose.replicated.yaml").read_text()
     commands = re.findall(r"command: (\[.*?\])", text.replace("*password", '"pw"'), re.DOTALL)
