@@ -12,6 +12,8 @@ from typing import Any
 from scripts import oracles
 
 ROOT = Path(__file__).resolve().parents[2]
+PUBLISHED = (":!bench/results", ":!docs", ":!*.md")
+"""Git pathspecs that exclude what `--publish` writes, so that one run can follow another."""
 
 
 def _output(*command: str) -> str:
@@ -47,7 +49,5 @@ def describe() -> dict[str, Any]:
         "redis": _output(str(oracles.find() or "redis-server"), "--version"),
         "commit": _output("git", "rev-parse", "--short=12", "HEAD") or "unknown",
         # Untracked files count too: an uncommitted kernel is a change all the same.
-        "dirty": bool(
-            _output("git", "status", "--porcelain", "--", ".", ":!bench/results", ":!*.md")
-        ),
+        "dirty": bool(_output("git", "status", "--porcelain", "--", ".", *PUBLISHED)),
     }
