@@ -43,17 +43,21 @@ OPERATIONS = [
     *files("sentinel", "failover shardis_servers"),
 ]
 LONG_SWEEPS = [
-    *files("differential", "acl_fuzz concurrent knobs"),
+    *files("differential", "acl_fuzz concurrent knobs machine"),
     "differential/test_admin_blocks.py::test_every_pair_*",
     "differential/test_differential.py::test_lookups_*",
     *files("integration", "large_values memory_limit pipelines type_contract"),
     *files("integration", "costs_by_shape rude_input snapshot_point"),
     "integration/test_configuration.py::test_a_wrong_value_of_any_directive_*",
     "integration/test_transactions.py::test_a_command_may_have_more_than_a_million_keys*",
-    *files("property", "damaged_* journal protocol_table undo_large"),
+    "integration/test_transactions.py::test_a_key_of_512_megabytes_*",
+    *files("property", "damaged_* journal lua_decoders protocol_table undo_large"),
     "property/test_blocking.py::test_a_million_deadlines_*",
     *files("serializability", "checkers"),
     "sim/test_transactions.py::test_recovery_that_forgets_a_commit_is_noticed*",
+    "sim/test_pipelined_calls.py::test_a_kill_at_every_hop_*",
+    "unit/shards/keyspace/test_keyspace.py::test_a_slot_grows_and_shrinks_past_*",
+    "unit/shards/keyspace/test_eviction.py::test_keys_go_from_a_table_too_large_*",
     *files("unit/router/control/topology", "rebalancing"),
     *files("unit/shards", "longest_commands"),
 ]
