@@ -31,7 +31,7 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Final, ParamSpec
 
@@ -66,6 +66,8 @@ LOOK_SECONDS: Final = 1.0
 FAILURES_IN_A_ROW: Final = 3
 """After so many, the next one waits, ever longer."""
 DELAY_MINUTES_MAX: Final = 60
+START_SECONDS_MAX: Final = 30.0
+"""How long to wait for a scheduled rewrite. One that has started may take longer."""
 BACKUPS: Final = "backups"
 """Below `dir`. What is there, by names that begin with"""
 UNFINISHED: Final = "temp-"
@@ -217,11 +219,27 @@ class Rewriter:
             await self._cut(self._directory, base=False)
             await self._barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
 
+    @contextlib.asynccontextmanager
+    async def when_complete(self) -> AsyncIterator[None]:
+        """Exclude saves and rewrites, once the AOF is complete or off. Raises SaveError."""
+        while True:
+            async with self._saver.busy:
+                if self.is_whole.is_set():
+                    yield
+                    return
+                if self.failed:
+                    raise SaveError("the AOF is incomplete, and the last rewrite failed")
+            try:
+                await asyncio.wait_for(self.is_whole.wait(), START_SECONDS_MAX)
+            except TimeoutError:
+                if not (self.in_background or self.failed):
+                    raise SaveError("the AOF is incomplete, and no rewrite started") from None
+
     async def back_up(self) -> Path:
         """Have the logs up to now in a directory of their own, which is given. Raises SaveError."""
-        if not self._config["appendonly"] or not self.is_whole.is_set():
-            raise SaveError("AOF is disabled or waiting for a rewrite")
-        async with self._saver.busy, self.map_stays:
+        async with self.when_complete(), self.map_stays:
+            if not self.is_on:
+                raise SaveError("AOF is disabled")
             directory = _new_backup(self._directory)
             await self._cut(self._directory, base=False)
             try:

@@ -35,8 +35,6 @@ from sessions.host.draining import FAREWELL_SECONDS
 
 HELD_SECONDS_MAX: Final = 30.0
 """How long commands wait for a shard that loads its data; then they are answered LOADING."""
-REWRITE_WAIT_SECONDS_MAX: Final = 30.0
-"""How long a restart waits for a scheduled AOF rewrite. One that has started may take longer."""
 JOBS_KEPT: Final = 100
 """Finished ones that can still be asked about."""
 _log = logging.getLogger("shardis")
@@ -154,23 +152,15 @@ class Restarts:
     @contextlib.asynccontextmanager
     async def _files_loadable(self) -> AsyncIterator[None]:
         """Exclude saves and rewrites, once the AOF is complete or off. Raises RestartError."""
-        rewriter = self._rewriter
-        while True:
-            async with self._saver.busy:
-                if rewriter.is_whole.is_set():
-                    self.is_reloading_shard = True
-                    try:
-                        yield
-                    finally:
-                        self.is_reloading_shard = False
-                    return
-                if rewriter.failed:
-                    raise RestartError("its AOF is incomplete, and the last rewrite failed")
-            try:
-                await asyncio.wait_for(rewriter.is_whole.wait(), REWRITE_WAIT_SECONDS_MAX)
-            except TimeoutError:
-                if not (rewriter.in_background or rewriter.failed):
-                    raise RestartError("its AOF is incomplete, and no rewrite started") from None
+        try:
+            async with self._rewriter.when_complete():
+                self.is_reloading_shard = True
+                try:
+                    yield
+                finally:
+                    self.is_reloading_shard = False
+        except SaveError as error:
+            raise RestartError(str(error)) from None
 
     async def _restart_shard(self, shard: Child) -> float:
         """For how long commands had to wait. Raises RestartError: it goes on."""

@@ -202,8 +202,6 @@ class Upgrade:
             )
         if "-" in sys.argv:
             raise UpgradeError("can't upgrade a server that read its configuration from stdin")
-        if self._config["appendonly"] and not self._rewriter.is_whole.is_set():
-            raise UpgradeError("the initial AOF rewrite is still in progress")
         self.state, self.error = "preparing", ""
         self._task = asyncio.get_running_loop().create_task(self._run(grace_seconds))
 
@@ -211,6 +209,9 @@ class Upgrade:
         successor: Successor | None = None
         try:
             async with self._restarts.turn:
+                if not self._rewriter.is_whole.is_set():
+                    async with self._rewriter.when_complete():
+                        pass
                 before = self._settings()
                 successor = await self._prepared(RuntimeState.capture(self._config, self._acl))
                 self.state = "ending"
@@ -227,7 +228,7 @@ class Upgrade:
             self._shutdown.continuity.cancel()
             if successor is not None:
                 successor.leave()
-            if not isinstance(error, UpgradeError):
+            if not isinstance(error, UpgradeError | SaveError):
                 logger.exception("The upgrade failed")
             self._fail(str(error) or "internal error, see the log")
             return

@@ -215,6 +215,30 @@ def test_a_backup_that_fails_leaves_no_links(tmp_path: Path) -> None:
     assert not list((tmp_path / "backups").iterdir())
 
 
+@pytest.mark.parametrize("error", ["", "the last rewrite failed", "AOF is disabled"])
+def test_a_backup_waits_for_the_first_rewrite(tmp_path: Path, error: str) -> None:
+    async def scenario() -> None:
+        shards = Shards(tmp_path)
+        rewriter = shards.rewriter
+        rewriter._link_logs = AsyncMock()
+        rewriter.switched(True)
+        async with shards.saver.busy:  # as the rewrite is
+            backup = asyncio.create_task(rewriter.back_up())
+            await asyncio.sleep(0)
+            assert not backup.done()
+            shards.config["appendonly"] = "disabled" not in error
+            rewriter.failed = "failed" in error
+            if not rewriter.failed:
+                rewriter.is_whole.set()
+        if error:
+            with pytest.raises(SaveError, match=error):
+                await backup
+        else:
+            assert (await backup).parent == tmp_path / "backups"
+
+    asyncio.run(scenario())
+
+
 def test_a_start_deletes_a_backup_that_was_never_copied(tmp_path: Path) -> None:
     """Whoever was to delete it has been killed; what somebody has put there himself stays."""
     for name in ("temp-20260101T000000-1", "monday"):
