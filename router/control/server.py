@@ -178,7 +178,9 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         saver.barrier.client_pause,
         lambda: rewriter.is_on and rewriter.is_whole.is_set(),
     )
-    audit = AofAudit(config, supervisor.plan, rewriter, replication.data_lost)
+    audit = AofAudit(
+        config, supervisor.plan, rewriter, replication.data_lost, replication.aof_reloaded
+    )
 
     def process_ready(child: Child) -> None:
         audit.process_ready(child)

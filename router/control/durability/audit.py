@@ -14,15 +14,25 @@ from router.control.supervisor.plan import Plan
 
 
 class AofAudit:
-    """`on_loss` is called with the reason."""
+    """`on_loss` gets the reason, and the shard if putting its files back would repair the loss.
+
+    Once that shard is up, `on_reload` is told whether it has loaded all its writes.
+    """
 
     def __init__(
-        self, config: Config, plan: Plan, rewriter: Rewriter, on_loss: Callable[[str], None]
+        self,
+        config: Config,
+        plan: Plan,
+        rewriter: Rewriter,
+        on_loss: Callable[[str, int | None], None],
+        on_reload: Callable[[int, bool], None],
     ) -> None:
         self._config = config
         self._plan = plan
         self._rewriter = rewriter
         self._on_loss = on_loss
+        self._on_reload = on_reload
+        self._reported: set[int] = set()  # shards that are down, and whose files have shrunk
         # The last incr file of each shard that is down: its sequence number and size.
         self._written: dict[int, tuple[int, int]] = {}
 
@@ -32,29 +42,36 @@ class AofAudit:
         record = self._plan.aof_records[child.index]
         if child.joined and self._config["appendonly"]:
             if record.has_gap:
-                self._on_loss(f"{child.name} exited with writes missing from its AOF")
+                self._on_loss(f"{child.name} exited with writes missing from its AOF", None)
             elif self._plan.notes.read(ROOM_FOR_WORKERS + child.index) == LOG_LOST:
-                self._on_loss(f"{child.name} exited after a failed fsync of its AOF")
+                self._on_loss(f"{child.name} exited after a failed fsync of its AOF", None)
             elif record.sequence and self._rewriter.has_base:
+                self._check_reload(child)  # it may have died just after loading
                 self._written[child.index] = record.sequence, record.size[0]
-                self._check_files(child, {}, "was truncated or deleted")
+                if self._has_shrunk(child.index, {}):
+                    self._reported.add(child.index)
+                    self._on_loss(f"the AOF of {child.name} was truncated or deleted", child.index)
         record.has_gap = False
         record.begin_file(0)
 
     def process_ready(self, child: Child) -> None:
-        """Check again, since loading or a manual repair may have cut off a corrupt part."""
-        if child.role is not Role.SHARD or child.index not in self._written:
-            return
-        if child.joined and self._config["appendonly"] and self._rewriter.has_base:
-            record = self._plan.aof_records[child.index]
-            opened = {record.sequence: record.opened_size}  # it has been appended to since
-            self._check_files(child, opened, "was loaded only in part")
-        self._written.pop(child.index, None)
+        if child.role is Role.SHARD:
+            self._check_reload(child)
 
-    def _check_files(self, child: Child, known_sizes: dict[int, int], problem: str) -> None:
-        if self._has_shrunk(child.index, known_sizes):
-            del self._written[child.index]
-            self._on_loss(f"the AOF of {child.name} {problem}")
+    def _check_reload(self, child: Child) -> None:
+        """Loading or a manual repair may have cut off a corrupt part, or a file may be back."""
+        if (shard := child.index) not in self._written:
+            return
+        record = self._plan.aof_records[shard]
+        opened = {record.sequence: record.opened_size}  # it has been appended to since
+        is_logged = child.joined and self._rewriter.is_on and self._rewriter.has_base
+        has_shrunk = is_logged and self._has_shrunk(shard, opened)
+        if shard in self._reported:
+            self._reported.remove(shard)
+            self._on_reload(shard, is_logged and not has_shrunk)
+        elif has_shrunk:
+            self._on_loss(f"the AOF of {child.name} was loaded only in part", None)
+        del self._written[shard]
 
     def _has_shrunk(self, shard: int, known_sizes: dict[int, int]) -> bool:
         folder, name = self._config["appenddirname"], self._config["appendfilename"]

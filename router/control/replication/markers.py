@@ -31,6 +31,7 @@ class Damage:
         self._config = config
         self._paths = {Path(config["dir"]) / DAMAGE_FILE}  # CONFIG SET dir can add another
         self.reason = ""
+        self.awaited: set[int] = set()  # it ends if all these shards load a complete AOF after all
 
     def follow_rename(self, rename: Rename) -> None:
         self._paths = set(map(rename, self._paths))
@@ -41,8 +42,12 @@ class Damage:
             if path.exists():
                 self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"
 
-    def set(self, reason: str) -> None:
+    def set(self, reason: str, awaited: int | None = None) -> None:
         """Durable before a shard restarts, unless the disk fails."""
+        if awaited is None:
+            self.awaited.clear()
+        elif self.awaited or not self.reason:
+            self.awaited.add(awaited)
         self.reason = reason
         self._paths.add(Path(self._config["dir"]) / DAMAGE_FILE)
         for path in self._paths:
@@ -50,6 +55,7 @@ class Damage:
 
     def clear(self) -> None:
         self.reason = ""
+        self.awaited.clear()
         for path in self._paths:
             DATA_DISK.post(_remove, path)
 

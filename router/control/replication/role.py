@@ -494,19 +494,32 @@ class Replication:
             self.replicator.status.crashes = self.crashes
         self.replicator.tell(orders.EndHistory(self.crashes))
         supervisor = self._supervisor
-        if self.damaged or supervisor.stopping or supervisor.is_loading:
+        if supervisor.stopping or supervisor.is_loading:
             return
         if self._has_complete_aof() or shard.index in supervisor.plan.snapshots:
             return
-        self.data_lost(f"{shard.name} crashed without a complete AOF")
+        if self.damage.awaited or not self.damaged:
+            self.data_lost(f"{shard.name} crashed without a complete AOF")
 
-    def data_lost(self, reason: str) -> None:
+    def data_lost(self, reason: str, awaited: int | None = None) -> None:
+        """`awaited` is a shard whose AOF files may yet be put back; see `aof_reloaded`."""
         if self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())
         if self.is_replicated and self._config["shard-loss-policy"] == "stop":
-            self.damage.set(reason)
+            self.damage.set(reason, awaited)
             self.log_damage()
             self.update_refusals()
+
+    def aof_reloaded(self, shard: int, is_complete: bool) -> None:
+        """Settle an awaited shard. A replica needs its full sync in any case."""
+        awaited = self.damage.awaited
+        if not is_complete or self.primary is not None:
+            awaited.clear()
+        elif awaited == {shard}:
+            logger.warning("The AOF is complete again: the dataset is no longer damaged")
+            self.damage.clear()
+            self.update_refusals()
+        awaited.discard(shard)
 
     def data_replaced(self) -> None:
         self.is_blank = False

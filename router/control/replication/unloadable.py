@@ -6,6 +6,7 @@ A replica can get the data from its primary, but not while a shard is down.
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 from typing import Final
@@ -53,7 +54,8 @@ def set_aside_unloadable(
         if gives_up and replication.primary is not None:
             replication.data_lost(f"{child.name} cannot load its AOF")
         # A damaged server already reports the loss, and a deleted AOF leaves nothing to repair.
-        if gives_up or replication.damaged:
+        if gives_up or (replication.damaged and not os.path.exists(directory)):
+            replication.damage.awaited.clear()  # an empty AOF must not pass for the missing one
             DATA_DISK.post(_replace_aof, child, directory, empty, only_deleted=not gives_up)
     elif gives_up and child.index not in plan.snapshots:  # a planned restart loads another file
         if replication.primary is not None:

@@ -116,6 +116,25 @@ def test_an_aof_that_has_shrunk(primary, servers, accident) -> None:
     assert_protects(servers, "truncated or deleted")
 
 
+@pytest.mark.parametrize(("pattern", "lost_bytes"), [("*.manifest", 0), ("*.incr.aof", 1)])
+def test_a_file_that_is_put_back_ends_the_damage_if_it_is_complete(
+    primary, servers, pattern, lost_bytes
+) -> None:
+    write_confirmed(primary, "confirmed")
+    (path,) = primary.directory.glob(f"shard-1/appendonlydir/{pattern}")
+    moved = path.rename(primary.directory / "moved")
+    os.kill(pid_of(primary, "shard1"), signal.SIGKILL)
+    assert_protects(servers, "truncated or deleted")
+    os.truncate(moved, moved.stat().st_size - lost_bytes)
+    moved.rename(path)
+    if lost_bytes:
+        until(lambda: info(primary, "everything")["shard1"].startswith("state=up"))
+        assert_protects(servers, "truncated or deleted")
+    else:
+        until(lambda: call(primary, "GET", "a") == b"$9\r\nconfirmed\r\n")
+        until(lambda: not (primary.directory / "shardis-damaged").exists())
+
+
 def overwrite(primary: Shardis, old: bytes, new: bytes) -> tuple[Path, int]:
     """Corrupt shard 1's incr file without changing its size. Returns the file and the offset."""
     (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")
