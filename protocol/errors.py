@@ -31,6 +31,7 @@ INTERNAL_ERROR = b"ERR internal error"  # a mistake of ours, which the log descr
 WRONG_TYPE = b"WRONGTYPE Operation against a key holding the wrong kind of value"
 NOT_INTEGER = b"ERR value is not an integer or out of range"
 NOT_FLOAT = b"ERR value is not a valid float"
+OVERSIZE = b"ERR reply exceeds client-output-buffer-limit"
 NO_SUCH_KEY = b"ERR no such key"
 SAME_OBJECT = b"ERR source and destination objects are the same"
 NAN_OR_INFINITY = b"ERR increment would produce NaN or Infinity"

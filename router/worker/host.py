@@ -17,7 +17,8 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from lua.flags import declares_writes, only_reads
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
-from protocol.errors import CommandError
+from protocol.errors import OVERSIZE, CommandError
+from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
 from protocol.transit import transit_budget
 from router.worker.batching.batcher import Batcher
@@ -40,6 +41,7 @@ from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl, Readmit
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
+from sessions.stats.disconnections import close_for_output
 
 INTERPRETER_BYTES_MAX = 1 << 30
 """Memory that one Lua interpreter may have."""
@@ -307,6 +309,9 @@ class Host(Barriers):
             self.barriers.discard(cast("asyncio.Task[None]", asyncio.current_task()))
             with contextlib.suppress(ControlClosed, ControlFailure):
                 await self.control.request({"op": "save-flushed"})
+        is_awaited = not (session.closed or session.run_flags & REPLY_OFF)
+        if is_awaited and reply == b"-%b\r\n" % OVERSIZE:  # see protocol/oversize
+            close_for_output(session)
         return reply
 
     async def _ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:

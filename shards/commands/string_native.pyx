@@ -12,10 +12,11 @@ from libc.string cimport memcmp, memset, strlen
 
 from actors.ipc.mailbox cimport Message, message_move_zmq, zmq_message_close
 from protocol.buffer cimport Buffer, buffer_append
+from protocol.envelope cimport RUN_INTERNAL
 from protocol.native cimport likely, out_of_memory, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.numbers cimport format_long_double, parse_int64, parse_long_double
-from protocol.oversize cimport OVERSIZE_BYTES_MIN
+from protocol.oversize cimport OVERSIZE_BYTES_MIN, REPLY_FOR_CLIENT
 from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
 from shards.commands.arguments_native cimport (
     EXPIRY_EX, EXPIRY_EXAT, EXPIRY_NONE, EXPIRY_PX, EXPIRY_PXAT, ExpiryKind, expiry_kind,
@@ -657,10 +658,12 @@ cdef uint32_t look_ahead(Shard *shard, const Argv *argv, uint32_t first, uint32_
     return count
 
 
-cdef size_t reply_limit(Context ctx) except 0:
+cdef size_t reply_limit(Context ctx, const Shard *shard) except 0:
     """The size beyond which nobody will read the running command's reply: see protocol/oversize."""
     cdef size_t limit = ctx.settings.reply_bytes_max
-    if limit == 0 or ctx.transaction is not None or (ctx.scripts is not None and ctx.scripts.runs):
+    cdef bint is_internal = shard.flags & RUN_INTERNAL or ctx.transaction is not None
+    if (limit == 0 or (is_internal and not shard.flags & REPLY_FOR_CLIENT)
+            or (ctx.scripts is not None and ctx.scripts.runs)):
         return <size_t>INT64_MAX
     return max(limit, <size_t>OVERSIZE_BYTES_MIN)
 
@@ -685,7 +688,7 @@ cdef int mget(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -
         else:
             data = entry_string(entry, scratch, &n)
             if unlikely(out.used - start + n > limit):
-                limit = reply_limit(ctx)
+                limit = reply_limit(ctx, shard)
                 if out.used - start + n > limit:
                     reply_header(out, c"$", n)
                     buffer_append(out, data, min(n, limit))

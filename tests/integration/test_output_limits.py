@@ -81,8 +81,11 @@ def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
         gets = {key: encode("MGET", *key * 100) for key in ("a", "b", "ab")}
         part = encode("GETRANGE", "a", 0, 99_999)
         blocks = gets["a"] + gets["b"], part * 1000, (part + encode("GET", "b")) * 100
+        locking = encode("WATCH", "a", "b") + encode("MULTI") + encode("INCR", "n")
         for request in (
             *gets.values(),
+            encode("MGET", *"ab" * 100, "x" * 3 * MIB),  # runs step by step
+            *(locking + one + encode("EXEC") for one in blocks),
             *(encode("MULTI") + one + encode("EXEC") for one in blocks),
         ):
             with socket.create_connection(("127.0.0.1", server.port), 60) as client:
@@ -91,6 +94,7 @@ def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
                     assert len(replies.read()) < 2 * LIMIT_BYTES
         for pid, size in before.items():
             assert processes.peak_bytes(pid) - size < LIMIT_BYTES + UNDER_WAY_BYTES_MAX
+        assert admin.call("GET", "n") == b"$1\r\n%d\r\n" % len(blocks)
         assert admin.call("MGET", *"abababa").count(b"x") == 7 * MIB
         script = "return #table.concat(redis.call('MGET', unpack(KEYS)))"
         for keys in ("a" * 9, "a" * 9 + "b"):  # a script has no output limit

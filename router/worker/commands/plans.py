@@ -14,6 +14,7 @@ from typing import Final
 from protocol.commands import Command, F, Response
 from protocol.errors import NO_SUCH_KEY, SYNTAX, WRONG_TYPE, CommandError, wrong_count
 from protocol.merges import merge
+from protocol.run_flags import FOR_CLIENT, PLAIN
 from protocol.strategies import (
     AllOrNone,
     Compute,
@@ -93,8 +94,11 @@ async def per_key(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     shared = args[len(args) + 1 + command.keys[0].last_index :]
     parts = split_keys(shards, command, args)
     steps: list[Step] = [(shard, [args[0], *part, *shared]) for shard, part in parts]
-    is_write = F.WRITE in command.flags
-    replies = await (write_in_order(shards, steps) if is_write else shards.transaction.run(steps))
+    if F.WRITE in command.flags:
+        replies = await write_in_order(shards, steps)
+    else:
+        transaction = shards.transaction
+        replies = await transaction.run(steps, PLAIN if transaction.is_block else FOR_CLIENT)
     if command.response is not Response.DEFAULT or first_error(replies):
         return merge(command.response, replies)
     values: dict[int, list[bytes]] = {}

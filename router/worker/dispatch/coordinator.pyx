@@ -29,7 +29,7 @@ from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
-from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE
+from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE, RUN_FOR_CLIENT
 from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
 from protocol.resp cimport Scan, Span
@@ -190,7 +190,7 @@ cdef class Transaction:
     cdef uint8_t is_open            # counted in the coordinator's `open`
     cdef uint8_t was_used           # since the coordinator's last `trim`
     cdef uint8_t journaled, watch_failed
-    cdef uint8_t is_oversize        # a shard has dropped a reply: see protocol/oversize
+    cdef uint8_t is_oversize        # a reply was dropped: see protocol/oversize
     cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
@@ -200,6 +200,7 @@ cdef class Transaction:
     cdef int64_t started_ns
     cdef int64_t watched_until_ms   # the earliest deadline of a watched key
     cdef uint64_t total             # POLICY_SUM; with POLICY_STREAMS, those that have entries
+    cdef uint64_t reply_bytes       # from all shards, if the client has a hard output limit
     cdef RunHeader run              # what all its runs have in common
     cdef TransactionHeader label
     cdef Participant *participants  # owned, in shard order
@@ -247,13 +248,15 @@ cdef class Transaction:
         self.command = command
         self.writes = flags & FLAG_WRITE != 0
         self.client = session.slot
-        self.count = self.total = self.request.used = 0
+        self.count = self.total = self.reply_bytes = self.request.used = 0
         self.journaled = self.watch_failed = self.is_planned = self.is_oversize = False
         self.watched_until_ms = INT64_MAX
         self.error = None
         describe_client(&self.run, session)
         self.run.client = self.slot
         self.run.flags = RUN_INTERNAL | session.run_flags & RUN_NO_TOUCH
+        if unlikely(session.rules.output_hard[session.output_class]) and policy != POLICY_FAN_OUT:
+            self.run.flags |= RUN_FOR_CLIENT
         return 0
 
     cdef void prefetch_following(self) noexcept:
@@ -567,8 +570,24 @@ cdef class Transaction:
             return 0
         if self.phase != PHASE_RELEASE:
             self.parse(participant)
+            if unlikely(self.run.flags & RUN_FOR_CLIENT) and not self.is_planned:
+                self.drop_if_oversize(participant)
         participant.pending = False
         return self.advance()
+
+    cdef void drop_if_oversize(self, Participant *participant) noexcept:
+        """Free a reply if those of all shards so far exceed the client's hard output limit."""
+        cdef Session session = <Session>self.batches.slots[self.client]
+        cdef Item *item = participant.first
+        self.reply_bytes += participant.reply.size
+        if (self.reply_bytes > OVERSIZE_BYTES_MIN
+                and 0 < session.rules.output_hard[session.output_class] < self.reply_bytes):
+            self.is_oversize = True
+            output_free(&participant.output)
+            participant.reply = Slice(b"_\r\n", 3)      # for the stats
+            while item != NULL:
+                item.reply = participant.reply
+                item = item.next
 
     cdef int parse(self, Participant *participant) except -1:
         """Validate a reply while its sender is known, and locate its elements. O(elements)"""
@@ -792,9 +811,7 @@ cdef class Transaction:
                                     item.reply.data, item.reply.size, elapsed)
         if ring_at(&session.ring, self.sequence).muted:
             return 0
-        if unlikely(self.is_oversize or (
-                size > OVERSIZE_BYTES_MIN and self.policy != POLICY_FAN_OUT and not self.is_planned
-                and 0 < session.rules.output_hard[session.output_class] < size)):
+        if unlikely(self.is_oversize):
             close_for_output(session)
             return 0
         cdef Output *output = session.output_for(self.sequence)

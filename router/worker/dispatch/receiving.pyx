@@ -251,7 +251,7 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     if unlikely(part.flags):
         if part.flags & PART_SLOW and session.pinned < 0:
             worker.host.note_slow_client(session)
-        if part.flags & PART_OVERSIZE and not session.state & STATE_CLOSED:
+        if part.flags & PART_OVERSIZE and session.pinned < 0 and not session.state & STATE_CLOSED:
             close_for_output(session)
         if part.flags & PART_UNBLOCKED:
             resolve_unblocks(worker, session, True)

@@ -99,6 +99,10 @@ cdef class Answers(Answerer):
     cdef int send(self) except -1
     cdef int serve_waiters(self) except -1
 
+# `execute`, but a read's reply is dropped if the `total` of its run's earlier ones is oversize.
+cdef int execute_limited(Answers answers, const CommandHeader *header, const Key *key,
+                         const char *raw, size_t *total) except -1
+
 
 cdef inline Peer peer_of(Answers answers, uint32_t link):
     return <Peer>answers.peers[link]

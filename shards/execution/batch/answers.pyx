@@ -1,6 +1,7 @@
 """Execute runs and send their replies; the contract is in answers.pxd."""
 
 from protocol.commands import F, Place
+from protocol.errors import OVERSIZE
 
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -10,7 +11,6 @@ from libc.string cimport memcpy, memset
 from actors.ipc.mailbox cimport Link, release_function, release_memory
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
-from protocol.cross cimport CROSS_PER_KEY
 from protocol.envelope cimport (
     FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_REPLIES,
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_PARKED, PART_SLOW, PART_UNBLOCKED,
@@ -21,7 +21,7 @@ from protocol.envelope cimport (
 from protocol.native cimport out_of_memory, unlikely
 from protocol.native_knobs cimport Knob, knob, observed
 from protocol.numbers cimport parse_int64
-from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE
+from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE, REPLY_FOR_CLIENT, RUN_FOR_CLIENT
 from protocol.reply cimport reply_error, reply_header, reply_null_array
 from protocol.table cimport CommandSpec
 from sessions.cluster.gate cimport Gate
@@ -52,7 +52,6 @@ cdef Knob INLINE_BYTES_MAX = knob("bulk-reply-bytes", 512 << 10, lowest=128)
 
 cdef uint8_t PLACE_SESSION = Place.SESSION.value
 cdef uint32_t FLAG_READONLY = F.READONLY
-cdef bytes OVERSIZE = b"ERR reply exceeds client-output-buffer-limit"
 
 
 @cython.final
@@ -230,13 +229,11 @@ cdef void continue_after_bulk(Answers answers, Peer peer, size_t n) noexcept:
 cdef bint is_oversize(Answers answers, size_t n) except -1:
     """Whether the last reply is on its way to a client that cannot take it."""
     cdef const CommandSpec *spec = &answers.runner.table.specs[answers.call.id]
-    if (n <= OVERSIZE_BYTES_MIN or not spec.flags & FLAG_READONLY
-            or answers.runner.context.transaction is not None):
+    if n <= OVERSIZE_BYTES_MIN or not spec.flags & FLAG_READONLY:
         return False
-    if answers.run.flags & RUN_INTERNAL and not (
-            spec.strategy == CROSS_PER_KEY
-            or (answers.run.flags & RUN_MULTI and answers.call.keyed)):
-        return False    # the worker may make something smaller of it
+    if answers.run.flags & (RUN_INTERNAL | RUN_TRANSACTION) and not (
+            answers.run.flags & RUN_FOR_CLIENT and answers.call.keyed):
+        return False
     return 0 < answers.runner.context.settings.reply_bytes_max <= n
 
 
@@ -247,10 +244,11 @@ cdef void reply_oversize(Answers answers) noexcept:
     answers.open_part(&answers.run)
 
 
-cdef int execute_read(Answers answers, const CommandHeader *header, const Key *key, const char *raw,
-                      size_t *total) except -1:
-    """Execute a read of an EXEC, and drop its reply if the `total` of earlier ones is oversize."""
+cdef int execute_limited(Answers answers, const CommandHeader *header, const Key *key,
+                         const char *raw, size_t *total) except -1:
     cdef size_t start = answers.out.used, bulk_bytes = answers.bulk_bytes
+    if not (header.key_offset and answers.runner.table.specs[header.id].flags & FLAG_READONLY):
+        return answers.execute(header, key, raw)
     answers.call.id, answers.call.keyed = header.id, True
     if answers.run.flags & RUN_REPLY_OFF or not is_oversize(answers, total[0]):
         answers.execute(header, key, raw)
@@ -486,6 +484,8 @@ cdef class Answers(Answerer):
         if run != &self.run:
             self.run = run[0]
         load_client(&self.call, self.runner, run, self.out_link)
+        if unlikely(run.flags & RUN_FOR_CLIENT):
+            self.call.flags = run.flags & ~RUN_FOR_CLIENT | REPLY_FOR_CLIENT
         self.call.may_block = not run.flags & (
             RUN_INTERNAL | RUN_TRANSACTION | RUN_MULTI | RUN_ATOMIC)
         self.part_at = self.out.used
@@ -704,11 +704,7 @@ cdef class Answers(Answerer):
                     tentative = run.commands
             for i in range(tentative, run.commands):
                 load_key(&key, self.store, run.database, &headers[i], raw)
-                if (headers[i].key_offset
-                        and self.runner.table.specs[headers[i].id].flags & FLAG_READONLY):
-                    execute_read(self, &headers[i], &key, raw, &read_bytes)
-                else:
-                    self.execute(&headers[i], &key, raw)
+                execute_limited(self, &headers[i], &key, raw, &read_bytes)
                 self.split_part()
                 raw += headers[i].length
         finally:

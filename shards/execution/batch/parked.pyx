@@ -19,7 +19,7 @@ from protocol.native cimport likely, unlikely
 from protocol.reply cimport reply_integer
 from protocol.slots cimport SLOTS
 from sessions.buffers.queue cimport split_command
-from shards.execution.batch.answers cimport Answers, Peer, peer_of
+from shards.execution.batch.answers cimport Answers, Peer, execute_limited, peer_of
 from shards.execution.call.prefetching cimport prefetch_commands
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
 from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
@@ -334,6 +334,7 @@ cdef bint execute_commands(ParkedRuns parks, ParkedRun parked, Transaction trans
     cdef const char *raw
     cdef Key key
     cdef Ticket ticket
+    cdef size_t read_bytes = 0
     if transaction is not None and parked.at == 0:
         prefetch_commands(
             parks.store, run.database, headers_of(run), run.commands, bytes_of(parked))
@@ -367,7 +368,7 @@ cdef bint execute_commands(ParkedRuns parks, ParkedRun parked, Transaction trans
         if transaction is None:
             use_time_of(parks, run, ticket)
         answers.running = ticket
-        execute_command(parks, parked, transaction, header, &key, raw)
+        execute_command(parks, parked, transaction, header, &key, raw, &read_bytes)
         answers.split_part()
         answers.running = None
         if ticket is not None:
@@ -387,20 +388,21 @@ cdef bint execute_commands(ParkedRuns parks, ParkedRun parked, Transaction trans
 
 
 cdef int execute_command(ParkedRuns parks, ParkedRun parked, Transaction transaction,
-                         const CommandHeader *header, const Key *key, const char *raw) except -1:
+                         const CommandHeader *header, const Key *key, const char *raw,
+                         size_t *read_bytes) except -1:
     # A command may keep its bulk message, unless later commands need those bytes too.
     if parked.bulk is not None and run_of(parked).commands == 1 and not parked.bulk.message.holder:
         parks.runner.shard.adopt = &parked.bulk.message
     if transaction is None:
         parks.answers.execute(header, key, raw)
     else:
-        execute_inside(parks, transaction, header, key, raw)
+        execute_inside(parks, transaction, header, key, raw, read_bytes)
     parks.runner.shard.adopt = NULL
     return 0
 
 
 cdef int execute_inside(ParkedRuns parks, Transaction transaction, const CommandHeader *header,
-                        const Key *key, const char *raw) except -1:
+                        const Key *key, const char *raw, size_t *read_bytes) except -1:
     """Execute a command of a transaction, in undo or quiet mode if its run says so."""
     cdef Store *store = parks.store
     cdef bint undoable = parks.answers.run.flags & RUN_UNDO != 0
@@ -421,7 +423,7 @@ cdef int execute_inside(ParkedRuns parks, Transaction transaction, const Command
         store.hooks.missed = tell_nobody
     parks.runner.memory_limit.begin_transit()
     try:
-        return parks.answers.execute(header, key, raw)
+        return execute_limited(parks.answers, header, key, raw, read_bytes)
     finally:
         parks.runner.memory_limit.end_transit(&transaction.transit)
         parks.runner.context.transaction = None
@@ -641,11 +643,11 @@ cdef int execute_share(ParkedRuns parks, Transaction transaction, const Key *key
     cdef EffectsState *state = <EffectsState *>parks.store.hooks.effects
     cdef uint64_t changes = parks.store.changes
     cdef uint8_t excluded = state.excluded
-    cdef size_t n = read_length(&share)
+    cdef size_t n = read_length(&share), read_bytes = 0
     cdef Buffer payload = Buffer(NULL, 0, 0)
     state.excluded |= AUDIENCE_REPLICAS
     try:
-        execute_command(parks, part, transaction, header, key, bytes_of(part))
+        execute_command(parks, part, transaction, header, key, bytes_of(part), &read_bytes)
     finally:
         state.excluded = excluded
     if parks.store.changes != changes:
@@ -664,6 +666,7 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction,
     cdef const char *raw = bytes_of(part)
     cdef Key key
     cdef uint32_t i
+    cdef size_t read_bytes = 0
     transaction.committed = True
     note_write(parks)
     prefetch_commands(parks.store, run.database, headers, run.commands, raw)
@@ -675,7 +678,7 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction,
             if share != NULL:
                 execute_share(parks, transaction, &key, share)
             else:
-                execute_command(parks, part, transaction, &headers[i], &key, raw)
+                execute_command(parks, part, transaction, &headers[i], &key, raw, &read_bytes)
             raw += headers[i].length
     finally:
         effects_end(parks.store)

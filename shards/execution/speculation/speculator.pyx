@@ -14,6 +14,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport ticks
 from protocol.native_knobs cimport Knob, exceeds, knob
+from protocol.oversize cimport OVERSIZE_BYTES_MIN, REPLY_FOR_CLIENT
 from protocol.reply cimport Reply, reply_bulk, reply_header, reply_integer
 from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport CommandQueue
@@ -168,6 +169,7 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
     cdef Call call = outer_call(runner, replies.resp)
     cdef bint fits
     call.client_id = self.answers.run.client_id
+    call.flags |= REPLY_FOR_CLIENT
     call.argv.raw = raw
     held = [] if self.scripts.accounts is None else self.scripts.accounts.denials.held
     cdef Py_ssize_t denials = len(held)
@@ -193,14 +195,14 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
         if runner.shard.counted:
             runner.shard.counted = False
             counted.append(error_code(out.data[start:out.used]))
-        if not attempt.lacking and (not fits or exceeds(out.used, REPLIES_BYTES_MAX)):
+        if not attempt.lacking and (not fits or is_too_large(runner, out.used)):
             writes.truncate(written)
             out.used = out_used
             store.hits, store.misses = hits, misses
             del held[denials:]
             attempt.has_dropped = True
             break
-        if role[i] == in_exec and not exceeds(out.used, REPLIES_BYTES_MAX):
+        if role[i] == in_exec and not is_too_large(runner, out.used):
             continue
         if fits and role[i] == may_block and is_null(out.data + start):
             out.used = start
@@ -226,6 +228,12 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
                 and spent_ns() - first_ns > BATCH_NS_MAX):
             break
     return ran
+
+
+cdef inline bint is_too_large(Runner runner, size_t n) except -1:
+    """Whether replies fit no batch. An oversize one may be incomplete (protocol/oversize)."""
+    return exceeds(n, REPLIES_BYTES_MAX) or (
+        n > OVERSIZE_BYTES_MIN and 0 < runner.context.settings.reply_bytes_max <= n)
 
 
 cdef Speculator new_speculator(Answers answers, Caller scripts, Delegate delegate,
