@@ -173,6 +173,8 @@ class Replicas:
     def _resume(self, replica: Replica) -> None:
         self.stats.partial_ok += 1
         replica.cursor = replica.request.offset - 1
+        if replica.request.handshake.is_backup:
+            self._stop_buffering_for_snapshot(replica)
         replid = f" {self.history.replid}" if replica.request.handshake.psync2 else ""
         replica.send(f"+CONTINUE{replid}\r\n".encode())
         _log.info(
@@ -181,6 +183,15 @@ class Replicas:
             *(replica.name, replica.pending_bytes, replica.request.offset),
         )
         replica.put_online(awaits_ack=False)
+
+    def _stop_buffering_for_snapshot(self, follower: Replica) -> None:
+        """A follower reads the writes made during its full sync on a second connection."""
+        for first in self.all:
+            handshake = first.request.handshake
+            is_syncing = first is not follower and first.state != "online"
+            if handshake.is_backup and is_syncing and first.cursor == follower.cursor:
+                handshake.rdb_only, first.cursor = True, None
+                return
 
     # Full sync
 

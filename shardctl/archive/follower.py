@@ -13,7 +13,8 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -23,7 +24,16 @@ import xxhash
 from replication.status import SILENT_REPLICA
 from shardctl.archive.catalog import Catalog
 from shardctl.archive.link import POLL_SECONDS, Link, read_mark
-from shardctl.archive.objects import GROUP, Branch, Entry, Mark, format_time, parse, snapshot_stem
+from shardctl.archive.objects import (
+    GROUP,
+    Branch,
+    Entry,
+    Mark,
+    Segment,
+    format_time,
+    parse,
+    snapshot_stem,
+)
 from shardctl.archive.reader import MARK_SECONDS_MAX
 from shardctl.archive.retention import prune
 from shardctl.archive.segmenter import Segmenter
@@ -147,12 +157,10 @@ class Follower:
             offset = self._received.resume_offset(now.replid, backlog_start)
         try:
             with contextlib.closing(Link(source)) as link:
-                position = link.sync(now.replid, offset)
-                start = (position or Mark(0, now.replid, offset or 0))._replace(time_ms=now.time_ms)
-                if position is not None:
-                    self._full_sync(link, start)
-                _log.info("Following %s from offset %d of %s", source, start.offset, start.replid)
-                self._stream(link, start, is_fallback=source != self._target)
+                if position := link.sync(now.replid, offset):
+                    self._full_sync(link, position._replace(time_ms=now.time_ms))
+                else:
+                    self._stream(link, now._replace(offset=offset or 0))
         except SpoolFull as error:
             if not len(self._spool):
                 raise ArchiveError(f"{error}, although nothing awaits upload") from None
@@ -205,21 +213,39 @@ class Follower:
         file.unlink()
         self._groups.add(name)
 
-    def _full_sync(self, link: Link, start: Mark) -> None:
+    def _full_sync(self, first: Link, start: Mark) -> None:
+        """Read the stream on a second link meanwhile, or a busy server would have to buffer it."""
         if (last := self._received.latest) is not None:
             _log.warning(
                 "Gap after %s: the server's backlog no longer has the writes since then. Taking "
                 "a new snapshot. If this recurs, raise repl-backlog-size",
                 format_time(last.second),
             )
-        self._write_snapshot(link, start)
+        with contextlib.closing(Link(first.target)) as link, ThreadPoolExecutor(1) as pool:
+            if link.sync(start.replid, start.offset):
+                raise ConnectionError("the server no longer has the writes after the snapshot")
+            try:
+                self._stream(link, start, pool.submit(self._write_snapshot, first, start))
+            finally:
+                first.interrupt()
 
-    def _stream(self, link: Link, start: Mark, *, is_fallback: bool) -> None:
-        segmenter = Segmenter(start, self._write)
+    def _stream(self, link: Link, start: Mark, snapshot: Future[None] | None = None) -> None:
+        """Segments stay staged until the `snapshot` that they depend on is complete."""
+        _log.info("Following %s from offset %d of %s", link.target, start.offset, start.replid)
+        staged: deque[Entry] = deque()
+        segmenter = Segmenter(start, lambda *segment: staged.append(self._spool.stage(*segment)))
+
+        def commit() -> bool:
+            if snapshot is not None and (not snapshot.done() or snapshot.exception()):
+                return False
+            while staged:
+                self._commit(staged.popleft())
+            return True
+
         with self._lock:
             lineage = self._received.lineage(start.replid)
         began = progressed = time.monotonic()
-        acked, self._streaming = 0.0, start.replid
+        acked = 0.0
         try:
             while not self.stopping.is_set():
                 now, (asked, mark) = time.monotonic(), self._observed
@@ -236,21 +262,33 @@ class Follower:
                 segmenter.take_marks(self._marks, lineage)
                 if now - progressed > self._target.timeout_seconds + MARK_SECONDS_MAX:
                     raise TimeoutError("the stream has stalled")
-                if is_fallback and now - began > FALLBACK_SECONDS:
-                    return
+                if commit():
+                    self._streaming = start.replid
+                    if link.target != self._target and now - began > FALLBACK_SECONDS:
+                        return
+                elif snapshot is not None and snapshot.done():
+                    snapshot.result()  # raises its error
         finally:
             self._streaming = ""
-            segmenter.seal()
+            try:
+                segmenter.seal()
+            finally:
+                commit()
+                for entry in staged:
+                    self._spool.discard(entry)
 
-    def _write(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> None:
-        entry = self._spool.write(stem, chunks, share)
+    def _commit(self, entry: Entry) -> None:
+        self._spool.commit(entry)
         with self._lock:
             self._received.add(entry)
 
     def _write_snapshot(self, link: Link, at: Mark) -> None:
+        _log.info("Receiving a snapshot at offset %d", at.offset)
         stem = snapshot_stem(at.replid, at.offset, at.time_ms)
-        self._write(stem, link.snapshot(), SNAPSHOT_SHARE)
-        _log.info("Received a snapshot at offset %d", at.offset)
+        entry = self._spool.stage(stem, link.snapshot(), SNAPSHOT_SHARE)
+        link.interrupt()  # the server may still count it as a second follower
+        self._commit(entry)
+        _log.info("Received the snapshot")
 
     # The other jobs
 
@@ -291,7 +329,7 @@ class Follower:
             self.stopping.wait(every / 10)
 
     def _upload(self, queue: deque[Entry]) -> None:
-        while queue and self._source is not None:
+        while queue and self._source is not None and not self._awaits_snapshot(queue[0]):
             path = self._spool.path / queue[0].name
             if not path.exists():
                 raise ArchiveError(f"{path} was deleted before its upload")
@@ -306,6 +344,14 @@ class Follower:
                     times = format_time(before.second), format_time(mark.second)
                     _log.warning("Gap: no time between %s and %s can be restored", *times)
                 before = mark
+
+    def _awaits_snapshot(self, entry: Entry) -> bool:
+        """To a reader, a segment that arrives before its only snapshot means a lost object."""
+        if not (isinstance(entry, Segment) and self._spool.snapshots):
+            return False
+        start = Mark(0, entry.replid, entry.start)
+        with self._lock:
+            return not self._stored.covers(start) and self._received.covers(start)
 
     def _advance(self) -> None:
         if (mark := self._stored.latest) is not None and self._stored.covers(mark):

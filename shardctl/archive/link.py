@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
+import socket
 from collections.abc import Iterator
 from typing import Final
 
@@ -32,16 +34,21 @@ class Link:
     """Every method raises OSError, ProtocolError or ServerError."""
 
     def __init__(self, target: Target) -> None:
-        self._target = target
+        self.target = target
         self._socket = connect(target)
         self._unread = b""
 
     def close(self) -> None:
         self._socket.close()
 
+    def interrupt(self) -> None:
+        """Make a read in another thread fail. SSLSocket's own shutdown is not thread-safe."""
+        with contextlib.suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
     def sync(self, replid: str, offset: int | None, *, rdb_only: bool = False) -> Mark | None:
         """Returns the position of the snapshot that follows, or None if the stream continues."""
-        target = self._target
+        target = self.target
         if target.password or target.user:
             self._call("AUTH", *([target.user] if target.user else []), target.password)
         try:
@@ -66,7 +73,6 @@ class Link:
             raise ProtocolError(str(error)) from None
         while not payload.done:
             yield payload.feed(self._receive())
-        self._unread = payload.rest
 
     def poll(self) -> bytes:
         """The next bytes of the stream; empty if none arrive soon."""

@@ -51,6 +51,7 @@ class Spool:
         for path in self.path.glob(f"{PARTIAL}*"):
             path.unlink()
         for entry in parse(sorted(os.listdir(self.path))):
+            self._add_bytes((self.path / entry.name).stat().st_size)
             self._enqueue(entry)
 
     def __len__(self) -> int:
@@ -61,8 +62,11 @@ class Spool:
             self.path.rmdir()
         os.close(self._descriptor)
 
-    def write(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
-        """Compress and enqueue an object. Raises OSError, including SpoolFull."""
+    def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
+        """Compress an object. Until `commit`, it is not uploaded, and a crash discards it.
+
+        Raises OSError, including SpoolFull.
+        """
         partial = self.path / f"{PARTIAL}{stem}"
 
         def require_room() -> None:
@@ -79,12 +83,20 @@ class Spool:
             (entry,) = parse([pack(stem, bounded(), partial)])
             require_room()
             sync_file(partial)
-            if not (self.path / entry.name).exists():
-                put_in_place(partial, self.path / entry.name)
-                self._enqueue(entry)
+            self._add_bytes(partial.rename(self._staged(entry)).stat().st_size)
         finally:
             partial.unlink(missing_ok=True)
         return entry
+
+    def commit(self, entry: Entry) -> None:
+        if (self.path / entry.name).exists():
+            self.discard(entry)
+        else:
+            put_in_place(self._staged(entry), self.path / entry.name)
+            self._enqueue(entry)
+
+    def discard(self, entry: Entry) -> None:
+        self._delete(self._staged(entry))
 
     def write_branch(self, branch: Branch) -> None:
         (self.path / branch.name).touch()
@@ -92,13 +104,19 @@ class Spool:
 
     def release(self, queue: deque[Entry]) -> None:
         """Delete the first object of a queue."""
-        path = self.path / queue[0].name
-        with self._lock:
-            self._bytes -= path.stat().st_size
-        path.unlink()
+        self._delete(self.path / queue[0].name)
         queue.popleft()
 
-    def _enqueue(self, entry: Entry) -> None:
+    def _staged(self, entry: Entry) -> Path:
+        return self.path / f"{PARTIAL}{entry.name}"
+
+    def _delete(self, path: Path) -> None:
+        self._add_bytes(-path.stat().st_size)
+        path.unlink()
+
+    def _add_bytes(self, size: int) -> None:
         with self._lock:
-            self._bytes += (self.path / entry.name).stat().st_size
+            self._bytes += size
+
+    def _enqueue(self, entry: Entry) -> None:
         (self.snapshots if isinstance(entry, Snapshot) else self.stream).append(entry)

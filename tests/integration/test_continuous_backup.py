@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import subprocess
+import threading
 
 import pytest
 
+from shardctl.archive.link import Link
 from shardctl.archive.reader import Archive
 from shardctl.archive.stores import ArchiveError, open_store
 from shardctl.storage.point_in_time import Dataset
@@ -129,6 +131,29 @@ def test_a_follower_is_no_replica_and_survives_kills_and_outages(
         covered_second(archive)
         until(lambda: not oldest.exists())
     assert keys_at(None) == {"spooled", "missed", "last"}
+
+
+def test_the_server_need_not_buffer_the_writes_made_during_a_snapshot(
+    start, archive, keys_at, tmp_path, monkeypatch
+):
+    server = start("--client-output-buffer-limit", "replica 12mb 0 0", "--rdbcompression", "no")
+    send(server, "SETRANGE large 50000000 x")  # more than the sockets hold
+    resume, read = threading.Event(), Link.snapshot
+    monkeypatch.setattr(Link, "snapshot", lambda link: resume.wait(120) and read(link))
+
+    def staged_offset():
+        paths = tmp_path.glob("*/.partial-stream-*.zst")
+        return max((int(path.name.split("-")[4]) for path in paths), default=0)
+
+    with following(server.port, archive, tmp_path):
+        await_info(server, "stats", sync_partial_ok=1)
+        for count in (1, 2):
+            assert call(server, "SET", count, bytes(8 << 20)) == OK
+            until(lambda count=count: staged_offset() >= count * 8 << 20)
+        assert not list(archive.glob("stream-*"))
+        resume.set()
+        assert keys_at(covered_second(archive)) == {"large", "1", "2"}
+    assert full_syncs(server) == 1
 
 
 def test_a_follower_ahead_of_the_new_primary_branches(start, archive, keys_at, tmp_path):
