@@ -214,7 +214,9 @@ cdef class Session(ClientPushes):
             if self.state & (STATE_BLOCKED | STATE_BARRIER):
                 # As in Redis it is gone: nothing is taken for it. What is answered already it gets.
                 self.dispatcher.end_blocking(self, CANCEL_ENDED)
-            if self.state & STATE_PAUSED and self.attention & ATTENTION_PAUSE_WRITE:
+            # A client that has timed out may repeat the command on a new connection.
+            if self.state & STATE_PAUSED and (
+                    self.attention & ATTENTION_PAUSE_WRITE or self.rules.loads_briefly):
                 self.forget_postponed()
         return 0
 

@@ -466,3 +466,14 @@ def test_commands_wait_during_a_brief_load(host, still_loading, reply):
     host.dispatcher.set_refusals(still_loading, b"")
     host.tick()
     assert client.take() == reply
+
+
+def test_a_write_is_dropped_if_its_client_leaves_during_a_load(host):
+    """redis-py repeats it after each timeout, and every copy ran when an upgrade ended."""
+    host.dispatcher.set_refusals(True, b"", loads_briefly=True)
+    client = client_of(host, ["INCR", "a"])
+    client.session.end_input()
+    host.dispatcher.set_refusals(False, b"")
+    host.tick()
+    assert client.session.ended
+    assert host.runs(0) == host.runs(1) == []
