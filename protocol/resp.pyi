@@ -14,6 +14,7 @@ class Scanner:
         Raises ProtocolError, whose `commands` are those before the fault, and goes on raising it.
         """
 
+    def split(self, data: bytes, names: tuple[bytes, ...]) -> list[tuple[bytes, list[bytes]]]: ...
     @property
     def pending(self) -> int: ...  # bytes of a command that is not whole yet
     @property

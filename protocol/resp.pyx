@@ -15,7 +15,7 @@ Two quirks of redis-server are kept, as clients meet them (tests/unit/protocol/t
 
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t
 from libc.stdlib cimport free, realloc
-from libc.string cimport memchr, memcpy, memmove, memset, strlen
+from libc.string cimport memchr, memcpy, memmove, memset, strlen, strncasecmp
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
 from protocol.errors import ProtocolError
@@ -450,6 +450,48 @@ cdef class Scanner:
             self.error = self.state.error[:self.state.error_length]
             raise ProtocolError(self.error, commands)
         return commands
+
+    def split(self, bytes data not None, tuple names not None) -> list:
+        """Like `feed`, but parse only the named commands. Returns (RESP, arguments) pairs.
+
+        Consecutive other commands share one pair, without arguments. O(bytes + commands * names)
+        """
+        cdef size_t start = 0, end = 0
+        cdef ScanResult result
+        cdef list pairs = []
+        if self.error is not None:
+            raise ProtocolError(self.error)
+        buffer_append(&self.input_, <const char *>data, <size_t>len(data))
+        cdef const char *text = self.input_.data
+        while True:
+            result = scan(&self.state, &self.progress, &self.limits, text + end,
+                          self.input_.used - end)
+            if result != SCAN_COMMAND:
+                break
+            if self.state.argc and self.is_named(text + end, names):
+                if start < end:
+                    pairs.append((text[start:end], []))
+                start = end + self.state.length
+                pairs.append((text[end:start], self.arguments(text + end)))
+            end += self.state.length
+        if result == SCAN_ERROR:
+            self.error = self.state.error[:self.state.error_length]
+            raise ProtocolError(self.error)
+        if start < end:
+            pairs.append((text[start:end], []))
+        buffer_consume(&self.input_, end)
+        return pairs
+
+    cdef bint is_named(self, const char *command, tuple names) except -1:
+        cdef Span span = self.state.spans[0]
+        cdef bytes name
+        if self.state.is_inline:
+            command = self.state.inline_.data
+        for name in names:
+            if <size_t>len(name) == span.length and not strncasecmp(
+                    name, command + span.offset, span.length):
+                return True
+        return False
 
     cdef list arguments(self, const char *command):
         cdef uint32_t i

@@ -17,6 +17,7 @@ from shardctl.archive.stores import CHUNK_BYTES, ArchiveError
 
 FLUSHES: Final = (b"FLUSHALL", b"FLUSHDB")
 NOT_WRITES: Final = (b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH")
+PARSED: Final = (b"SELECT", b"MULTI", b"EXEC", *FLUSHES, *NOT_WRITES)
 BULK_BYTES_MAX: Final = 1 << 40
 
 
@@ -94,8 +95,8 @@ def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Pa
     with path.open("wb") as file:
         size = committed = file.write(encode([b"SELECT", b"%d" % database]))
         for chunk in chunks:
-            for args in scanner.feed(chunk):
-                name, data = args[0].upper(), encode(args)
+            for data, args in scanner.split(chunk, PARSED):
+                name = args[0].upper() if args else b""
                 offset += len(data)
                 if name in NOT_WRITES:
                     continue

@@ -95,14 +95,14 @@ class Client:
     def close(self) -> None:
         self._socket.close()
 
-    def call(self, *words: str) -> Any:
+    def call(self, *words: str | bytes) -> Any:
         """The reply to a command. Raises ServerError, ProtocolError, OSError."""
         (reply,) = self._exchange([words])
         if isinstance(reply, ServerError):
             raise reply
         return reply
 
-    def call_patiently(self, *words: str) -> Any:
+    def call_patiently(self, *words: str | bytes) -> Any:
         """`call` for what takes the longer the more data there are."""
         limit = self._socket.gettimeout()
         self._socket.settimeout(None)
@@ -111,14 +111,14 @@ class Client:
         finally:
             self._socket.settimeout(limit)
 
-    def call_all(self, commands: Sequence[Sequence[str]]) -> list[Any]:
+    def call_all(self, commands: Sequence[Sequence[str | bytes]]) -> list[Any]:
         """The replies to several commands, sent at once; errors are among them, not raised.
 
         Raises ProtocolError, OSError.
         """
         return self._exchange(commands)
 
-    def _exchange(self, commands: Sequence[Sequence[str]]) -> list[Any]:
+    def _exchange(self, commands: Sequence[Sequence[str | bytes]]) -> list[Any]:
         self._socket.sendall(b"".join(map(_request, commands)))
         self._pending += len(commands)
         while len(self._unread) < self._pending:
@@ -133,11 +133,11 @@ class Client:
         return replies
 
 
-def _request(words: Sequence[str]) -> bytes:
+def _request(words: Sequence[str | bytes]) -> bytes:
     """A command in RESP."""
     parts = [b"*%d\r\n" % len(words)]
     for word in words:
-        data = word.encode("utf-8", "surrogateescape")
+        data = word if isinstance(word, bytes) else word.encode("utf-8", "surrogateescape")
         parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
     return b"".join(parts)
 

@@ -172,11 +172,11 @@ class Source(Server):
                 raise
         self._is_connecting = False
 
-    def call(self, *words: str) -> Any:
+    def call(self, *words: str | bytes) -> Any:
         with blaming(self.address, is_connecting=self._is_connecting):
             return super().call(*words)
 
-    def call_all(self, commands: Sequence[Sequence[str]]) -> list[Any]:
+    def call_all(self, commands: Sequence[Sequence[str | bytes]]) -> list[Any]:
         with blaming(self.address):
             return super().call_all(commands)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import click
 
 from shardctl.archive.follower import Follower, Options
 from shardctl.archive.objects import format_time, parse, verify
-from shardctl.archive.reader import MARK_SECONDS_MAX, Archive
+from shardctl.archive.reader import DOWNLOADS_MAX, MARK_SECONDS_MAX, Archive
 from shardctl.archive.stores import ArchiveError, StoreError, open_store
 from shardctl.common.client import Target
 from shardctl.common.options import print_json, refuse
@@ -67,14 +68,20 @@ def verify_backup(source: Path | str, second: int | None, as_json: bool) -> None
 def _problems(archive: Archive) -> list[str]:
     store, problems = archive.store, {one.problem for one in archive.periods() if one.problem}
     problems.update(archive.lost_segments(archive.marks[0].time_ms, archive.marks[-1].time_ms))
-    for entry in parse(name for name in store.names() if name.endswith(".zst")):
+
+    def check(name: str) -> None:
         try:
-            verify(store, entry.name)
+            verify(store, name)
         except StoreError:
-            if any(store.names(entry.name)):  # otherwise retention has just deleted it
+            if any(store.names(name)):  # otherwise retention has just deleted it
                 raise
         except ArchiveError as error:
             problems.add(str(error))
+
+    names = [entry.name for entry in parse(store.names()) if entry.name.endswith(".zst")]
+    with ThreadPoolExecutor(DOWNLOADS_MAX) as pool:
+        for at in range(0, len(names), DOWNLOADS_MAX):
+            list(pool.map(check, names[at : at + DOWNLOADS_MAX]))
     return sorted(problems)
 
 

@@ -162,12 +162,14 @@ def _skip(label: str, error: ServerError, counts: Counter[str]) -> None:
     click.echo(printable(f"Skipped {label}: {error}"), err=True)
 
 
-def _send_large(target: Target, database: int, command: list[str]) -> object:
+def _send_large(target: Target, database: int, command: list[bytes]) -> object:
     """Use a separate connection, because the server closes one that exceeds its limits."""
     with Client(target, exact=True) as client:
         client.call("SELECT", str(database))
         try:
-            return client.call_all([command])[0]
+            return client.call_patiently(*command)
+        except ServerError as error:
+            return error
         except (ConnectionError, ssl.SSLEOFError):
             return ServerError(
                 "the server closed the connection. "
@@ -180,17 +182,17 @@ def _write_keys(
 ) -> None:
     from persistence.rdb.dump import dump
 
-    options = ["ABSTTL", "REPLACE"] if overwrite else ["ABSTTL"]
+    options = [b"ABSTTL", b"REPLACE"] if overwrite else [b"ABSTTL"]
     now_ms = int(client.call("TIME")[0]) * 1000
-    batch: list[list[str]] = []
+    batch: list[list[bytes]] = []
 
-    def record(command: list[str], reply: object) -> None:
+    def record(command: list[bytes], reply: object) -> None:
         if not isinstance(reply, ServerError):
             counts["restored"] += 1
         elif str(reply).startswith("BUSYKEY"):
             counts["kept"] += 1
         else:
-            _skip(f"key {command[1]!r} in database {database}", reply, counts)
+            _skip(f"key {_text(command[1])!r} in database {database}", reply, counts)
 
     def send() -> None:
         for command, reply in zip(batch, client.call_all(batch), strict=True):
@@ -206,7 +208,7 @@ def _write_keys(
             if payload is None:
                 counts["expired"] += 1
                 continue
-            command = ["RESTORE", _text(key), str(deadline), _text(payload), *options]
+            command = [b"RESTORE", key, b"%d" % deadline, payload, *options]
             if len(key) + len(payload) >= LARGE_KEY_BYTES:
                 reply = _send_large(target, database, command)
                 client.call("TIME")  # raises after a crash or failover, which is not a rejection

@@ -136,14 +136,27 @@ def test_an_incomplete_transaction_is_left_out(tmp_path):
     assert write_commands([stream], 0, 5, tmp_path / "incr").database == 5
 
 
+@pytest.mark.parametrize("size", [1, 7, 50, 1000])
+def test_the_stream_is_filtered_however_it_is_cut(tmp_path, size):
+    before = commands("SET PING 1; DEL FLUSHALL; ping; select 2; SET b 2; PUBLISH c m; flushdb")
+    stream = before + commands("SET c 3; SET d 4")[:-1]
+    chunks = [stream[at : at + size] for at in range(0, len(stream), size)]
+    kept = commands("SELECT 0; SET PING 1; DEL FLUSHALL; select 2; SET b 2")
+    assert write_commands(chunks, 9, 0, tmp_path / "incr") == (2, len(kept), 9 + len(before))
+    assert (tmp_path / "incr").read_bytes() == kept + commands("flushdb; SET c 3")
+
+
 def test_a_spool_is_bounded_private_and_inherited(tmp_path):
     first, second = Spool(tmp_path, "there", 1000), Spool(tmp_path, "there", 1000)
-    kept = first.write(snapshot_stem(A, 0, 0), [os.urandom(900)])
+    first.discard(first.stage(snapshot_stem(A, 0, 0), [os.urandom(900)]))
+    first.commit(kept := first.stage(snapshot_stem(A, 0, 0), [os.urandom(500)]))
+    first.stage(snapshot_stem(A, 2, 0), [os.urandom(400)])
     with pytest.raises(SpoolFull):
-        first.write(snapshot_stem(A, 1, 0), [os.urandom(100)])
+        first.stage(snapshot_stem(A, 1, 0), [os.urandom(100)])
     assert os.listdir(second.path) == []
     first.close()
     second.close()
     heir = Spool(tmp_path, "there", 1000)
     assert list(heir.snapshots) == [kept]
+    assert os.listdir(heir.path) == [kept.name]
     heir.close()
