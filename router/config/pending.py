@@ -31,7 +31,10 @@ def harmless(reason: str) -> Pending:
     return Pending(reason)
 
 
-MODULES: Final = "modules are not supported, other than the built-in JSON, search and Bloom filters"
+MODULES: Final = (
+    "modules are not supported, other than the built-in JSON, search, Bloom and cuckoo filters, "
+    "count-min sketches and Top-K"
+)
 
 SO_FAR: Final = "not implemented yet"
 TLS_CACHE: Final = "not configurable in Python's ssl module"
