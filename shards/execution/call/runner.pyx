@@ -186,6 +186,10 @@ cdef class Runner:
         set_guard(self, GUARD_MEMORY, maximum)
         self.memory_limit.configure(maximum, policy, samples, tenacity)
 
+    def may_allocate(self, size):
+        """Whether maxmemory lets the running command add so many bytes. A replayed one may."""
+        return not self.guards & GUARD_MEMORY or size <= self.memory_limit.room_after_eviction()
+
     # -- slots
 
     def set_slots(self, bytes owned):

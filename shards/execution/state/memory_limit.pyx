@@ -110,16 +110,21 @@ cdef bint is_offer_stale(MemoryLimit limit, uint64_t keys) noexcept:
             or fabs(offer.finish - finish(limit, keys)) > LEAD_MIN / 4)
 
 
+cdef uint64_t evictable_bytes(MemoryLimit limit) noexcept:
+    """An estimate, for a shard that has evictable keys."""
+    cdef int64_t data = keyspace_bytes(limit) - limit.transit - <int64_t>limit.empty_bytes
+    return <uint64_t>(max(data, 0) * limit.evictor.evictable_share())
+
+
 cdef void renew_offer(MemoryLimit limit, uint64_t keys) noexcept:
     cdef Offer *offer = board_offer(limit.board, limit.index)
-    cdef int64_t data = keyspace_bytes(limit) - limit.transit - <int64_t>limit.empty_bytes
     limit.sampled_keys = keys
     limit.missed_bar = 0
     limit.evictor.sample()
     offer.threshold = limit.evictor.threshold
     offer.turnover = limit.turnover
     offer.finish = finish(limit, keys)
-    offer.bytes = <uint64_t>(max(data, 0) * limit.evictor.evictable_share())
+    offer.bytes = evictable_bytes(limit)
 
 
 cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
@@ -380,6 +385,15 @@ cdef class MemoryLimit:
         if self.page is not None:
             publish_usage(self, self.evictor.evicted != evicted)
         return bool(self.unfinished)
+
+    def room_after_eviction(self):
+        """Bytes that would fit if all shards evicted what they can. May be negative."""
+        cdef int64_t room = <int64_t>self.peers.evictable - excess(self)
+        if self.evictor.evictable_keys():
+            room += <int64_t>evictable_bytes(self)
+        if self.transit_depth:      # `excess` omits what the running transaction has allocated
+            room -= max(keyspace_bytes(self) - self.transit_base, 0)
+        return room
 
     def room(self):
         """Bytes by which the server is below the limit; negative above it."""

@@ -245,12 +245,26 @@ cdef inline bint chain_has(const Chain *chain, const char *item, size_t n) noexc
     return has_hashes(chain, first, murmur64a(<const uint8_t *>item, n, first))
 
 
-cdef inline bint grow(Pool *pool, Chain *chain) noexcept nogil:
-    cdef const Layer *last = &chain.layers[chain.count - 1]
-    cdef Layer layer
-    if chain.growth == 0 or <double>last.capacity * chain.growth > 8.0 * CHAIN_BYTES_MAX:
+cdef inline bint plan_next(Layer *layer, uint32_t growth, uint32_t options) noexcept nogil:
+    """Turn a copy of a layer into the plan of its successor. False: there can be none."""
+    if options & NONSCALING or not 0 < <double>layer.capacity * growth <= 8.0 * CHAIN_BYTES_MAX:
         return False
-    if not plan_layer(&layer, last.capacity * chain.growth, last.error * 0.5, chain.options):
+    return plan_layer(layer, layer.capacity * growth, layer.error * 0.5, options)
+
+
+cdef inline uint64_t growth_bytes(Layer last, uint32_t growth, uint32_t options,
+                                  uint64_t items) noexcept nogil:
+    """The size of the layers that so many new items would add. O(these layers)"""
+    cdef uint64_t size = 0, room = last.capacity - min(last.items, last.capacity)
+    while room < items and plan_next(&last, growth, options):
+        room += last.capacity
+        size += last.bits // 8
+    return size
+
+
+cdef inline bint grow(Pool *pool, Chain *chain) noexcept nogil:
+    cdef Layer layer = chain.layers[chain.count - 1]
+    if not plan_next(&layer, chain.growth, chain.options):
         return False
     if announces(pool, chain):
         record(pool, chain, CHANGED_LAYERS, chain.count - 1, 0, 0)

@@ -45,7 +45,7 @@ def bf_reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
     view = Filter.open(ctx, args[1], write=True)
     if view.exists:
         raise CommandError(b"ERR item exists")
-    view.create(options)
+    view.create(ctx, options)
     ctx.changed(args[1], NO_EVENT)
     scaling = [b"EXPANSION", b"%d" % options.expansion] if options.scales else [b"NONSCALING"]
     ctx.propagate([*args[:4], *scaling])
@@ -165,7 +165,7 @@ def bf_loadchunk(ctx: Context, args: list[bytes], reply: Reply) -> None:
         load_bitmap(view, cursor, chunk)
     elif cursor != 1:
         raise CommandError(NOT_FOUND)
-    elif (shape := unpack(chunk)) is None or not view.create_like(shape):
+    elif (shape := unpack(chunk)) is None or not view.create_like(ctx, shape):
         raise CommandError(BAD_DATA)
     ctx.changed(args[1], NO_EVENT)
     reply.ok()

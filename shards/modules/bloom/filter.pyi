@@ -23,10 +23,10 @@ class Filter(View):
     def shape(self) -> Shape:
         """O(layers)"""
 
-    def create(self, options: Options) -> None:
+    def create(self, ctx: Context, options: Options, items: int = 0) -> None:
         """Store an empty filter. Raises CommandError if it would be too large. O(1)"""
 
-    def create_like(self, shape: Shape) -> bool:
+    def create_like(self, ctx: Context, shape: Shape) -> bool:
         """Store a filter with zeroed bitmaps. False: the shape is invalid. O(layers)"""
 
     def read(self, layer: int, offset: int, n: int) -> bytes:

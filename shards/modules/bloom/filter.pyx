@@ -16,10 +16,11 @@ from shards.lane.events cimport EVENT_NONE
 from shards.lane.handler cimport NATIVE_DONE, Argv, NativeLane, Shard, shard_changed
 from shards.memory.allocation cimport Pool
 from shards.modules.bloom.chain cimport (
-    ADD_FULL, ADDED, ADDED_NOTHING, EXACT_SIZE, NONSCALING, WIDE_HASHES, Added, Chain, Layer,
-    chain_add, chain_append, chain_free, chain_has, chain_new, chain_write, layer_is_valid,
-    plan_layer,
+    ADD_FULL, ADDED, ADDED_NOTHING, CHAIN_BYTES_MAX, EXACT_SIZE, NONSCALING, WIDE_HASHES, Added,
+    Chain, Layer, chain_add, chain_append, chain_free, chain_has, chain_new, chain_write,
+    growth_bytes, layer_is_valid, plan_layer,
 )
+from shards.modules.sketch.admission cimport NO_ROOM, has_room
 from shards.modules.sketch.handlers cimport reply_boolean
 from shards.types.datatype cimport ENCODING_MODULE
 from shards.views.view cimport View
@@ -30,6 +31,19 @@ from shards.modules.bloom.layout import LayerShape, Shape
 from shards.modules.bloom.options import defaults
 
 cdef EntryType TYPE_BLOOM = <EntryType><int>TYPE
+
+
+cdef inline int require_room(ctx, uint64_t size) except -1:
+    if not has_room(ctx, size):
+        raise CommandError(NO_ROOM)
+    return 0
+
+
+cdef inline Chain *with_room(ctx, Chain *chain, uint64_t items) except NULL:
+    """Assumes that all items are new, so that a refused command changes nothing."""
+    require_room(
+        ctx, growth_bytes(chain.layers[chain.count - 1], chain.growth, chain.options, items))
+    return chain
 
 
 cdef class Filter(View):
@@ -59,13 +73,15 @@ cdef class Filter(View):
             chain_free(self.pool(), chain)
         return is_complete
 
-    def create(self, options):
+    def create(self, ctx, options, uint64_t items=0):
         cdef uint32_t flags = EXACT_SIZE | WIDE_HASHES | (0 if options.scales else NONSCALING)
         # The error rates of all layers add up to the one that was asked for.
         cdef double error = options.error * 0.5 if options.scales else options.error
         cdef Layer layer
         cdef Chain *chain
         if plan_layer(&layer, options.capacity, error, flags):
+            require_room(
+                ctx, layer.bits // 8 + growth_bytes(layer, options.expansion, flags, items))
             chain = chain_new(self.pool(), flags, options.expansion)
             if self.store(chain, chain_append(self.pool(), chain, &layer)):
                 return
@@ -73,14 +89,18 @@ cdef class Filter(View):
 
     cdef Chain *create_for(self, ctx, options, list items) except NULL:
         """A new filter is logged with its options, since a replica may have other defaults."""
-        self.create(options)
+        self.create(ctx, options, len(items))
         ctx.propagate([b"BF.INSERT", self.name, *options.as_arguments(), b"ITEMS", *items])
         return self.chain()
 
-    def create_like(self, shape):
+    def create_like(self, ctx, shape):
         cdef Layer layer
         if not shape.options & WIDE_HASHES or shape.options >> 4 or not shape.layers:
             return False
+        cdef object total = sum([each.size for each in shape.layers])
+        if total > CHAIN_BYTES_MAX:
+            return False
+        require_room(ctx, total)
         cdef Chain *chain = chain_new(self.pool(), shape.options, shape.growth)
         for each in shape.layers:
             (size, layer.bits, layer.items, layer.error, layer.bits_per_item, layer.hashes,
@@ -120,7 +140,8 @@ cdef class Filter(View):
 
     def insert(self, ctx, options, list items not None, Reply reply not None):
         cdef bint is_new = not self.exists
-        cdef Chain *chain = self.create_for(ctx, options, items) if is_new else self.chain()
+        cdef Chain *chain = (self.create_for(ctx, options, items) if is_new
+                             else with_room(ctx, self.chain(), len(items)))
         cdef size_t start = reply.out.used
         cdef uint64_t before = chain.items, count = 0
         cdef bytes item
@@ -175,7 +196,7 @@ cdef int add_items(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
         chain = (<Filter>Filter.open(ctx, arg_bytes(&argv.args[1]), True)).create_for(
             ctx, defaults(ctx.settings), arg_list(argv, 2))
     elif entry_type(entry) == TYPE_BLOOM:
-        chain = <Chain *>entry_pointer(entry)
+        chain = with_room(ctx, <Chain *>entry_pointer(entry), argv.argc - 2)
     else:
         return raise_wrong_type()
     for i in range(2, argv.argc):

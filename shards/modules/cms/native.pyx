@@ -14,11 +14,14 @@ from shards.commands.arguments_native cimport fail, fail_arity, read_at_least
 from shards.commands.common_native cimport is_word
 from shards.keyspace.entry cimport Entry, EntryType
 from shards.keyspace.store cimport Key, store_read, store_write
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_log, shard_log_arg, shard_log_number,
     shard_logs,
 )
 from shards.memory.allocation cimport Pool
+from shards.modules.sketch.admission cimport NO_ROOM, has_room
 from shards.modules.sketch.handlers cimport (
     create_key, mark_changed, pool_of, reply_field, reply_map, reply_status, value_or_error,
 )
@@ -183,11 +186,14 @@ cdef inline Sketch *sketch_in(const Entry *entry, Buffer *out) noexcept:
     return <Sketch *>value_or_error(entry, TYPE, out, b"CMS: key does not exist")
 
 
-cdef int create(Shard *shard, const Argv *argv, Buffer *out, double width, double depth) noexcept:
+cdef int create(Context ctx, Shard *shard, const Argv *argv, Buffer *out, double width,
+                double depth) except -1:
     """It is logged by its dimensions, since logarithms may round differently elsewhere."""
     if not 1 <= width * depth < <double>INT64_MAX:
         return fail(out, b"CMS: invalid init arguments")
     cdef CountMin header = CountMin(<uint64_t>width, <uint64_t>depth, 0)
+    if not has_room(ctx, planned_bytes(&header)):
+        return fail(out, NO_ROOM)
     cdef Sketch *sketch = sketch_new(pool_of(shard, argv), &header, sizeof(header))
     if not append_table(pool_of(shard, argv), sketch, planned_bytes(&header)):
         sketch_free(pool_of(shard, argv), sketch)
@@ -201,13 +207,13 @@ cdef int create(Shard *shard, const Argv *argv, Buffer *out, double width, doubl
     return reply_status(out, b"OK")
 
 
-cdef int initbydim(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int initbydim(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef int64_t width, depth
     if store_write(shard.store, &argv.key) != NULL:
         return fail(out, b"CMS: key already exists")
     if (read_at_least(&argv.args[2], 1, &width, out, b"CMS: invalid width")
             and read_at_least(&argv.args[3], 1, &depth, out, b"CMS: invalid depth")):
-        create(shard, argv, out, width, depth)
+        create(ctx, shard, argv, out, width, depth)
     return NATIVE_DONE
 
 
@@ -215,7 +221,7 @@ cdef inline bint parse_fraction(const Arg *arg, double *value) noexcept:
     return parse_double(arg.data, arg.length, value) and 0 < value[0] < 1
 
 
-cdef int initbyprob(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int initbyprob(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef double error, probability
     if store_write(shard.store, &argv.key) != NULL:
         return fail(out, b"CMS: key already exists")
@@ -224,7 +230,7 @@ cdef int initbyprob(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if not parse_fraction(&argv.args[3], &probability):
         return fail(out, b"CMS: invalid prob value")
     # Single precision gives the depth that a RedisBloom primary has chosen.
-    return create(shard, argv, out, ceil(2 / error), ceil(log10f(probability) / log10f(0.5)))
+    return create(ctx, shard, argv, out, ceil(2 / error), ceil(log10f(probability) / log10f(0.5)))
 
 
 cdef int incrby(Shard *shard, const Argv *argv, Buffer *out) noexcept:
@@ -325,8 +331,8 @@ cdef int info(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 
 def register(NativeLane lane):
-    lane.add("CMS.INITBYDIM", initbydim)
-    lane.add("CMS.INITBYPROB", initbyprob)
+    add_with_context(lane, "CMS.INITBYDIM", initbydim)
+    add_with_context(lane, "CMS.INITBYPROB", initbyprob)
     lane.add("CMS.INCRBY", incrby)
     lane.add("CMS.QUERY", query)
     lane.add("CMS.MERGE", merge)

@@ -10,7 +10,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from shards.kernels.murmur cimport murmur64a
 from shards.memory.allocation cimport Pool
 from shards.modules.sketch.tables cimport (
-    Sketch, before_bytes, before_header, grid_fits, sketch_grow, sketch_shrink,
+    Sketch, before_bytes, before_header, grid_fits, sketch_shrink,
 )
 
 cdef extern from *:
@@ -33,6 +33,7 @@ cdef enum Outcome:
     INSERTED
     FULL
     CANNOT_GROW
+    OVER_MAXMEMORY
 
 
 cdef inline Cuckoo *header_of(const Sketch *sketch) noexcept nogil:
@@ -140,17 +141,13 @@ cdef inline bint displace(Pool *pool, Sketch *sketch, Probe probe) noexcept nogi
 
 
 cdef inline Outcome cuckoo_insert(Pool *pool, Sketch *sketch, Probe probe) noexcept nogil:
-    """O(tables + kicks)"""
+    """FULL leaves the filter unchanged. O(tables + kicks)"""
     cdef Cuckoo *header = header_of(sketch)
     cdef uint32_t left = sketch.count
     while left and not replace(pool, sketch, left - 1, probe, 0, probe.fingerprint):
         left -= 1
     if left == 0 and not displace(pool, sketch, probe):
-        if header.expansion == 0:
-            return FULL
-        if not sketch_grow(pool, sketch, table_size(header, sketch.count)):
-            return CANNOT_GROW
-        replace(pool, sketch, sketch.count - 1, probe, 0, probe.fingerprint)
+        return FULL
     before_header(pool, sketch)
     header.items += 1
     return INSERTED

@@ -15,16 +15,19 @@ from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard
 from shards.modules.cuckoo.filter cimport (
-    CANNOT_GROW, FULL, INSERTED, PRESENT, Cuckoo, Outcome, Probe, bucket_count, cuckoo_compact,
-    cuckoo_count, cuckoo_delete, cuckoo_insert, header_is_valid, header_of, probe_for, table_size,
+    CANNOT_GROW, FULL, INSERTED, OVER_MAXMEMORY, PRESENT, Cuckoo, Outcome, Probe, bucket_count,
+    cuckoo_compact, cuckoo_count, cuckoo_delete, cuckoo_insert, header_is_valid, header_of,
+    probe_for, table_size,
 )
+from shards.modules.sketch.admission cimport NO_ROOM, has_room
 from shards.modules.sketch.handlers cimport (
     create_key, mark_changed, pool_of, reply_boolean, reply_field, reply_map, reply_status,
     value_if, value_or_error,
 )
 from shards.modules.sketch.tables cimport (
     SKETCH_BYTES_MAX, TABLES_MAX, Sketch, Table, append_table, load_table, save_table_part,
-    set_sketch_hooks, sketch_free, sketch_is_valid, sketch_new, sketch_write, table_of_part,
+    set_sketch_hooks, sketch_free, sketch_grow, sketch_is_valid, sketch_new, sketch_write,
+    table_of_part,
 )
 from shards.types.datatype cimport DataType, Decoder, Encoder
 from shards.types.kinds cimport EntryEncoding
@@ -143,8 +146,10 @@ cdef EntryType TYPE = register_type("MBbloomCF", &hooks)
 
 # Handlers
 
-cdef Sketch *store_empty(Shard *shard, const Argv *argv, const Cuckoo *header,
+cdef Sketch *store_empty(Context ctx, Shard *shard, const Argv *argv, const Cuckoo *header,
                          uint32_t tables) except NULL:
+    if not has_room(ctx, planned_bytes(header, tables)):
+        raise CommandError(NO_ROOM)
     cdef Sketch *sketch = sketch_new(pool_of(shard, argv), header, sizeof(Cuckoo))
     while sketch.count < tables:
         if not append_table(pool_of(shard, argv), sketch, table_size(header, sketch.count)):
@@ -158,7 +163,7 @@ cdef Sketch *create(Context ctx, Shard *shard, const Argv *argv, options) except
     """A new filter is logged with all its options, since a replica may have other defaults."""
     cdef Cuckoo header = Cuckoo(
         options.buckets, 0, 0, options.bucket_size, options.kicks_max, options.growth)
-    cdef Sketch *sketch = store_empty(shard, argv, &header, 1)
+    cdef Sketch *sketch = store_empty(ctx, shard, argv, &header, 1)
     ctx.propagate(options.as_command(arg_bytes(&argv.args[1])))
     return sketch
 
@@ -177,7 +182,9 @@ cdef int reserve(Context ctx, Shard *shard, const Argv *argv, Buffer *out) excep
 
 
 cdef void reply_outcome(int resp, Buffer *out, Outcome outcome, const Insertion *how) noexcept:
-    if how.is_list and (resp == 2 or how.is_unique):
+    if outcome == OVER_MAXMEMORY:
+        fail(out, NO_ROOM)
+    elif how.is_list and (resp == 2 or how.is_unique):
         reply_integer(out, 1 if outcome == INSERTED else 0 if outcome == PRESENT else -1)
     elif outcome == FULL and not how.is_list:
         fail(out, b"Filter is full")
@@ -187,6 +194,16 @@ cdef void reply_outcome(int resp, Buffer *out, Outcome outcome, const Insertion 
         reply_boolean(resp, out, outcome == INSERTED)
 
 
+cdef Outcome grow_and_insert(Context ctx, Shard *shard, const Argv *argv, Sketch *sketch,
+                             Probe probe) except *:
+    cdef uint64_t size = table_size(header_of(sketch), sketch.count)
+    if not has_room(ctx, size):
+        return OVER_MAXMEMORY
+    if not sketch_grow(pool_of(shard, argv), sketch, size):
+        return CANNOT_GROW
+    return cuckoo_insert(pool_of(shard, argv), sketch, probe)
+
+
 cdef int insert_items(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
                       Insertion how) except -1:
     cdef const Entry *entry = store_write(shard.store, &argv.key)
@@ -194,9 +211,10 @@ cdef int insert_items(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
     cdef Outcome outcome
     cdef Probe probe
     cdef uint32_t i
+    cdef list logged = None     # the arguments, unless the command is logged verbatim
     if entry == NULL and how.creates:
         sketch = create(ctx, shard, argv, defaults(ctx.settings, how.capacity))
-        ctx.propagate(arg_list(argv, 0))
+        logged = arg_list(argv, 0)
     else:
         sketch = <Sketch *>value_or_error(entry, TYPE, out, NOT_FOUND)
         if sketch == NULL:
@@ -212,9 +230,16 @@ cdef int insert_items(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
             outcome = PRESENT
         else:
             outcome = cuckoo_insert(pool_of(shard, argv), sketch, probe)
+        if outcome == FULL and header_of(sketch).expansion:
+            outcome = grow_and_insert(ctx, shard, argv, sketch, probe)
+            if outcome != INSERTED:     # a replica would find the memory, so omit the item
+                logged = logged or arg_list(argv, 0)
+                logged[i] = None
         reply_outcome(shard.resp, out, outcome, &how)
     if header_of(sketch).items != before:
         mark_changed(shard, argv)
+        if logged is not None:
+            ctx.propagate([word for word in logged if word is not None])
     return NATIVE_DONE
 
 
@@ -377,7 +402,7 @@ cdef int scandump(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int load_first_chunk(Shard *shard, const Argv *argv, Buffer *out) except -1:
+cdef int load_first_chunk(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef FirstChunk first
     if argv.args[3].length != sizeof(first):
         return fail(out, b"Invalid header")
@@ -386,7 +411,7 @@ cdef int load_first_chunk(Shard *shard, const Argv *argv, Buffer *out) except -1
                                 first.kicks_max, first.expansion)
     if not planned_bytes(&header, first.tables):
         return fail(out, b"Couldn't create filter!")
-    store_empty(shard, argv, &header, first.tables)
+    store_empty(ctx, shard, argv, &header, first.tables)
     return reply_status(out, b"OK")
 
 
@@ -397,7 +422,7 @@ cdef int loadchunk(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exc
         return fail(out, b"Invalid position")
     cdef const Entry *entry = store_write(shard.store, &argv.key)
     if cursor == 1:
-        return load_first_chunk(shard, argv, out) if entry == NULL else fail_exists(entry, out)
+        return load_first_chunk(ctx, shard, argv, out) if entry == NULL else fail_exists(entry, out)
     cdef Sketch *sketch = <Sketch *>value_or_error(entry, TYPE, out, NOT_FOUND)
     if sketch == NULL:
         return NATIVE_DONE

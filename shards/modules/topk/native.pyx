@@ -16,8 +16,11 @@ from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
 from shards.commands.arguments_native cimport fail, fail_arity
 from shards.keyspace.entry cimport Entry, EntryType
 from shards.keyspace.store cimport store_read, store_write
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard
 from shards.memory.allocation cimport Pool, malloc_usable_size
+from shards.modules.sketch.admission cimport NO_ROOM, has_room
 from shards.modules.sketch.handlers cimport (
     create_key, mark_changed, pool_of, reply_boolean, reply_double, reply_field, reply_map,
     reply_status, value_or_error,
@@ -224,7 +227,7 @@ cdef inline bint parse_within(const Arg *arg, uint64_t low, uint64_t high,
     return parse_int64(arg.data, arg.length, <int64_t *>value) and low <= value[0] <= high
 
 
-cdef int reserve(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int reserve(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef Pool *pool = pool_of(shard, argv)
     cdef Shape shape = DEFAULT_SHAPE
     cdef TopK *topk = NULL
@@ -242,6 +245,8 @@ cdef int reserve(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         if not (parse_double(argv.args[5].data, argv.args[5].length, &shape.decay)
                 and 0 < shape.decay <= 1):
             return fail(out, b"TopK: invalid decay value. must be '<= 1' & '> 0'")
+    if not has_room(ctx, planned_bytes(&shape) + shape.k * sizeof(Leader)):
+        return fail(out, NO_ROOM)
     cdef Sketch *sketch = sketch_new(pool, &shape, sizeof(shape))
     if append_table(pool, sketch, planned_bytes(&shape)):
         topk = with_heap(pool, sketch)
@@ -381,7 +386,7 @@ cdef int info(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 
 def register(NativeLane lane):
-    lane.add("TOPK.RESERVE", reserve)
+    add_with_context(lane, "TOPK.RESERVE", reserve)
     lane.add("TOPK.ADD", add)
     lane.add("TOPK.INCRBY", incrby)
     lane.add("TOPK.QUERY", query)

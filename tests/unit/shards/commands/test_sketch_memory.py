@@ -1,0 +1,69 @@
+"""Filters and sketches check their size against maxmemory before they allocate it."""
+
+from __future__ import annotations
+
+import pytest
+
+from shards.execution.batch.replay import run_replicated
+from tests.property.test_json_old_rules import logged
+from tests.property.test_sketches import replay
+from tests.support.datasets import ask
+from tests.support.resp_client import encode
+from tests.support.rollbacks import new_shard
+from tests.support.snapshots import digest
+
+# Each takes between 2 and 8 MiB.
+CREATIONS = [
+    "BF.RESERVE k 0.01 3000000",
+    "BF.INSERT k CAPACITY 3000000 ITEMS a",
+    "BF.INSERT k CAPACITY 100 EXPANSION 32768 ITEMS " + " ".join(map(str, range(120))),
+    "CF.RESERVE k 4000000",
+    "CF.INSERT k CAPACITY 4000000 ITEMS a",
+    "CMS.INITBYDIM k 500000 2",
+    "CMS.INITBYPROB k 0.000002 0.5",
+    "TOPK.RESERVE k 200000",
+    "TOPK.RESERVE k 1 250000 2 0.9",
+]
+
+
+def limited(free_mib, policy=b"noeviction", shard=None):
+    shard = shard or new_shard()
+    runner = shard.executor.runner
+    runner.set_memory_limit(runner.keyspace.used_memory + (free_mib << 20), policy, 5, 10)
+    return shard
+
+
+@pytest.mark.parametrize("line", CREATIONS, ids=lambda line: line[:30])
+def test_only_a_client_needs_room(line):
+    shard, words = limited(2), line.split()
+    assert shard.call(*words).startswith(b"-OOM")
+    assert shard.call("EXISTS", "k") == b":0\r\n"
+    assert b"OOM" not in limited(8).call(*words)
+    run_replicated(shard.executor.runner, encode(*words), False)
+    for follower in shard, replay(limited(2), encode(*words)):
+        assert follower.call("EXISTS", "k") == b":1\r\n"
+
+
+@pytest.mark.parametrize("kind", ["BF", "CF"])
+def test_the_first_chunk_of_a_dump_needs_room(kind):
+    ask(source := new_shard(), f"{kind}.INSERT", "k", "CAPACITY", 4_000_000, "ITEMS", "a")
+    load = f"{kind}.LOADCHUNK", "k", *ask(source, f"{kind}.SCANDUMP", "k", 0)
+    assert limited(2).call(*load).startswith(b"-OOM")
+    assert limited(8).call(*load) == b"+OK\r\n"
+
+
+@pytest.mark.parametrize(("policy", "start"), [(b"allkeys-lru", b"+"), (b"volatile-lru", b"-OOM")])
+def test_evictable_keys_count_as_room(policy, start):
+    ask(shard := new_shard(), "SET", "cached", b"x" * (4 << 20))
+    assert limited(2, policy, shard).call("CF.RESERVE", "k", 8_000_000).startswith(b"-OOM")
+    assert shard.call("CF.RESERVE", "k", 4_000_000).startswith(start)
+
+
+@pytest.mark.parametrize("line", ["BF.RESERVE k 0.01 100", "CF.RESERVE k 128"])
+def test_refused_growth_is_not_replayed(line):
+    (shard, log), kind = logged(limited(2)), line[:2]
+    ask(shard, *line.split(), "EXPANSION", 32768)
+    assert b"-OOM" in shard.call(f"{kind}.INSERT", "k", "ITEMS", *range(200))
+    assert any(shard.call(f"{kind}.ADD", "k", n).startswith(b"-OOM") for n in range(200))
+    assert b"-OOM" not in shard.call("SET", "other", 1)
+    assert digest(replay(new_shard(), log.text)) == digest(shard)
