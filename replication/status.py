@@ -45,6 +45,7 @@ class LinkStatus:
     address: str = ""
     local_address: str = ""
     primary_port: int = 0  # where to relay clients; 0: unknown
+    is_old_shardis: bool = False  # the primary has the JSONPath rules of 0.2.0
     input_bytes: int = 0
     rounds: int = 0
     dependent_rounds: int = 0

@@ -29,8 +29,11 @@ class Resync(NamedTuple):
     offset: int
 
 
-def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, None]:
-    """All that precedes PSYNC. Yields requests and is sent their replies. Raises LinkError."""
+def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, bool]:
+    """All that precedes PSYNC. Yields requests and is sent their replies. Raises LinkError.
+
+    Returns whether the primary is shardis 0.2.0 or earlier.
+    """
     reply = yield encode([b"PING"])
     if not reply.startswith(PING_REPLIES):
         raise LinkError(f"Error reply to PING from master: '{printable(reply)}'")
@@ -54,7 +57,12 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, None]:
                 printable(reply),
             )
     # Valkey sends hash field TTLs only to replicas that announce this. Redis rejects the option.
-    yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
+    reply = yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
+    if not reply.startswith(b"-ERR Unrecognized"):
+        return False
+    # So did shardis up to 0.2.0. Unlike INFO, an arity error needs no ACL permission.
+    reply = yield encode([b"SHARDIS"])
+    return reply.startswith(b"-ERR wrong number of arguments")
 
 
 def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:

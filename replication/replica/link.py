@@ -132,7 +132,7 @@ class PrimaryLink:
             logger.info("Non blocking connect for SYNC fired the event.")
             self._set_state("handshake")
             self._tick(TICK_SECONDS)
-            await self._converse(handshake.greet(self._host.settings))
+            self.status.is_old_shardis = await self._converse(handshake.greet(self._host.settings))
             if self._host.settings.get("primary-port"):
                 question = handshake.primary_port(self._host.settings)
                 self.status.primary_port = await self._converse(question)

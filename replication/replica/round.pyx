@@ -119,6 +119,8 @@ cdef class Round:
         if unlikely(part is None):
             part = self.table[wave * self.shard_count + shard] = Part()
             self.shards.add(shard)
+            if self.old_json_rules:
+                buffer_append(&part.text, b"#J\n", 3)
         if unlikely(part.database != self.database):
             part.database = self.database
             select = encode([b"SELECT", b"%d" % self.database])

@@ -62,6 +62,7 @@ cdef class Splitter:
     cdef int32_t multi_id, exec_id, select_id, restore_id
     cdef bytearray shapes       # whether seen before, by command id and number of arguments
     cdef set new_shapes         # in the last round
+    cdef public bint old_json_rules     # see Round
     cdef readonly bint may_fail  # the last round must be able to roll back
     # How far an incomplete first unit has been scanned, so that a large one takes linear time.
     cdef size_t resume_at
@@ -160,6 +161,7 @@ cdef class Splitter:
         """`length` covers the units that were added, also if the next one raises."""
         cdef Round round = Round(self.routing.shard_count, self.database, self.routing.is_ordered)
         cdef size_t at = 0, end
+        round.old_json_rules = self.old_json_rules
         length[0] = 0
         self.may_fail = False
         self.new_shapes.clear()

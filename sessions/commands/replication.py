@@ -63,6 +63,8 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
             case b"capa":
                 handshake.eof |= value.lower() == b"eof"
                 handshake.psync2 |= value.lower() == b"psync2"
+            case b"version":
+                pass  # accepting it tells a replica that we are newer than 0.2.0
             case b"ack" | b"getack":
                 return
             case b"primary-port" if port := session.settings.get("primary-port"):

@@ -28,7 +28,7 @@ class Settings:
     cf_max_iterations: int
     stream_idmp_duration: int
     stream_idmp_maxsize: int
-    loads_aof: bool  # the running command comes from an AOF
+    old_json_rules: bool  # the running command comes from an AOF or a 0.2.0 primary
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
     lazyfree_lazy_expire: bool

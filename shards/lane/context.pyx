@@ -49,7 +49,7 @@ class Settings:
         self.cf_max_iterations = 20
         self.stream_idmp_duration = 100
         self.stream_idmp_maxsize = 100
-        self.loads_aof = False
+        self.old_json_rules = False
         self.active_expire = True
         self.skip_checksum_validation = False
         self.lazyfree_lazy_expire = False

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from pathlib import Path
 from random import Random
 
+import pytest
+
+from replication.replica.handshake import greet
 from shards.execution.batch.replay import run_replicated
 from tests.property.test_moving_values import Logged
 from tests.property.test_sketches import replay
+from tests.property.test_stream_splitter import new_splitter
 from tests.support.datasets import ask
 from tests.support.json_calls import WRITES, random_operands
 from tests.support.json_model import dumps
@@ -15,6 +20,7 @@ from tests.support.resp_client import encode
 from tests.support.rollbacks import new_shard
 from tests.support.snapshots import digest
 
+UNRECOGNIZED = b"-ERR Unrecognized REPLCONF option: version"
 OLD_AOF = (Path(__file__).parents[1] / "data" / "json-paths-0.2.0.aof").read_bytes()
 # The document after its commands
 IN_0_2_0 = b'{"a":[{"id":2,"done":true,"t":[1,2]},{"id":2,"t":0},{"id":13,"done":false,"m":1}]}'
@@ -39,6 +45,37 @@ def test_a_replica_and_its_aof_follow_the_rules_of_redis():
     run_replicated(shard.executor.runner, OLD_AOF, False)
     assert ask(shard, "JSON.GET", "old") == IN_REDIS
     assert digest(replay(new_shard(), log.text)) == digest(shard)
+
+
+def test_a_replica_of_the_old_version_follows_its_rules():
+    (shard, log), splitter = logged(new_shard()), new_splitter()
+    splitter.old_json_rules = True
+    splitter.feed(OLD_AOF)
+    while round := splitter.split():
+        for part in round.parts(0).values():
+            run_replicated(shard.executor.runner, part, False)
+        splitter.consume(round)
+    assert ask(shard, "JSON.GET", "old") == IN_0_2_0
+    assert ask(shard, "JSON.NUMINCRBY", "old", "$.a[0,0].id", 1) == b"[3,4]"
+    assert digest(replay(new_shard(), log.text)) == digest(shard)
+
+
+@pytest.mark.parametrize(
+    ("version", "probe", "is_old"),
+    [
+        (UNRECOGNIZED, b"-ERR wrong number of arguments for 'shardis' command", True),
+        (UNRECOGNIZED, b"-ERR unknown command 'SHARDIS', with args beginning with: ", False),
+        (b"+OK", b"-ERR wrong number of arguments for 'shardis' command", False),
+    ],
+)
+def test_the_handshake_recognizes_the_old_version(version, probe, is_old):
+    dialog, result = greet(defaultdict(int)), None
+    try:
+        for reply in None, b"+PONG", b"+OK", b"+OK", version, probe:
+            dialog.send(reply)
+    except StopIteration as end:
+        result = end.value
+    assert result is is_old
 
 
 def test_only_a_write_that_depends_on_the_rules_is_logged_as_its_result():

@@ -115,7 +115,7 @@ def run_replicated(Runner runner not None, raw, bint is_ordered):
     Unlike those of an AOF they count in the stats, unless the annotation `#-` precedes them.
     Returns the joined replies of those annotated `#>`, a list of announcements, and a list with the
     name and error of each failure. If `raw` is an Assembly, a string that fills most of it is
-    stored without a copy.
+    stored without a copy. A leading `#J` selects the JSONPath rules of 0.2.0.
 
     With `is_ordered`, nothing is published. The announcements are then the commands that would do
     so, each after the number in the last annotation `#=`.
@@ -240,7 +240,8 @@ cdef class Replay:
         self.store.replaying = self.time_ms == 0    # else it has never run, and says when a key has gone
         if self.store.replaying:                    # the limit may have been higher then
             self.runner.shard.bulk_bytes_max = settings.proto_max_bulk_len = INT64_MAX
-        settings.loads_aof = self.store.replaying and not (self.replicated or self.is_migration)
+        settings.old_json_rules = (
+            self.store.replaying and not (self.replicated or self.is_migration))
         try:
             while more:
                 more = self._gather()
@@ -252,7 +253,7 @@ cdef class Replay:
                     if budget_us and clock_ns(CLOCK_MONOTONIC) >= until:
                         break
         finally:
-            self.store.replaying = settings.loads_aof = False
+            self.store.replaying = settings.old_json_rules = False
             self.runner.shard.bulk_bytes_max = bulk_bytes_max
             settings.proto_max_bulk_len = settings_bytes_max
             self.runner.guards = guards
@@ -423,6 +424,8 @@ cdef class Replay:
             return False
         if self.replicated and self.data[self.offset + 1] == c"=":
             parse_int64(self.data + self.offset + 2, end - self.offset - 3, &self.sequence)
+        elif self.replicated and self.data[self.offset + 1] == c"J":
+            self.runner.context.settings.old_json_rules = True
         elif self.replicated:
             self.counts_next = False
             self.exports_next |= self.data[self.offset + 1] == c">"

@@ -3,6 +3,7 @@
 There, `!=` needed a value on both sides, and a value that matched twice was changed once. An AOF
 does not say which version logged a command, so loading one always follows these old rules. A write
 that depends on the new ones is logged as its result, which means the same to every version.
+A replica of 0.2.0 follows the old rules too.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ def path_for_write(ctx: Context, key: bytes, path: Path) -> Path:
     """The path to follow. It keeps its `old_steps` if the write must be logged as its result."""
     if not path.old_steps:
         return path
-    is_loading = ctx.settings.loads_aof
+    follows_old = ctx.settings.old_json_rules
     old = path._replace(steps=path.old_steps, old_steps=())
     try:
-        differs = (is_loading or ctx.logs) and _places(ctx, key, path) != _places(ctx, key, old)
+        differs = (follows_old or ctx.logs) and _places(ctx, key, path) != _places(ctx, key, old)
     except CommandError:  # too costly to tell
         differs = True
-    if differs and is_loading:
+    if differs and follows_old:
         warn_once()
         return old
     return path if differs else path._replace(old_steps=())
@@ -44,8 +45,8 @@ def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
 @cache
 def warn_once() -> None:
     logging.getLogger("shardis").warning(
-        "Replaying JSON writes with the path rules of shardis 0.2.0. If Redis wrote this AOF, "
-        "documents may differ: run BGREWRITEAOF there, and copy it again"
+        "Replaying JSON writes with the path rules of shardis 0.2.0. If they are from an AOF of "
+        "Redis, documents may differ: run BGREWRITEAOF there, and copy it again"
     )
 
 

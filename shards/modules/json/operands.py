@@ -90,7 +90,7 @@ class Update:
         self._is_target: list[bool] = []
         for match in document.select_for_write(self.path):
             is_target = match.type in types
-            if is_target and ctx.settings.loads_aof and match.address in self.matches:
+            if is_target and ctx.settings.old_json_rules and match.address in self.matches:
                 warn_once()
                 continue
             self._is_target.append(is_target)
