@@ -103,13 +103,20 @@ def findings(source: Server, skipped: frozenset[str]) -> Iterator[Finding]:
             "The source does not allow FT._LIST, so search indexes may be missing.",
             "If you use search, allow FT._LIST and FT.INFO.",
         )
-    for name, command in definitions(source):
-        if name not in skipped and (problem := problem_with(command)):
+    wanted = {name: command for name, command in definitions(source) if name not in skipped}
+    if wanted:
+        yield risk(
+            "FT.INFO does not show TEMPORARY, PHONETIC, EF_RUNTIME or EPSILON, so search indexes "
+            "are copied without them. A temporary index and its documents become permanent.",
+            "If an index has one of these, pass --skip-index NAME and create it afterwards.",
+        )
+    for name, command in wanted.items():
+        if problem := problem_with(command):
             yield wrong(
                 f"The search index '{name}' cannot be recreated: {problem}.",
                 f"Pass --skip-index {name} to copy only its keys, and create an index afterwards.",
             )
-        elif name not in skipped and source.refusal("FT.SYNDUMP", name).startswith("NOPERM"):
+        elif source.refusal("FT.SYNDUMP", name).startswith("NOPERM"):
             yield risk(
                 f"The source does not allow FT.SYNDUMP, so '{name}' may lose its synonyms.",
                 "If you use synonyms, allow FT.SYNDUMP.",
