@@ -107,6 +107,7 @@ def test_each_query_gets_a_cursor(server):
         ("SEARCH cat VSIM @v $q COMBINE LINEAR 2 ALPHA 1", "BETA"),
         ("SEARCH cat VSIM @v $q COMBINE RRF 2 CONSTANT -1", "Invalid CONSTANT"),
         ("SEARCH cat VSIM @v $q SORTBY 1 @x", "not loaded"),
+        ("SEARCH cat VSIM @v $q LIMIT 5 0", "must be 0"),
     ],
 )
 def test_bad_commands_get_clear_errors(server, line, message):

@@ -60,6 +60,8 @@ class HybridPlan(Plan):
             self.steps.append(Arrange(end=SORTED_ROWS_DEFAULT))
         if not self._is_cut and any(isinstance(s, Arrange) and s.keys for s in self.steps):
             raise CommandError(b"ERR NOSORT is not allowed with SORTBY")
+        if any(isinstance(step, Arrange) and 0 < step.start == step.end for step in self.steps):
+            raise CommandError(b"ERR The `offset` of the LIMIT must be 0 when `num` is 0")
 
     def aliases(self) -> list[bytes]:
         """The names of the yielded scores."""

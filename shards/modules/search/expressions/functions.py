@@ -22,6 +22,7 @@ TIME_TEXT_BYTES_MAX = 256
 ARGUMENTS_MAX = 64
 ISO_TIME = b"%FT%TZ"
 TIME_SHORTHANDS = {"%F": "%Y-%m-%d", "%T": "%H:%M:%S", "%D": "%m/%d/%y", "%R": "%H:%M"}
+TIME_SHORTHANDS |= {"%r": "%I:%M:%S %p", "%e": "%d", "%k": "%H", "%l": "%I", "%h": "%b"}
 
 
 class Function(NamedTuple):
@@ -70,7 +71,9 @@ def _substr(value: Value, offset: Value, count: Value) -> bytes:
     whole = _string(value)
     start, length = (int(max(-(2**40), min(2**40, operand(x)))) for x in (offset, count))
     start = max(0, start + len(whole)) if start < 0 else start
-    return whole[start : start + length if length >= 0 else max(0, len(whole) + length + 1)]
+    if length == -1:  # as Redis documents it
+        return whole[start:]
+    return whole[start : start + length if length >= 0 else length]
 
 
 def _contains(value: Value, wanted: Value) -> float:
@@ -138,18 +141,31 @@ def _time_text(value: Value) -> str:
 
 
 def _timefmt(value: Value, template: Value = ISO_TIME) -> Value:
-    moment = _utc(value)
-    try:
-        return None if moment is None else time.strftime(_time_text(template), moment).encode()
-    except (ValueError, OverflowError):
+    spelled, seconds = _time_text(template), number(value)
+    if seconds is None:
         return None
+    try:
+        return time.strftime(spelled, time.gmtime(int(seconds))).encode() or None
+    except (ValueError, OverflowError, OSError):
+        return None
+
+
+def _strptime(source: str, template: str) -> time.struct_time:
+    """Like C's, it ignores what follows the match."""
+    if template == "%s":
+        return time.gmtime(int(source))
+    try:
+        return time.strptime(source, template)
+    except ValueError as error:
+        rest = str(error).partition("unconverted data remains: ")[2]
+        return time.strptime(source.removesuffix(rest), template)
 
 
 def _parsetime(value: Value, template: Value) -> Value:
     spelled = re.sub("%.", lambda m: TIME_SHORTHANDS.get(m[0], m[0]), _time_text(template))
     try:
-        return float(calendar.timegm(time.strptime(_time_text(value), spelled)))
-    except (ValueError, re.error):
+        return float(calendar.timegm(_strptime(_time_text(value), spelled)))
+    except (ValueError, OverflowError, OSError, re.error):
         return None
 
 
@@ -172,6 +188,7 @@ FUNCTIONS: dict[bytes, Function] = {
     b"sqrt": _mathematical(math.sqrt),
     b"log": _mathematical(math.log, -math.inf),
     b"log2": _mathematical(math.log2, -math.inf),
+    b"exists": Function(lambda _: 1.0),  # only a property can be missing; see nodes.exists
     b"to_number": Function(operand),
     b"to_str": Function(lambda value: b"" if value is None else text(value)),
     b"upper": _recased(str.upper),

@@ -207,14 +207,12 @@ class Expression:
         return lambda frame: constant
 
     def _name(self) -> bytes:
-        if not self._tokens[-1].startswith(b"@"):
-            raise _syntax_error(self._tokens[-1])
         name = ESCAPE.sub(rb"\1", self._tokens.pop()[1:])
         self.properties[name] = None
         return name
 
     def _call(self, name: bytes) -> Node:
-        if name == b"exists":
+        if name == b"exists" and self._tokens[-1].startswith(b"@") and self._tokens[-2] == b")":
             tested = self._name()
             self._expect(b")")
             return nodes.exists(tested)
