@@ -77,6 +77,16 @@ def allow_clients(clients: int, settings: Settings) -> int:
     return min(clients, (soft - reserved_descriptors(settings)) // descriptors_per_client(settings))
 
 
+def fit_maxclients(changes: dict[str, Any], current: Settings) -> None:
+    """Add a lower maxclients to the changes, as a restart would, if more processes need that."""
+    if "maxclients" in changes or DIRECTIVES.isdisjoint(changes):
+        return
+    allowed = allow_clients(current["maxclients"], {**current, **changes})
+    if 0 < allowed < current["maxclients"]:
+        logger.warning("Reducing maxclients to %d to compensate for low ulimit.", allowed)
+        changes["maxclients"] = allowed
+
+
 def clients_at_start(maxclients: int, settings: Settings) -> int:
     """What maxclients can be, after raising the limit; logged as redis-server does.
 

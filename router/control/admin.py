@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.boot import REPLICATOR
 from actors.ipc.control import Message
+from actors.system.descriptors import fit_maxclients
 from actors.system.disk_queue import DATA_DISK
 from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.commands import Command, CommandTable, F
@@ -318,6 +319,7 @@ class Admin:
                 "Crash recovery still needs the AOF. Retry once all processes are up.",
             )
         shards = self.config["shards"]
+        fit_maxclients(changes, self.config.values)
         staged = self.endpoint.stage(changes)
         try:
             self._apply(changes)

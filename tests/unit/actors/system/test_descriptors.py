@@ -63,6 +63,23 @@ def test_the_soft_limit_is_raised_as_far_as_the_hard_one(limit: Limit) -> None:
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == (200, 200)
 
 
+@pytest.mark.parametrize(
+    ("changes", "added"),
+    [
+        ({"shards": 4}, {"maxclients": 458}),
+        ({"io-workers": 4}, {"maxclients": 458}),
+        ({"shards": 1}, {}),
+        ({"shards": 200}, {}),
+        ({"shards": 4, "maxclients": 500}, {}),
+    ],
+)
+def test_a_server_at_its_limit_trades_clients_for_processes(limit, changes, added) -> None:
+    limit(1000, 1000)
+    fitted = dict(changes)
+    descriptors.fit_maxclients(fitted, {**SETTINGS, "primary-port": 1, "maxclients": 463})
+    assert fitted == changes | added
+
+
 def test_a_limit_that_suffices_is_left_alone(limit: Limit) -> None:
     limit(5000, 10_000)
     assert allow_clients(500, SETTINGS) == 500
