@@ -48,7 +48,8 @@ class Client:
         if not self.group.has_relays:
             return self.group.primary.client(PROGRESS_SECONDS)
         self._entry = self.random.choice((self.group.primary, *self.group.replicas))
-        if (port := self._entry.settings.get("primary-port")) is None:
+        port = self._entry.settings.get("primary-port")
+        if port is None or self._entry is self.group.joining:
             raise RefusedError
         return RespClient(port, timeout=PROGRESS_SECONDS)
 
@@ -56,6 +57,11 @@ class Client:
         if self._connection is not None:
             self._connection.close()
         self._connection = None
+
+    def rebalance(self) -> None:
+        """Between requests, sometimes reconnect, so that new replicas get clients to relay."""
+        if self.group.has_relays and self.random.random() < 0.05:
+            self.close()
 
     @property
     def was_disrupted(self) -> bool:
@@ -200,6 +206,7 @@ class Load(contextlib.ExitStack):
             try:
                 workload.request(client)
                 is_served = True
+                client.rebalance()
             except RefusedError:
                 pass
             except Exception as error:

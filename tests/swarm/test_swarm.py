@@ -34,6 +34,11 @@ def test_a_seed(seed: int) -> None:
     run(Plan(seed))
 
 
+def test_the_ci_seeds_include_a_relay_and_a_follower() -> None:
+    plans = [plan for plan in map(Plan, CI_SEEDS) if plan.has_relays]
+    assert {"replicas", "continuous_backup"} <= {one.action for plan in plans for one in plan.steps}
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(0)
 def test_new_seeds_for_a_while(capsys: pytest.CaptureFixture[str]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from tests.support.servers import free_port
+from tests.support.servers import free_ports
 from tests.swarm.ledger import Ledger
 from tests.swarm.nodes import Node, until
 
@@ -34,6 +34,7 @@ class Group(contextlib.ExitStack):
         self.relayed = 0  # requests answered through a replica
         self.nodes: list[Node] = []  # including those that were removed
         self.replicas: tuple[Node, ...] = ()
+        self.joining: Node | None = None  # a new replica, which may still be its own primary
         self.disruptions = 0  # odd while clients may be disconnected
         self._settings, self._random, self._knobs = settings, random, knobs
         self._markers = itertools.count()
@@ -46,7 +47,7 @@ class Group(contextlib.ExitStack):
         shape = {"shards": self._random.randint(1, 3), "io-workers": self._random.randint(1, 2)}
         settings = self._settings | (shape if self.nodes else {})
         if self.has_relays:
-            settings |= {"primary-port": free_port(), "protected-mode": "no"}
+            settings |= {"primary-port": free_ports(1), "protected-mode": "no"}
         node = Node(f"node{len(self.nodes)}", settings, self._knobs)
         self.nodes.append(node)
         self.callback(node.kill)
@@ -61,9 +62,11 @@ class Group(contextlib.ExitStack):
 
     def add_replica(self) -> None:
         node = self._launch()
+        self.joining = node
         self.replicas += (node,)
         self.join(node)
         node.await_fields("replication", master_link_status="up")
+        self.joining = None
 
     def remove_replica(self, node: Node) -> None:
         node.settings.pop("primary-port", None)  # its relayed clients may be disconnected
