@@ -26,6 +26,11 @@ async function addAndConfirm(jobId, delay) {
   const client = await queue.client;
   const stream = client.stream;
   await queue.add("job", {}, { jobId, delay });
+  const replicas = Number(process.env.PROGRAM_REPLICAS); // set if PROGRAM_PORT is a primary-port
+  if (replicas) {
+    console.log("added", jobId);
+    return (await client.wait(replicas, 200)) === replicas && client.stream === stream;
+  }
   const [copies] = sentinels.length ? [await client.wait(1, 200)] : await client.call("WAITAOF", 1, 0, 1000);
   return copies === 1 && client.stream === stream;
 }
