@@ -386,6 +386,8 @@ class Pages:
             return JSONResponse({"status": "damaged", "down": down}, 503)
         if look.status.replication.stuck:
             return JSONResponse({"status": "stuck", "down": down}, 503)
+        if not down and look.info.get("sentinel_state") in ("asking", "isolated"):
+            return JSONResponse({"status": "noprimary", "down": []}, 503)
         if not down and "refuses_stale_reads" in look.info:
             return JSONResponse({"status": "masterdown", "down": []}, 503)
         if not down:

@@ -86,6 +86,7 @@ class Listeners:
         self.sockets: list[Listener] = []
         self.backlog = 0
         self._inherited = inherited
+        self._is_primary_port_open = True
 
     def open(self, settings: Settings) -> None:
         """Bind everything that is configured. Raises ListenError."""
@@ -131,7 +132,8 @@ class Listeners:
         staged = Staged([], backlog=self.backlog)
         try:
             for kind in PORTS:
-                _bind_all(kind, settings, staged, bound, self._silence)
+                if kind != "primary" or self._is_primary_port_open:
+                    _bind_all(kind, settings, staged, bound, self._silence)
         except BaseException:
             staged.abandon()
             raise
@@ -144,6 +146,17 @@ class Listeners:
         given_up = [listener for listener in self.sockets if listener.fileno() not in kept]
         self.sockets[:] = staged.listeners  # in place: the supervisor hands this list to processes
         return given_up
+
+    def set_primary_port(self, settings: Settings, is_open: bool) -> None:
+        """Bind or close this process's sockets for primary-port. Raises ListenError."""
+        if not is_open:
+            for listener in [one for one in self.sockets if one.kind == "primary"]:
+                self.sockets.remove(listener)
+                listener.close()
+        elif not self._is_primary_port_open:
+            addresses = settings["bind"].split()
+            self.sockets += open_group("primary", addresses, settings["primary-port"], settings)
+        self._is_primary_port_open = is_open
 
     def _silence(self, port: int, staged: Staged) -> bool:
         """Shut the sockets on this port down; False when there is none left to shut down."""

@@ -242,7 +242,12 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         replication.data_replaced,
     )
     admin.replication, admin.failover = replication, Failover(replication)
-    member = Member(config, replication, supervisor.plan.run_id)
+
+    async def set_primary_port(is_open: bool) -> bool:
+        async with admin.restarts.turn:  # drained workers must not start accepting again
+            return not shutdown.begun.is_set() and await endpoint.set_primary_port(is_open)
+
+    member = Member(config, replication, supervisor.plan.run_id, set_primary_port)
 
     def set_leaving(is_leaving: bool) -> None:
         replication.is_leaving = is_leaving
@@ -384,6 +389,7 @@ async def _run_until(
             admin.saver.run(),
             admin.replication.run(),
             member.join(),
+            member.isolation.run(),
             admin.rewriter.run(),
             admin.endpoint.certificates.run(admin.reload_certificates),
             Rebalancing(config, supervisor, admin.moves).run(),

@@ -310,6 +310,8 @@ class Worker(Host):
                 self.connections.apply_tls(message["changes"])  # at the start it was inherited
             case "listeners":
                 self.connections.take_over(self.boot.descriptors, message["kinds"])
+                if self.primary_port is not None and "primary" not in message["kinds"]:
+                    self.primary_port.disconnect()
             case "resolve":
                 return self._resolve(message["host"])
             case "heartbeat":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import ssl
 
@@ -10,6 +11,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from shardctl.lifecycle.demo_balancer import Balancer
 from tests.sentinel.fleet import PATIENCE_SECONDS, Fleet
 from tests.support.certificates import HAS_OPENSSL, certificates
 from tests.support.replicas import info
@@ -154,6 +156,33 @@ def test_the_fence_closes_connections_and_new_ones_wait(pair):
         pair.primary.ask("CONFIG SET min-replicas-to-write 0")
         assert patient.readline() == b":1\r\n"
     assert pair.primary.ask("GET n") == "1"
+
+
+def test_an_isolated_server_sends_its_clients_to_the_others(pair):
+    sentinel = free_ports(3)  # nothing listens there
+    front, address = sentinel + 1, sentinel + 2
+    backends = pair.replica.front, front  # the balancer starts with the last
+    with Pair() as lone, contextlib.closing(Balancer("127.0.0.1", address, backends)):
+        server = lone.add(
+            "shardis",
+            *("shards 1", "appendonly no", "health-grace-period 0", "primary-port-timeout 100"),
+            *(f"primary-port {front}", "sentinel-group main"),
+            f"sentinel-addresses 127.0.0.1:{sentinel}",
+        )
+        server.front = front
+        lone.until(lambda: server.ask("REPLICAOF NO ONE") == "OK")
+        lone.until(lambda: reply(server, b"PING") == b"+PONG\r\n")
+        server.ask("CONFIG SET min-replicas-to-write 1")
+        with redis.Redis("127.0.0.1", address, socket_timeout=None) as client:
+            assert client.incr("n") == 1
+        assert pair.primary.ask("GET n") == "1"
+        lone.shows(server, "sentinel_state:isolated")
+        assert server.ask("CONFIG SET bind -127.0.0.1") == "OK"
+        with pytest.raises(ConnectionRefusedError):
+            reply(server, b"PING")
+        lone.follow(server, pair.primary)
+        lone.shows(server, "sentinel_state:ready")
+        assert reply(server, b"INCR n") == b":2\r\n"
 
 
 def test_a_cycle_is_reported(pair):

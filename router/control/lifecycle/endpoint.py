@@ -101,6 +101,15 @@ class Endpoint:
             change.given_up = self._listeners.commit(change.sockets, settings)
             change.given_up += self._members.commit(change.members, settings)
 
+    async def set_primary_port(self, is_open: bool) -> bool:
+        """Open or close it in all workers. Returns False if it cannot be bound."""
+        try:
+            self._listeners.set_primary_port(self._config.values, is_open)
+        except ListenError:
+            return False
+        await self._supervisor.hand_listeners(list(self._supervisor.workers))
+        return True
+
     async def hand_over(self, change: Change) -> None:
         """Return when every process accepts from its new listeners, and from no others.
 

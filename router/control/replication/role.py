@@ -85,6 +85,7 @@ class Replication:
         self._awaits_sync = self.primary is not None  # since the start or the last demotion
         self._has_joined = self.primary is None  # it has been the primary, or synced with one
         self.is_leaving = False  # it has sentinels, and is shutting down
+        self.is_isolated = False  # from its group, so primary-port is closed
         self.is_blank = True  # as a replica: it has no keys, and has not synced with its primary
         self._counting: asyncio.Task[None] | None = None
         self._in_force = self.primary  # as the workers and shards know it
@@ -126,7 +127,9 @@ class Replication:
             return ""
         if self.is_leaving:
             return "leaving"
-        return "asking" if self.is_asking else "ready" if self._has_joined else "syncing"
+        if self.is_asking:
+            return "asking"
+        return "isolated" if self.is_isolated else "ready" if self._has_joined else "syncing"
 
     @property
     def is_replicated(self) -> bool:

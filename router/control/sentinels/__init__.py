@@ -1,1 +1,1 @@
-"""The server as a client of its sentinels: its role at startup, and the handover on SIGTERM."""
+"""The server as a client of its sentinels: its role at startup, isolation and the handover."""

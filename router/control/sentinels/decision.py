@@ -23,6 +23,7 @@ class View:
     stage: str  # of the failover that it leads; "" for none
     link_down_ms_max: int
     replicas: Mapping[Address, bool]  # whether it might still elect each
+    primary_silence_ms: int  # since its last valid reply to PING
 
     @classmethod
     def of(cls, id: str, group: Fields, primary: Address, replicas: Sequence[Fields]) -> View:
@@ -42,6 +43,7 @@ class View:
                 (one["ip"], int(one["port"])): "s_down" not in one["flags"].split(",")
                 for one in replicas
             },
+            int(group["last-ok-ping-reply"]),
         )
 
 

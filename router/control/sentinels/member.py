@@ -12,18 +12,24 @@ from router.config import Config
 from router.config.endpoints import endpoints_of
 from router.control.replication.role import Replication
 from router.control.sentinels.decision import Address, Fields, View, named_primary, obstacle
+from router.control.sentinels.isolation import IsolationMonitor, SetPort
 from router.control.sentinels.queries import TIMEOUT_SECONDS, Queries, QueryError
 
 RETRY_SECONDS: Final = 0.5
 
 
 class Member:
-    def __init__(self, config: Config, replication: Replication, run_id: str) -> None:
+    def __init__(
+        self, config: Config, replication: Replication, run_id: str, set_port: SetPort
+    ) -> None:
         self._config = config
         self._replication = replication
         self._run_id = run_id
         self._queries = Queries(config, self._resolve)
         self._logged = ""
+        self.isolation = IsolationMonitor(
+            config, replication, Queries(config, self._resolve), set_port
+        )
 
     async def join(self) -> None:
         """Ask until this server has a role, which REPLICAOF can also give it."""

@@ -108,7 +108,11 @@ class Queries:
         if not (ips := await self._resolve(address[0])):
             raise QueryError("cannot resolve the hostname")
         tls = outgoing_context(self._config.values) if self._config["tls-replication"] else None
-        reader, writer = await asyncio.open_connection(ips[0], address[1], ssl=tls)
+        source = self._config["bind-source-addr"]
+        sources = await self._resolve(source) if source else []
+        reader, writer = await asyncio.open_connection(
+            ips[0], address[1], ssl=tls, local_addr=(sources[0], 0) if sources else None
+        )
         parser = ReplyReader(
             text_of, lambda text: QueryError(text_of(text)), REPLY_BYTES_MAX, REPLY_DEPTH_MAX
         )

@@ -35,7 +35,7 @@ POLL_SECONDS: Final = 0.01
 DRAIN_SECONDS: Final = 2.0
 """How long a closing connection may take to deliver the replies to commands in flight."""
 LINK_DOWN_SECONDS: Final = 5.0
-"""Relays outlast a shorter outage of the replication link."""
+"""Relays close after this long without a replication link or a newly accepted relay."""
 DISCARD_BYTES: Final = 65536
 FENCED: Final = (
     b"-NOPRIMARY This primary cannot take writes: it is loading, failing over, unhealthy or "
@@ -83,11 +83,18 @@ class PrimaryPort:
         """Whether there are any that are not sessions."""
         return bool(self._pump or self._waiting)
 
-    async def drain(self) -> None:
-        """Close the relays after their replies in flight. The listeners must be closed."""
+    def disconnect(self) -> None:
+        """Close waiting connections, and relays after their replies in flight.
+
+        They get no error reply, which clients would raise instead of reconnecting elsewhere.
+        """
         for task in self._waiting:
             task.cancel()
         self._close_relays()
+
+    async def drain(self) -> None:
+        """Disconnect, and wait for the relays to close. The listeners must be closed."""
+        self.disconnect()
         deadline = time.monotonic() + DRAIN_SECONDS
         while self._pump and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
@@ -104,7 +111,7 @@ class PrimaryPort:
             for session in list(sessions_of(self._connections.dispatcher)):
                 if session.handshake is not None and session.handshake.on_primary_port:
                     self._close_session(session)
-        if role.status.link.state in ("sync", "connected"):
+        if role.status.link.state in ("handshake", "sync", "connected"):
             self._link_up_at = now
         if role.primary != self._primary or now - self._link_up_at > LINK_DOWN_SECONDS:
             self._primary, self._link_up_at = role.primary, math.inf
@@ -267,6 +274,7 @@ class PrimaryPort:
                 if origin.hops:
                     client.send(answer)
                 self._pump.add(client, upstream)
+                self._link_up_at = time.monotonic()
             return answer
 
     def _open(

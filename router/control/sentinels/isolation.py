@@ -1,0 +1,88 @@
+"""Detects that a server is cut off from its group, so that it can close its primary-port.
+
+A refused connection is the one signal that every load balancer and client acts on. An ordinary
+failover must not cause it: clients are meant to wait that out on any server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from router.common.log import logger
+from router.config import Config
+from router.control.replication.role import Replication
+from router.control.sentinels.decision import named_primary
+from router.control.sentinels.queries import Queries
+
+CHECK_SECONDS: Final = 1.0
+PING_SLACK_SECONDS: Final = 1.0
+HEALTHY_SILENCE_MS_MAX: Final = 1500
+"""Sentinels ping the primary every second."""
+CONFIRM_SECONDS: Final = 2.0
+"""Longer than a dead primary can look healthy."""
+
+SetPort = Callable[[bool], Awaitable[bool]]
+"""Opens or closes primary-port. Returns False if that has to be retried."""
+
+
+class IsolationMonitor:
+    def __init__(
+        self, config: Config, replication: Replication, queries: Queries, set_port: SetPort
+    ) -> None:
+        self._config = config
+        self._replication = replication
+        self._queries = queries
+        self._set_port = set_port
+        self._suspected_at: float | None = None
+
+    async def run(self) -> None:
+        while self._config["sentinel-group"] and self._config["primary-port"]:
+            await asyncio.sleep(CHECK_SECONDS)
+            await self.check(time.monotonic())
+
+    async def check(self, now: float) -> None:
+        replication = self._replication
+        reason = "" if await self._is_connected(now) else await self._diagnose()
+        # The queries can take seconds, in which a failover may have ended.
+        if not reason or await self._is_connected(now):
+            self._suspected_at = None
+            if replication.is_isolated and await self._set_port(True):
+                replication.is_isolated = False
+                logger.info("No longer isolated: reopened primary-port")
+        elif self._suspected_at is None:
+            self._suspected_at = now
+        elif now - self._suspected_at >= CONFIRM_SECONDS and not replication.is_isolated:
+            replication.is_isolated = await self._set_port(False)
+            if replication.is_isolated:
+                logger.warning("Closed primary-port, because this server is isolated: %s", reason)
+
+    async def _is_connected(self, now: float) -> bool:
+        """Whether it is an unfenced primary, or has just heard from its primary."""
+        config, status = self._config, await self._replication.status(drain=False)
+        if self._replication.primary is None:
+            wanted: int = config["min-replicas-to-write"] if config["min-replicas-max-lag"] else 0
+            return status.good_replicas >= wanted
+        silence_max: float = config["repl-ping-replica-period"] + PING_SLACK_SECONDS
+        link = status.link
+        return link.state in ("sync", "connected") and now - link.last_io <= silence_max
+
+    async def _diagnose(self) -> str:
+        """Why clients should try another server; "" if they may as well wait here."""
+        queries = self._queries
+        answers, reaches_primary = await asyncio.gather(queries.views(), self._reaches_primary())
+        if reaches_primary:
+            return ""
+        views = list(answers.values())
+        if (named := named_primary(views, len(queries.sentinels))) is None:
+            return "it reaches neither a writable primary nor a majority of the sentinels"
+        silence_ms = min(view.primary_silence_ms for view in views if view.primary == named)
+        if silence_ms > HEALTHY_SILENCE_MS_MAX or await queries.is_own(named):
+            return ""
+        return "the primary {}:{} is up, but this server has no link to it".format(*named)
+
+    async def _reaches_primary(self) -> bool:
+        primary = None if self._replication.is_asking else self._replication.primary
+        return primary is not None and await self._queries.info(primary) is not None

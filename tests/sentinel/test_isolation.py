@@ -1,0 +1,84 @@
+"""When a server closes its primary-port. test_primary_port.py shows the effect on clients."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from replication.status import LinkStatus
+from router.control.sentinels.decision import View
+from router.control.sentinels.isolation import IsolationMonitor
+
+OWN, OTHER = ("own", 1), ("other", 1)
+CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-replica-period": 1}
+
+
+class Server(SimpleNamespace):
+    """Both Replication and Queries. By default, a replica whose primary has died at time 0."""
+
+    primary = named = OTHER
+    sentinels = answering = range(3)
+    is_asking = is_isolated = is_primary_up = has_stream = False
+    now = good_replicas = 0
+    primary_info = None
+    can_bind = is_open = True
+
+    async def status(self, drain):
+        link = LinkStatus("connected", self.now if self.has_stream else -10)
+        return SimpleNamespace(link=link, good_replicas=self.good_replicas)
+
+    async def views(self):
+        silence_ms = 1000 if self.is_primary_up else 1000 * self.now
+        return {at: View(str(at), 0, self.named, "", 0, {}, silence_ms) for at in self.answering}
+
+    async def info(self, address):
+        return self.primary_info
+
+    async def is_own(self, address):
+        return address == OWN
+
+    async def set_port(self, is_open):
+        self.is_open = is_open and self.can_bind
+        return self.is_open == is_open
+
+    def port_states(self, seconds):
+        monitor = IsolationMonitor(CONFIG, self, self, self.set_port)
+        for _ in range(seconds):
+            asyncio.run(monitor.check(self.now))
+            assert self.is_isolated != self.is_open
+            self.now += 1
+            yield self.is_open
+
+
+OPEN = {
+    "failover": {},
+    "replica without sentinels": {"answering": [], "has_stream": True},
+    "primary without sentinels": {"answering": [], "primary": None, "good_replicas": 1},
+    "replica awaiting a sync": {"is_primary_up": True, "primary_info": {}},
+    "primary awaiting replicas": {"is_primary_up": True, "primary": None, "named": OWN},
+    "failover with a bare majority": {"answering": [0, 1]},
+}
+CLOSED = {
+    "primary in the minority": {"answering": [0], "primary": None, "named": OWN},
+    "replica in the minority": {"answering": [0]},
+    "start in the minority": {"answering": [0], "is_asking": True, "primary_info": {}},
+    "replica cut off from the primary only": {"is_primary_up": True},
+    "deposed primary": {"is_primary_up": True, "primary": None},
+}
+
+
+@pytest.mark.parametrize("case", OPEN)
+def test_the_port_stays_open_if_no_other_server_would_do_better(case):
+    assert all(Server(**OPEN[case]).port_states(6))
+
+
+@pytest.mark.parametrize("case", CLOSED)
+def test_an_isolated_server_closes_the_port_until_it_has_rejoined(case):
+    server = Server(**CLOSED[case], can_bind=False)
+    assert list(server.port_states(4)) == [True, True, False, False]
+    server.primary, server.has_stream = OTHER, True
+    assert not any(server.port_states(1))
+    server.can_bind = True
+    assert all(server.port_states(1))
