@@ -213,7 +213,7 @@ def start_counting():
 def test_a_discarded_index_is_freed_in_steps(command, monkeypatch, start_counting):
     shard = new_shard()
     monkeypatch.setattr(catalog, "monotonic", count().__next__)  # a slice is a step or two
-    for number in range(7000):
+    for number in range(9000):
         shard.call("HSET", f"a:{number}", "t", f"w{number}")
     count_blocks = start_counting()
     shard.call(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from collections import Counter
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -14,7 +14,6 @@ from pyroaring import BitMap
 from shards.modules.search.arrays.columns import MISSING
 from shards.modules.search.fields.string_order import StringOrder
 
-T = TypeVar("T")
 Ids = NDArray[np.uint32]
 Floats = NDArray[np.float64]
 POINTER_BYTES = 8
@@ -40,13 +39,6 @@ def grown(column: NDArray[Any], doc_id: int, padding: float = 0) -> NDArray[Any]
     return np.concatenate((column, added))
 
 
-def put(column: list[T | None], doc_id: int, value: T | None) -> None:
-    """Set an element, extending the list with None as needed. Amortized O(1)"""
-    if doc_id >= len(column):
-        column.extend([None] * (doc_id + 1 - len(column)))
-    column[doc_id] = value
-
-
 def scalars(values: list[Any]) -> Iterator[Any]:
     """A field's values, with JSON arrays flattened by one level and without nulls."""
     for value in values:
@@ -67,7 +59,7 @@ class SortKeys:
         self.values: list[bytes] = [MISSING]
         self._uses = array("I", [0])
         self._free = array("I")
-        self._order = StringOrder(self.values)  # smaller than a dict, and never rehashed
+        self._order = StringOrder(self.values)
         self._size = 0
 
     def set(self, doc_id: int, value: bytes | None) -> None:
@@ -81,7 +73,7 @@ class SortKeys:
         if value is not None:
             if doc_id >= len(codes):
                 codes.frombytes(bytes(codes.itemsize * (doc_id + 64 - len(codes))))
-            codes[doc_id] = code = self._order.find(value) or self._allocate(value)
+            codes[doc_id] = code = self._order.get(value) or self._allocate(value)
             self._uses[code] += 1
 
     def _allocate(self, value: bytes) -> int:
@@ -116,6 +108,6 @@ class SortKeys:
         self._order.check()
         uses = Counter(filter(None, self.codes))
         assert list(self._uses) == [uses[code] for code in range(len(self.values))]
-        assert sorted(self._order) == sorted(uses)
+        assert sorted(self._order.values()) == sorted(uses)
         assert sorted([0, *uses, *self._free]) == list(range(len(self.values)))
         assert self._size == sum(len(self.values[code]) + BYTES_OVERHEAD for code in uses)

@@ -16,6 +16,7 @@ from shards.modules.search.index.deadlines import NEVER, Deadlines
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
 from shards.modules.search.index.subsets import Subsets
 from shards.modules.search.schema.definition import LANGUAGES
+from shards.modules.search.schema.parser import create_command
 from shards.modules.search.schema.synonyms import Synonyms
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from shards.modules.search.schema.definition import Definition, Field
 
 ABSENT: Final = 0  # the fingerprint of a field without values
-DOCUMENT_OVERHEAD_BYTES: Final = 72  # the headers of its key and id objects, and allocator rounding
+DOCUMENT_OVERHEAD_BYTES: Final = 40  # the header of its key object, and allocator rounding
 SCORE_BYTES: Final = 64
 
 
@@ -59,8 +60,7 @@ class Index:
         self.live = BitMap()
         self.keys: list[bytes] = []
         """By id; empty for an id that is not live."""
-        self.key_order = StringOrder(self.keys)
-        self.ids: dict[bytes, int] = {}
+        self.ids = self.key_order = StringOrder(self.keys)
         self.fields: dict[bytes, Any] = {}
         """The FieldIndex of each attribute."""
         self.present: dict[bytes, BitMap] = {}
@@ -78,11 +78,17 @@ class Index:
     def extend(self, definition: Definition) -> None:
         """Adopt a definition that has further fields. They stay empty until the next `put`."""
         self.definition = definition
+        self._creation: tuple[bytes, ...] = ()
         for field in definition.fields[len(self.fields) :]:
             created = self.fields[field.name] = create_field_index(field, definition)
             present = self.present[field.name] = BitMap()
             fingerprints = array("q", [ABSENT]) * len(self.keys)
             self._columns.append((field, created, present, fingerprints))
+
+    def creation(self) -> list[bytes]:
+        """Its FT.CREATE. Cached, because a transaction that changes any definition saves all."""
+        self._creation = self._creation or tuple(create_command(self.definition))
+        return list(self._creation)
 
     def put(
         self, key: bytes, document: Mapping[bytes, list[Any]], deadline_ms: int = NEVER
@@ -97,9 +103,8 @@ class Index:
         is_doomed = False
         for declared, field, present, fingerprints in self._columns:
             values = document.get(declared.identifier)
-            inputs: list[Any] = (
-                [values, language] if language and declared.type == "TEXT" else [values]
-            )
+            has_language = language and declared.type == "TEXT"
+            inputs: list[Any] = [values, language] if has_language else [values]
             new = fingerprint(inputs) if values else ABSENT
             if new == (ABSENT if doc_id is None else fingerprints[doc_id]):
                 continue
@@ -132,7 +137,8 @@ class Index:
             if prepared is not None:
                 present.add(doc_id)
                 field.add(doc_id, prepared)
-        self._set_score(doc_id, document.get(self.definition.score_identifier or b""))
+        if (score := document.get(self.definition.score_identifier or b"")) or self.scores:
+            self._set_score(doc_id, score)
         return doc_id
 
     def _language(self, document: Mapping[bytes, list[Any]]) -> str | None:
@@ -198,7 +204,7 @@ class Index:
 
     def delete(self, key: bytes) -> int | None:
         """Remove a document, and return the id that it had."""
-        doc_id = self.ids.pop(key, None)
+        doc_id = self.ids.get(key)
         if doc_id is None:
             return None
         self.deadlines.set(doc_id, NEVER)
@@ -211,7 +217,7 @@ class Index:
                 field.remove(doc_id)
         self.scores.pop(doc_id, None)
         self._key_bytes -= len(key)
-        self.key_order.remove(doc_id)
+        self.ids.remove(doc_id)
         self.keys[doc_id] = b""
         self.live.remove(doc_id)
         self._free.add(doc_id)
@@ -227,8 +233,7 @@ class Index:
             self.keys.append(key)
             for column in self._columns:
                 column[3].append(ABSENT)
-        self.ids[key] = doc_id
-        self.key_order.add(doc_id)
+        self.ids.add(doc_id)
         self.live.add(doc_id)
         self._subsets.added(doc_id)
         self._key_bytes += len(key)
@@ -259,14 +264,13 @@ class Index:
     def table_memory(self) -> int:
         """An estimate of the bytes outside the field indexes. O(1)"""
         return (
-            sys.getsizeof(self.ids)
+            self.ids.memory()
             + len(self.keys) * 8 * (1 + len(self._columns))
             + self.deadlines.memory()
             + self.synonyms.memory()
             + len(self.ids) * DOCUMENT_OVERHEAD_BYTES
             + len(self.scores) * SCORE_BYTES
             + self._key_bytes
-            + self.key_order.memory()
             + self._subsets.memory()
         )
 
@@ -282,12 +286,10 @@ class Index:
         self.deadlines.check()
         assert len(self.live) == len(self.ids)
         assert self._free == BitMap(range(len(self.keys))) - self.live
-        assert all(self.keys[doc_id] == key for key, doc_id in self.ids.items())
         assert self._key_bytes == sum(map(len, self.keys))
         assert BitMap(self.scores) <= self.live
         self._subsets.check()
-        self.key_order.check()
-        assert BitMap(self.key_order) == self.live
+        self.ids.check()
         for _, field, present, fingerprints in self._columns:
             assert present <= self.live
             assert len(fingerprints) == len(self.keys)
