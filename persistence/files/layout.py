@@ -17,6 +17,7 @@ versions without key groups reject it; they would skip the keys that look foreig
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -134,12 +135,7 @@ def ranges_in(mask: bytes | None) -> Ranges:
     """The slots whose byte there is not 0; None: all. O(slots)"""
     if mask is None:
         return ((0, SLOTS - 1),)
-    found: list[tuple[int, int]] = []
-    for slot in range(SLOTS):
-        if mask[slot]:
-            first = found.pop()[0] if found and found[-1][1] == slot - 1 else slot
-            found.append((first, slot))
-    return tuple(found)
+    return tuple((run.start(), run.end() - 1) for run in re.finditer(rb"[^\0]+", mask))
 
 
 def slots_mask(ranges: Iterable[tuple[int, int]]) -> bytes:
