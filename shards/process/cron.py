@@ -25,6 +25,8 @@ from shards.views.field_expiry import expire_fields, has_field_ttls
 EXPIRE_STEP_SECONDS = 0.001
 EXPIRE_SHARE = 1 / 3
 """Of the time that active expiry may take: no more than redis-server's slow and fast cycles do."""
+REINDEXING_COST = 32
+"""Of a hash, relative to deleting its expired field. The next indexing slice has to pay it."""
 GARBAGE_INTERVAL_SECONDS = 5.0
 """How often Python's cycle collector runs; never inside a batch."""
 GARBAGE_SHARE = 1 / 2000
@@ -180,6 +182,9 @@ class Cron:
                 self.runner.context.replica.local_expiry.step()
             else:
                 self.keyspace.active_expire(int(budget * 1e6), self.settings.active_expire_effort)
+            search = self.runner.context.search
+            if search is not None and search.follower.lagging:
+                budget /= REINDEXING_COST
             more_fields = expire_fields(self.keyspace, int(budget * 1e6))
             self.executor.serve_waiters()
             self.scheduler.serve_more()

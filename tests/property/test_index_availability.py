@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from shards.modules.search.index import follower, scan
+from protocol.modules import index_bits
+from shards.modules.search.index import field_expiries, follower, scan
 from shards.modules.search.index.deadlines import NEVER, Deadlines
 from tests.support.search import SearchShard
 
@@ -93,3 +94,37 @@ def test_deadlines_match_a_dictionary(seed):
         deadlines.check()
         assert deadlines.earliest == min(model.values())
         assert deadlines.expired(now, limit) == sorted(d for d in model if model[d] < now)[:limit]
+
+
+@pytest.mark.parametrize(
+    ("field", "hashes", "held"),
+    [
+        ("t", 20, [False, False]),
+        ("t", 21, [False, True]),
+        ("t", 41, [True, True]),
+        ("u", 200, [False, False]),
+    ],
+)
+def test_queries_are_held_while_many_indexed_fields_expire(shard, monkeypatch, field, hashes, held):
+    monkeypatch.setattr(field_expiries, "OVERDUE_KEYS_MAX", 20)
+    shard.ask("FT.CREATE unrelated PREFIX 1 x SCHEMA t TEXT")
+    for n in range(hashes):
+        shard.ask(f"HPEXPIRE {n} 100 FIELDS 1 {field}")
+    shard.settle()
+    assert not shard.catalog.build_mask()
+    for step_ms, is_held in zip((99, 2), held, strict=True):
+        shard.shard.now_ms += step_ms
+        assert shard.found("unrelated") == set()
+        shard.catalog.follower.run_slice(0)
+        assert shard.catalog.build_mask() == (index_bits(b"i") if is_held else 0)
+    shard.settle()
+    assert not shard.catalog.build_mask()
+    assert len(shard.found("i", "word|other")) == (200 - hashes if field == "t" else 200)
+
+
+def test_field_expiry_keeps_pace_with_writers(shard):
+    for n in range(200):
+        shard.ask(f"HPEXPIRE {n} 1 FIELDS 1 t")
+        shard.catalog.follower.run_slice(0)
+        shard.shard.now_ms += 2
+    assert len(shard.catalog.find(b"i").present[b"t"]) == 1

@@ -14,12 +14,7 @@ from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.follower import Follower
 from shards.modules.search.index.idle import IdleTimes
 from shards.modules.search.index.index import Index
-from shards.modules.search.schema.parser import (
-    checked_name,
-    create_command,
-    log_skipped,
-    parse_create,
-)
+from shards.modules.search.schema.parser import checked_name, log_skipped, parse_create
 from shards.modules.search.schema.synonyms import Synonyms, parse_update
 
 if TYPE_CHECKING:
@@ -142,7 +137,7 @@ class Catalog:
     def commands(self) -> list[list[bytes]]:
         """The commands that recreate all indexes, aliases and synonyms."""
         return [
-            *(create_command(index.definition) for index in self.indexes.values()),
+            *(index.creation() for index in self.indexes.values()),
             *([b"FT.ALIASADD", alias, name] for alias, name in self.aliases.items()),
             *(one for name, index in self.indexes.items() for one in index.synonyms.commands(name)),
         ]
@@ -282,7 +277,8 @@ class Catalog:
         """A Bloom filter of the indexes and fields that are being built, under all their names."""
         version = self.follower.builds_version, self.follower.is_replaced
         if version != self._mask_version:
-            named = {index.definition.name: index for index in self.follower.building()}
+            unready = *self.follower.building(), *self.follower.lagging
+            named = {index.definition.name: index for index in unready}
             named |= {alias: named[name] for alias, name in self.aliases.items() if name in named}
             self._mask = reduce(or_, map(self._build_bits, named, named.values()), 0)
             self._mask_version = version

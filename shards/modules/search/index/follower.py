@@ -10,15 +10,20 @@ from __future__ import annotations
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from sortedcontainers import SortedList
-
 from protocol.errors import CommandError
 from protocol.knobs import knob
 from protocol.slots import SLOTS, key_slot
 from shards.modules.search.index.deadlines import NEVER
 from shards.modules.search.index.disposal import Disposal
 from shards.modules.search.index.documents import passes_filter, read_indexed
-from shards.modules.search.index.keys import ChangedKeys, has_expired_data, key_expiry, next_expiry
+from shards.modules.search.index.field_expiries import FieldExpiries
+from shards.modules.search.index.keys import (
+    ChangedKeys,
+    fields_expiry,
+    has_expired_data,
+    key_expiry,
+    next_expiry,
+)
 from shards.modules.search.index.scan import Scan, matching_keys
 
 if TYPE_CHECKING:
@@ -68,8 +73,9 @@ class Follower:
         """Changes when a build starts or ends, except for the builds that `add` starts."""
         self._expiring: set[Index] = set()  # all that have deadlines or masked documents
         self._sweep_after_ms = NEVER  # none of them has anything to remove until then
-        self._expiry_of: dict[bytes, int] = {}  # the next expiry of a hash's fields
-        self._expiries = SortedList()  # of (expiry, key)
+        self._expiries = FieldExpiries()
+        self.lagging: set[Index] = set()
+        """The indexes whose queries are held as during a build, because many fields expire."""
         self._hidden_at: dict[bytes, int] = {}  # when keys were indexed without their expired data
         self._last_hidden_ms = 0
         self.touched: set[Index] = set()
@@ -95,6 +101,10 @@ class Follower:
         self._indexes.remove(index)
         self.touched.discard(index)
         self._expiring.discard(index)
+        self._expiries.indexes.discard(index)
+        if index in self.lagging:
+            self.lagging.remove(index)
+            self.builds_version += 1
         for scan in list(self._builds.get(index, ())):
             self._leave(scan, index)
         self._clear(index)
@@ -170,7 +180,9 @@ class Follower:
 
     def is_usable(self, index: Index) -> bool:
         """Whether at most its pending fields are being built."""
-        return not self._changed.is_replaced and all(self._builds.get(index, {}).values())
+        if self._changed.is_replaced or index in self.lagging:
+            return False
+        return all(self._builds.get(index, {}).values())
 
     def progress(self, index: Index) -> float:
         """From 0 to 1, which means that it is not being built."""
@@ -181,13 +193,15 @@ class Follower:
     @property
     def next_expiry_ms(self) -> int | None:
         """After this time, `run_slice` has work to do."""
-        earliest = min(self._sweep_after_ms, self._expiries[0][0] if self._expiry_of else NEVER)
+        earliest = min(self._sweep_after_ms, self._expiries.earliest)
+        if not self.lagging:
+            earliest = min(earliest, self._expiries.backlog_after_ms())
         if self._scans:
             earliest = min(earliest, self._keyspace.now_ms + int(BURST_GAP_SECONDS * 1000))
         return None if earliest == NEVER else earliest
 
     def memory(self) -> int:
-        return (len(self._expiry_of) + len(self._hidden_at)) * EXPIRY_BYTES
+        return (len(self._expiries.by_key) + len(self._hidden_at)) * EXPIRY_BYTES
 
     # Work
 
@@ -196,7 +210,7 @@ class Follower:
         if self.is_replaced:
             self._restart()
         while self._changed.keys:
-            self._refresh_next()
+            self._refresh_changed()
 
     def catch_up(
         self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
@@ -210,11 +224,10 @@ class Follower:
             self.apply_writes()
         if now_ms < self._last_hidden_ms:
             self._rewind()
-        if self._expiry_of or index in self._builds:
+        if index in self._expiries.indexes or index in self._builds:
             until = monotonic() + seconds
-            while self._refresh_next():
-                if self._is_expiry_due() and monotonic() >= until:
-                    return False
+            if not self._expire_fields(until, at_least=1):
+                return False
             for scan, is_backfill in list(self._builds.get(index, {}).items()):
                 if (needs_pending or not is_backfill) and not self._run_scan(scan, until):
                     return False
@@ -232,13 +245,17 @@ class Follower:
         if self._changed.is_replaced:
             self._restart()
         changed, until = self._changed.keys, monotonic() + seconds
-        while self._refresh_next():
+        queued = len(self._expiries.by_key)
+        while changed:
+            self._refresh_changed()
             if len(changed) <= BACKLOG_KEYS_MAX and monotonic() > until:
-                has_more = True
                 break
-        else:
-            has_more = False
+        has_more = bool(changed)
         # These have time of their own, or steady writes would starve them.
+        if self._expiries.by_key or self.lagging:
+            added = len(self._expiries.by_key) - queued
+            has_more |= not self._expire_fields(monotonic() + seconds, at_least=added)
+            self._update_lagging()
         if self._sweep_after_ms < self._keyspace.now_ms:
             has_more |= not self._sweep(monotonic() + seconds)
         if self._shared and monotonic() >= min(self._burst_ends, self._shared_starts_by):
@@ -329,20 +346,27 @@ class Follower:
             self._refresh(key)
         self._on_work()
 
-    def _is_expiry_due(self) -> bool:
-        return bool(self._expiry_of) and self._expiries[0][0] < self._keyspace.now_ms
-
-    def _refresh_next(self) -> bool:
-        """Refresh one key that has changed or has an expired field; False if there is none."""
-        if changed := self._changed.keys:
-            self._refresh(changed.pop())
-            if not changed:
-                changed.clear()  # shrinks the table, which `pop` would have to search
-        elif self._is_expiry_due():
-            self._refresh(self._expiries[0][1])
-        else:
-            return False
+    def _expire_fields(self, until: float, *, at_least: int) -> bool:
+        """Refresh the keys that have an expired field. Returns whether none is left."""
+        while self._expiries.earliest < self._keyspace.now_ms:
+            if at_least <= 0 and monotonic() >= until:
+                return False
+            self._refresh(self._expiries.first_key())
+            at_least -= 1
         return True
+
+    def _update_lagging(self) -> None:
+        has_backlog = self._expiries.backlog_after_ms() < self._keyspace.now_ms
+        lagging = set(self._expiries.indexes if has_backlog else ())
+        if lagging != self.lagging:
+            self.lagging = lagging
+            self.builds_version += 1
+
+    def _refresh_changed(self) -> None:
+        changed = self._changed.keys
+        self._refresh(changed.pop())
+        if not changed:
+            changed.clear()  # shrinks the table, which `pop` would have to search
 
     def _refresh(self, key: bytes, only: set[Index] | None = None) -> None:
         keyspace, slots = self._keyspace, self._ctx.own_slots
@@ -354,6 +378,9 @@ class Follower:
         covering: set[Index] = set()
         for length in self._prefix_lengths:
             covering.update(self._by_prefix.get(key[:length], ()))
+        if expiry:
+            times = (self._field_expiry(index, key, expiry) for index in covering)
+            expiry = min((time_ms for time_ms in times if 0 < time_ms < deadline_ms), default=0)
         if key in self._hidden_at:
             del self._hidden_at[key]
             only = None
@@ -361,7 +388,7 @@ class Follower:
             self._hidden_at[key] = keyspace.now_ms
             self._last_hidden_ms = max(self._last_hidden_ms, keyspace.now_ms)
         # A field's expiry is shared by the key's indexes, so all must be current when it advances.
-        if self._expiry_of.get(key, expiry) != expiry:
+        if self._expiries.by_key.get(key, expiry) != expiry:
             only = None
         is_document = False
         for index in covering if only is None else covering & only:
@@ -370,8 +397,15 @@ class Follower:
                 index.discard(key, keyspace.now_ms)
             else:
                 is_document |= self._update(index, key, deadline_ms)
-        if (expiry and is_document) or key in self._expiry_of:
-            self._set_expiry(key, expiry if covering else 0)
+        if (expiry and is_document) or key in self._expiries.by_key:
+            self._expiries.update(key, expiry, covering)
+
+    def _field_expiry(self, index: Index, key: bytes, any_field_ms: int) -> int:
+        """Fields that the index does not read matter only if the hash may vanish with them."""
+        definition = index.definition
+        fields = *definition.identifiers, *definition.filter_inputs.values()
+        time_ms = 0 if definition.on_json else fields_expiry(self._keyspace, key, fields)
+        return any_field_ms if time_ms is None else time_ms
 
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
         """Returns whether the expiry of one of the key's fields could affect the index."""
@@ -391,16 +425,7 @@ class Follower:
             self._sweep_later(index, deadline_ms)
         return True
 
-    def _set_expiry(self, key: bytes, expiry: int | None) -> None:
-        if (before := self._expiry_of.get(key)) != expiry:
-            if before:
-                self._expiries.remove((before, key))
-                del self._expiry_of[key]
-            if expiry:
-                self._expiries.add((expiry, key))
-                self._expiry_of[key] = expiry
-
     def _forget_expiries(self) -> None:
         self._expiring, self._sweep_after_ms = set(), NEVER
-        self.disposal.add((self._expiry_of, self._expiries, self._hidden_at))
-        self._expiry_of, self._expiries, self._hidden_at = {}, SortedList(), {}
+        self.disposal.add((*vars(self._expiries).values(), self._hidden_at))
+        self._expiries, self._hidden_at = FieldExpiries(), {}

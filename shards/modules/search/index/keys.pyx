@@ -18,7 +18,7 @@ from shards.lane.effects cimport Consumer, effects_attach, effects_detach
 from shards.lane.events cimport EVENT_KEY_MISS, EVENT_NEW, Event
 from shards.types.field_ttls cimport earliest_deadline
 from shards.types.hash cimport (
-    Hash, HashItem, HashIterator, hash_deadline, hash_get, hash_length, hash_next,
+    Hash, HashItem, HashIterator, hash_deadline, hash_get, hash_has, hash_length, hash_next,
 )
 from shards.views.hash_entry cimport hash_load
 
@@ -249,3 +249,17 @@ def next_expiry(Keyspace keyspace not None, bytes name not None):
                 if deadline and (not field_ms or deadline < field_ms):
                     field_ms = deadline
     return min(key_ms, field_ms) if key_ms and field_ms else key_ms or field_ms
+
+
+def fields_expiry(Keyspace keyspace not None, bytes name not None, fields):
+    """The last millisecond before one of some hash fields expires; 0 if none will.
+
+    None if the key has none of them. O(fields)
+    """
+    cdef Hash hash
+    cdef bytes field
+    if not open_hash(keyspace, name, &hash):
+        return None
+    deadlines = [hash_deadline(&hash, field, len(field))
+                 for field in fields if hash_has(&hash, field, len(field))]
+    return min(filter(None, deadlines), default=0) if deadlines else None

@@ -1,0 +1,55 @@
+"""The hashes that must be reindexed when one of their fields expires."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sortedcontainers import SortedList
+
+from shards.modules.search.index.deadlines import NEVER
+
+if TYPE_CHECKING:
+    from shards.modules.search.index.index import Index
+
+OVERDUE_KEYS_MAX: Final = 100
+"""A query reindexes so many hashes itself. With more, it waits for the background work."""
+NOTICE_MS: Final = 10
+"""Before a mass expiry, queries are held this early, so that none is in flight by then."""
+
+
+class FieldExpiries:
+    """A priority queue of keys. An expiry is the last millisecond in which the field exists."""
+
+    def __init__(self) -> None:
+        self.by_key: dict[bytes, int] = {}
+        self.indexes: set[Index] = set()
+        """At least those that cover these keys."""
+        self.earliest: int = NEVER
+        self._queue = SortedList()  # of (expiry, key)
+
+    def update(self, key: bytes, expiry_ms: int | None, indexes: set[Index]) -> None:
+        """Set a key's next expiry, or remove the key if it has none. O(log N)"""
+        self.indexes |= indexes
+        if (before := self.by_key.get(key)) == expiry_ms:
+            return
+        if before:
+            self._queue.remove((before, key))
+            del self.by_key[key]
+        if expiry_ms:
+            self._queue.add((expiry_ms, key))
+            self.by_key[key] = expiry_ms
+        self.earliest = self._queue[0][0] if self.by_key else NEVER
+        if not self.by_key:
+            self.indexes.clear()
+
+    def first_key(self) -> bytes:
+        key: bytes = self._queue[0][1]
+        return key
+
+    def backlog_after_ms(self) -> int:
+        """After this time, a query would have too many hashes to reindex. O(log N)"""
+        if len(self.by_key) <= OVERDUE_KEYS_MAX:
+            return NEVER
+        time_ms: int = self._queue[OVERDUE_KEYS_MAX][0]
+        is_mass_expiry = self._queue.bisect_left((time_ms + 1,)) > 2 * OVERDUE_KEYS_MAX
+        return time_ms - NOTICE_MS if is_mass_expiry else time_ms
