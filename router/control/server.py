@@ -131,7 +131,6 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 "pinned-logs": {at: str(path) for at, path in rewriter.respawns.pinned.items()},
                 "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
                 "restored": saver.is_restoring,
-                "upgrading": startup.predecessor.lives,
                 "client-pause": admin.pause.state,
                 "monitored": admin.feed.on,
                 "held-slots": moves.holds.held,

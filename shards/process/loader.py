@@ -64,8 +64,7 @@ class Loader:
         self.keyspace = self.runner.keyspace
         self.saved_in: tuple[str, str] = self.values.pop("saved-in")  # the last snapshot
         self.is_restored: bool = self.values.pop("restored", False)  # load an operator's file
-        # In an upgrade or a shard's restart, connected clients are waiting for the keys.
-        self._is_cold_start = not self.values.pop("upgrading", False) and boot.epoch == 1
+        self._is_first_load = boot.epoch == 1  # one restarted shard must not hold up the others
         # Decided at the fork: CONFIG SET appendonly does not change where the data is.
         pinned = self.values.pop("pinned-logs", {}).get(boot.index)
         self.from_aof = bool(pinned or self.values["appendonly"])
@@ -77,7 +76,7 @@ class Loader:
         """Load the persisted data. Exits the process if that fails."""
         publishing = asyncio.create_task(self._publish_memory())
         await self._load()
-        await indexing.load(lambda: self._is_cold_start and self.values["search-wait-on-load"])
+        await indexing.load(lambda: self._is_first_load and self.values["search-wait-on-load"])
         self.loading = None
         publishing.cancel()
         if self.boot.epoch > 1 and not self.from_aof:

@@ -198,12 +198,14 @@ def test_clients_wait_for_a_long_load_and_find_their_scripts(start) -> None:
     server = start("--key-load-delay", "3000")
     fill(server)
     with server.client() as client:
+        client.call("FT.CREATE", "index", "SCHEMA", "t", "TAG")
         client.call("SCRIPT", "LOAD", "return 1")
         client.call("EVAL", "return 2", 1, "a")
         client.call("SHUTDOWN", "UPGRADE", 0)
     until(lambda: server.log(1000).count("Server initialized") == 2)
     with server.client(timeout=PATIENCE_SECONDS) as client:
         assert client.call("DBSIZE") == b":%d\r\n" % KEYS
+        until(lambda: "Search indexes built" in server.log(1000))  # or queries could time out
         for number in (1, 2):
             digest = hashlib.sha1(b"return %d" % number).hexdigest()
             for key in "ab":
