@@ -392,7 +392,7 @@ cdef class MemoryLimit:
         if self.evictor.evictable_keys():
             room += <int64_t>evictable_bytes(self)
         if self.transit_depth:      # `excess` omits what the running transaction has allocated
-            room -= max(keyspace_bytes(self) - self.transit_base, 0)
+            room -= self.transit + max(keyspace_bytes(self) - self.transit_base, 0)
         return room
 
     def room(self):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shards.execution.batch.replay import run_replicated
+from shards.execution.state.memory_limit import TransitAccount
 from tests.property.test_json_old_rules import logged
 from tests.property.test_sketches import replay
 from tests.support.datasets import ask
@@ -42,6 +43,14 @@ def test_only_a_client_needs_room(line):
     run_replicated(shard.executor.runner, encode(*words), False)
     for follower in shard, replay(limited(2), encode(*words)):
         assert follower.call("EXISTS", "k") == b":1\r\n"
+
+
+def test_earlier_allocations_of_a_transaction_count():
+    shard = limited(6)
+    account = TransitAccount(shard.executor.runner.memory_limit)
+    for key, start in ("first", b"+OK"), ("second", b"-OOM"):
+        with account:
+            assert shard.call("CF.RESERVE", key, 4_000_000).startswith(start)
 
 
 @pytest.mark.parametrize("kind", ["BF", "CF"])
