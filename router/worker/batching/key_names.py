@@ -11,7 +11,6 @@ are constant.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -65,8 +64,12 @@ def template_of(key: bytes, words: Sequence[bytes]) -> Template | None:
     for number, word in enumerate(words[FIRST_WORD : FIRST_WORD + WORDS_MAX], FIRST_WORD):
         if WORD_BYTES_MIN <= len(word) <= WORD_BYTES_MAX and word in key:
             known.setdefault(word, number)
-    longest_first = b"|".join(map(re.escape, sorted(known, key=len, reverse=True)))
-    parts = re.split(b"(%b)" % longest_first, key) if known else [key]
-    if not DIGITS.isdisjoint(b"".join(parts[::2])):
-        return None
-    return tuple(known.get(part, part) for part in parts if part)
+    parts: list[int | bytes] = []
+    while key:
+        found = [(key.find(word), -len(word), word) for word in known if word in key]
+        at, _, word = min(found, default=(len(key), 0, b""))
+        if not DIGITS.isdisjoint(key[:at]):
+            return None
+        parts += (known.get(part, part) for part in (key[:at], word) if part)
+        key = key[at + len(word) :]
+    return tuple(parts)
