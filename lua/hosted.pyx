@@ -10,26 +10,25 @@ An exception from these ends the run, and `evaluate` raises it. What a run would
 log, ACL LOG and the stats is held back. Call `finish` after the last run.
 """
 
-import logging
 from functools import partial
 
+from lua.held_log import HeldLog
 from protocol.commands import F
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint32_t
 from libc.stdlib cimport free, malloc
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
 from actors.ipc.page cimport SharedPage, page_worker
 from lua.debugger cimport Debugger
 from lua.functions cimport Functions
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller, Interpreter
-from lua.json cimport json_settings
 from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
+from lua.run_state cimport RunState, change_since, save_state, undo_change
 from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.table cimport NativeTable
 from sessions.core.session cimport Session
 from sessions.stats.counts cimport CommandCounts
@@ -38,18 +37,16 @@ from shards.lane.handler cimport Arg
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 
-cdef enum:
-    HELD_LINES_MAX = 4096       # of redis.log; more are written once the run is known to be exact
-    HELD_NS_MAX = 1_000_000_000
 
-logger = logging.getLogger("shardis")
+def _undo(Interpreter interpreter, bytes change):
+    undo_change(interpreter, change)
 
 
-def _report(CommandCounts counts, list refusals, bytes last_error, list lines):
+def _report(CommandCounts counts, list refusals, bytes last_error, held):
     """The error that a script ends with is counted as its own."""
     cdef bytes text
-    for line in lines:
-        logger.log(*line)
+    if held is not None:
+        held.write()
     for id, text in reversed(refusals):
         if id >= 0:
             counts.rejected[id] += 1
@@ -76,14 +73,12 @@ cdef class HostedScripts(Caller):
     cdef readonly list denials          # of the last run, for ACL LOG
     cdef object calls
     cdef object failure                 # what `calls` has raised
-    cdef list lines                     # of redis.log, held back
+    cdef object held                    # a HeldLog, or None
     cdef int64_t line_count             # in this run
     cdef int64_t lines_written          # in any run
-    cdef int64_t lines_due_ns
     cdef int64_t started_ns             # of the first run
     cdef Interpreter interpreter        # of the last run; None after `finish`
-    cdef uint64_t seed                  # of math.random, before the first run
-    cdef bytes json                     # the settings of cjson, likewise
+    cdef RunState state                 # before the first run
 
     def __init__(self, NativeTable table not None, size_t bytes_max, bint deprecated_api=True):
         self.deprecated_api = deprecated_api
@@ -98,10 +93,10 @@ cdef class HostedScripts(Caller):
 
     def begin_run(self):
         """Discard the last run. The next one consists of any number of `evaluate` calls."""
-        self.refusals, self.denials, self.lines = [], [], []
+        self.refusals, self.denials, self.held = [], [], None
         self.line_count = 0
         if self.interpreter is not None:
-            self._restore_state()
+            undo_change(self.interpreter, change_since(self.interpreter, &self.state))
 
     def evaluate(self, list arguments not None, int how, Session session not None, accounts,
                  calls):
@@ -118,7 +113,7 @@ cdef class HostedScripts(Caller):
         if self.interpreter is None:
             self.interpreter = (
                 self.functions.interpreter if how & EVALUATE_FUNCTION else self.scripts.interpreter)
-            self._save_state()
+            save_state(self.interpreter, &self.state)
         self.interpreter.log = self._hold_line
         self.command = self.scripts.table.lookup_list(arguments)
         self.act_for(session.permissions.number, session.id, session)
@@ -149,38 +144,23 @@ cdef class HostedScripts(Caller):
 
     def reporter(self, Session session not None, bytes counted_error not None):
         """A function that writes the last run's log lines, and counts its refused calls."""
-        return partial(_report, session.dispatcher.counts, self.refusals, counted_error, self.lines)
+        return partial(_report, session.dispatcher.counts, self.refusals, counted_error, self.held)
 
-    def finish(self, bint is_accepted):
-        """The script will not be rerun in this transaction, so it is no longer busy."""
+    def finish(self):
+        """End the last run in this transaction; a function that undoes its Lua state, or None."""
         if self.is_busy:
             Caller.end_busy(self)
-        if not is_accepted and self.interpreter is not None:
-            self._restore_state()
         self.is_busy = False
         self.started_ns = self.lines_written = 0
-        self.interpreter = None
-
-    cdef int _save_state(self) except -1:
-        cdef size_t size = 0
-        cdef char *settings = json_settings(self.interpreter.machine.state, &size)
-        self.json = settings[:size]
-        self.seed = self.interpreter.machine.chance
-        return 0
-
-    cdef int _restore_state(self) except -1:
-        cdef size_t size = 0
-        cdef char *settings = json_settings(self.interpreter.machine.state, &size)
-        memcpy(settings, <const char *>self.json, size)
-        self.interpreter.machine.chance = self.seed
-        return 0
+        interpreter, self.interpreter = self.interpreter, None
+        change = None if interpreter is None else change_since(interpreter, &self.state)
+        return None if change is None else partial(_undo, interpreter, change)
 
     def _hold_line(self, *line):
         self.line_count += 1
         if self.line_count > self.lines_written:
-            if not self.lines:
-                self.lines_due_ns = clock_ns(CLOCK_MONOTONIC) + HELD_NS_MAX
-            self.lines.append(line)
+            self.held = self.held or HeldLog()
+            self.held.lines.append(line)
 
     cdef bint _is_killed(self, Machine *m) except -1:
         """Only an exact run can be killed, or become unkillable by a write."""
@@ -192,11 +172,9 @@ cdef class HostedScripts(Caller):
         cdef bint is_killed = self.is_killed(m)
         self.started_ns = m.started_ns
         self.is_busy = m.flags & SCRIPT_BUSY != 0
-        if self.lines and (self.is_busy or len(self.lines) > HELD_LINES_MAX
-                           or clock_ns(CLOCK_MONOTONIC) > self.lines_due_ns):
-            for line in self.lines:
-                logger.log(*line)
-            self.lines, self.lines_written = [], self.line_count
+        if self.held is not None and (self.is_busy or self.held.is_due()):
+            self.held.write()
+            self.held, self.lines_written = None, self.line_count
         return is_killed
 
     cdef void end_busy(self) noexcept:

@@ -53,9 +53,8 @@ def unwatch(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.DISCARD", arity=-2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reset the libraries of these functions, whose speculative runs will not be committed."""
-    for name in args[1:]:
-        ctx.scripts.functions.discard_run(name)
+    """Undo the Lua state of a speculation that will not commit: its transaction id, functions."""
+    ctx.scripts.discard_speculation(int(args[1]), args[2:])
     reply.ok()
 
 

@@ -235,9 +235,9 @@ cdef int discard_speculation(Batch batch) except -1:
     names = {command.script for member in batch.members for command in (<Member>member).commands
              if command.script is not None
              and by_id[command.header.id].name in ("FCALL", "FCALL_RO")}
-    if names:
-        batch.send(batch.home, RUN_REPLY_OFF, add_command(
-            None, batch.dispatcher.table, [b"SHARDIS.DISCARD", *sorted(names)], 0))
+    if any([(<Member>member).has_scripts for member in batch.members]):
+        args = [b"SHARDIS.DISCARD", b"%d" % batch.id, *sorted(names)]
+        batch.send(batch.home, RUN_REPLY_OFF, add_command(None, batch.dispatcher.table, args, 0))
     return 0
 
 

@@ -80,7 +80,11 @@ class Attempt:
                 self.log.flush()  # it did not start, which may be due to a stale source
             raise
         finally:
-            scripts.finish(is_accepted)
+            if (undo := scripts.finish()) is not None:
+                if is_accepted:
+                    shards.on_abort.insert(0, undo)  # the last script's first
+                else:
+                    undo()
         if self.is_group and first_error(replies):  # it may have been killed
             raise Ungroup
         self.log.on_report.append(scripts.reporter(shards.session, counted_error))

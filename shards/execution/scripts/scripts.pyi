@@ -17,6 +17,7 @@ class ShardScripts:
     accounts: Accounts | None  # of the users for whom they run
     @property
     def functions(self) -> Any: ...  # lua.functions.Functions
+    def discard_speculation(self, transaction_id: int, functions: list[bytes]) -> None: ...
     def deferred(self, kind: type) -> Any: ...  # None if nothing can be rolled back
     def functions_to_change(self) -> Any: ...  # the same, saved for a rollback
     def __init__(self, runner: Runner, bytes_max: int) -> None: ...

@@ -13,6 +13,7 @@ In a batch (shards/execution/speculation), the running attempt decides which cal
 import logging
 
 from lua.flags import ScriptFlags
+from lua.held_log import HeldLog
 from lua.session import ScriptSession
 from protocol.commands import F, Place
 from protocol.errors import CROSS_SLOT, INTERNAL_ERROR, CommandError
@@ -27,10 +28,11 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
+from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller, Interpreter
 from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
 from actors.ipc.page cimport WORKERS_MAX, SharedPage, page_shard
 from lua.functions cimport Functions
+from lua.run_state cimport RunState, change_since, save_state, undo_change
 from lua.scripts cimport (
     EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
 )
@@ -65,6 +67,7 @@ from shards.lane.handler cimport (
 
 cdef enum:
     ARGS_KEEP = 4096
+    SPECULATED_MAX = 16     # batches whose changes to the Lua state can still be undone
 
 cdef dict HOW = {
     "EVAL": 0, "EVALSHA": EVALUATE_DIGEST, "FCALL": EVALUATE_FUNCTION,
@@ -152,6 +155,9 @@ cdef class ShardScripts(Caller):
     cdef Attempt attempt                # the speculative execution that it is part of; or None
     cdef bytes how                      # by command id: lua.scripts.Evaluation
     cdef ScriptStats stats
+    cdef object held                    # the running script's HeldLog, or None
+    cdef object hold_line               # `_hold_line`, bound once
+    cdef dict speculated                # Traces by transaction id, oldest first
     cdef readonly Speculator speculator
     cdef readonly object lock_queries
 
@@ -163,6 +169,8 @@ cdef class ShardScripts(Caller):
             runner.context.table, runner.context.databases, runner.context.settings)
         self.undo = Undo(runner.keyspace)
         self.stats = ScriptStats(runner)
+        self.hold_line = self._hold_line
+        self.speculated = {}
         self.how = bytes([HOW.get(command.name, 0) for command in runner.table.table.by_id])
         runner.shard.scripts = <void *>self
         runner.context.scripts = self
@@ -193,6 +201,8 @@ cdef class ShardScripts(Caller):
         cdef size_t start = out.used
         cdef uint64_t hits = shard.store.hits, misses = shard.store.misses
         cdef bint ended = False, holds
+        cdef Interpreter interpreter = None     # only if the run may be discarded
+        cdef RunState state
         memset(&self.inner, 0, sizeof(Call))
         self.inner.flags = outer.flags & (RUN_NO_TOUCH | CALL_PORT)
         self.inner.database = outer.database
@@ -229,11 +239,16 @@ cdef class ShardScripts(Caller):
         self.scripts.cluster = self.functions.cluster = outer.flags & CALL_PORT or outer.cluster
         # What cannot run speculatively may well run here.
         self.scripts.may_move = self.functions.may_move = self.may_move and self.attempt is None
+        if self.may_move:
+            interpreter = interpreter_of(self, how)
+        if interpreter is not None:
+            save_state(interpreter, &state)
+            interpreter.log = self.hold_line
         try:
             if how & EVALUATE_FUNCTION:
                 if is_tentative(shard.store):
-                    (<FunctionRuns>deferred_for(shard.store, FunctionRuns)).add(
-                        self, outer.argv.args[1].data[:outer.argv.args[1].length])
+                    tentative_runs(self).functions.add(
+                        outer.argv.args[1].data[:outer.argv.args[1].length])
                 ended = self.functions.evaluate(
                     outer.argv.args, outer.argv.argc, how & EVALUATE_READ_ONLY, outer.resp, out
                 ) == RUN_ENDED
@@ -261,6 +276,11 @@ cdef class ShardScripts(Caller):
                 self.parked.answers.channels.take_since(self.published)
             else:
                 self.undo.forget()
+        if interpreter is not None:
+            interpreter.log = None
+            change = change_since(interpreter, &state)
+            if unlikely(change is not None or self.held is not None):
+                settle_trace(self, how, change, ended)
         if unlikely(self.feed is not None):
             if ended:
                 self.feed.retract()     # its worker will note what it calls
@@ -372,7 +392,20 @@ cdef class ShardScripts(Caller):
             self.session.freeze()
         if self.attempt is not None and self.attempt.is_slow(self.busy_ms):
             return True
+        if self.held is not None and (m.flags & SCRIPT_BUSY or self.held.is_due()):
+            self.held.write()
+            self.held = None
         return self.is_killed(m)
+
+    def _hold_line(self, *line):
+        self.held = self.held or HeldLog()
+        self.held.lines.append(line)
+
+    def discard_speculation(self, transaction_id, list functions not None):
+        """See SHARDIS.DISCARD."""
+        undo_traces(self, self.speculated.pop(transaction_id, []))
+        for name in functions:
+            self.functions.discard_run(name)
 
     cdef int _call_elsewhere(self) except -1:
         """A key is another shard's: the worker runs the whole script, or there is an error."""
@@ -564,27 +597,86 @@ cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
 
 
 @cython.final
-cdef class FunctionRuns:
-    """The functions that an EXEC or a speculative execution has called."""
+cdef class Trace:
+    """What one run has left outside the keyspace."""
 
-    cdef Functions functions
+    cdef int how                # selects the interpreter; a reference would outlive SCRIPT FLUSH
+    cdef bytes change           # see lua/run_state; or None
+    cdef object held            # a HeldLog, or None
+    cdef size_t times_used      # its place in a speculative execution: see Attempt.times
+
+
+cdef inline Interpreter interpreter_of(ShardScripts scripts, int how):
+    """None for a function while there are no libraries."""
+    return scripts.functions.interpreter if how & EVALUATE_FUNCTION else scripts.scripts.interpreter
+
+
+cdef int undo_traces(ShardScripts scripts, list traces) except -1:
+    cdef Trace trace
+    for trace in reversed(traces):
+        undo_change(interpreter_of(scripts, trace.how), trace.change)
+    return 0
+
+
+cdef int settle_trace(ShardScripts scripts, int how, bytes change, bint is_discarded) except -1:
+    """Undo or keep what a run has left, or defer that to the end of its EXEC or batch."""
+    cdef Trace trace
+    held, scripts.held = scripts.held, None
+    if is_discarded:
+        undo_change(interpreter_of(scripts, how), change)
+    elif is_tentative(scripts.runner.shard.store):
+        trace = Trace.__new__(Trace)
+        trace.how, trace.change, trace.held = how, change, held
+        if scripts.attempt is not None:
+            trace.times_used = scripts.attempt.times.used
+        tentative_runs(scripts).traces.append(trace)
+    elif held is not None:
+        held.write()
+    return 0
+
+
+@cython.final
+cdef class TentativeRuns:
+    """The scripts that an EXEC or a speculative execution has run."""
+
+    cdef ShardScripts scripts
     cdef Attempt attempt
-    cdef set names
-
-    cdef int add(self, ShardScripts scripts, bytes name) except -1:
-        if self.names is None:
-            self.functions, self.attempt, self.names = scripts.functions, scripts.attempt, set()
-        self.names.add(name)
-        return 0
+    cdef set functions          # names
+    cdef list traces
 
     def commit(self):
-        pass
+        cdef Trace trace
+        for trace in self.traces:
+            if trace.held is not None:
+                trace.held.write()
+                trace.held = None
 
     def rollback(self):
-        # A successful speculation is rolled back too, and its writes are applied afterwards.
-        if self.attempt is None or self.attempt.lacking or self.attempt.has_dropped:
-            for name in self.names:
-                self.functions.discard_run(name)
+        """A successful speculation is rolled back too, and its writes are applied afterwards."""
+        cdef Attempt attempt = self.attempt
+        cdef dict speculated = self.scripts.speculated
+        cdef Py_ssize_t kept = 0
+        if attempt is None or attempt.lacking or attempt.has_dropped:
+            for name in self.functions:
+                self.scripts.functions.discard_run(name)
+        if attempt is not None and not attempt.lacking:
+            for trace in self.traces:
+                kept += (<Trace>trace).times_used < attempt.times.used
+        undo_traces(self.scripts, self.traces[kept:])
+        if kept:
+            del self.traces[kept:]
+            self.commit()
+            speculated[self.scripts.runner.context.transaction.id] = self.traces
+            if len(speculated) > SPECULATED_MAX:
+                del speculated[next(iter(speculated))]
+
+
+cdef TentativeRuns tentative_runs(ShardScripts scripts):
+    cdef TentativeRuns runs = deferred_for(scripts.runner.shard.store, TentativeRuns)
+    if runs.scripts is None:
+        runs.scripts, runs.attempt = scripts, scripts.attempt
+        runs.functions, runs.traces = set(), []
+    return runs
 
 
 class SavedLibraries:

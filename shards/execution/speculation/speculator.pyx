@@ -161,7 +161,7 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
     cdef const char *role = roles
     cdef char in_exec = IN_EXEC, may_block = MAY_BLOCK
     cdef int64_t first_ns = spent_ns()
-    cdef size_t start, out_used = 0
+    cdef size_t start, out_used = 0, times_used = 0
     cdef uint64_t hits = store.hits, misses = store.misses
     cdef uint64_t begun, elapsed_ns
     cdef uint32_t i, ran = 0, written = 0
@@ -197,7 +197,7 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
             counted.append(error_code(out.data[start:out.used]))
         if not attempt.lacking and (not fits or is_too_large(runner, out.used)):
             writes.truncate(written)
-            out.used = out_used
+            out.used, attempt.times.used = out_used, times_used
             store.hits, store.misses = hits, misses
             del held[denials:]
             attempt.has_dropped = True
@@ -219,7 +219,7 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
         self.stats.commit()
         while counted:
             self.stats.subtract_error(counted.pop())
-        written, out_used = writes.count, out.used
+        written, out_used, times_used = writes.count, out.used, attempt.times.used
         hits, misses, denials = store.hits, store.misses, len(held)
         # Blocked clients are served when the locks are released, before the next request.
         if attempt.writes.wakes or exceeds(max(writes.raw.used, out_used), BATCH_BYTES_MAX):

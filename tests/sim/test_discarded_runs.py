@@ -1,0 +1,50 @@
+"""A script that is rerun leaves the Lua state and the server log as if it had run once."""
+
+import logging
+
+import pytest
+
+from tests.sim.sharers import calm_world
+from tests.sim.test_batching import CALM, A, B, C
+from tests.sim.test_pipelined_calls import ask
+from tests.support.random_scripts import UNBATCHABLE
+
+BODY = """local found = cjson.encode_max_depth() .. ':' .. math.random(1000000)
+cjson.encode_max_depth(cjson.encode_max_depth() + 1)
+redis.log(redis.LOG_WARNING, found)
+%s
+return found"""
+FIRST, SECOND = "1000:396465", "1001:840486"
+TAILS = {
+    "local": "",
+    "undeclared key": f"redis.call('get', '{C.decode()}')",
+    "unbatchable": UNBATCHABLE,
+    "whole server": "redis.call('dbsize')",
+}
+
+
+def results(replies):
+    return [line for line in replies.decode().split() if line.startswith("10")]
+
+
+@pytest.mark.parametrize("form", ["script", "function", "exec"])
+@pytest.mark.parametrize("tail", TAILS)
+def test_only_the_accepted_run_leaves_a_trace(form, tail, caplog):
+    world = calm_world(1, CALM)
+    text = BODY % TAILS[tail]
+    library = f"""#!lua name=lib
+    redis.register_function('run', function() {text} end)
+    redis.register_function('probe', function() {BODY % ""} end)"""
+    ask(world, ("FUNCTION", "LOAD", library))
+    probe = ("FCALL", "probe") if form == "function" else ("EVAL", BODY % "")
+    calls = {
+        "script": [("EVAL", text, 1, A)],
+        "function": [("FCALL", "run", 1, A)],
+        "exec": [("MULTI",), (*probe, 1, A), ("EVAL", TAILS[tail], 1, A), ("EXEC",)],
+    }
+    with caplog.at_level(logging.WARNING, "shardis"):
+        assert results(ask(world, *calls[form])) == [FIRST]
+    assert caplog.messages == [FIRST]
+    states = [results(ask(world, (*probe, 1, key)))[0] for key in (A, B, C)]
+    ran_on_a_shard = tail in ("local", "undeclared key")
+    assert sorted(states) == [FIRST, FIRST, SECOND if ran_on_a_shard else FIRST]
