@@ -83,12 +83,19 @@ def test_random_requests_match_redis(server, oracle):
     assert stats(server) == stats(oracle)
 
 
-def test_a_script_is_not_restarted_after_migrate(server, oracle):
+@pytest.mark.parametrize("keys", [(), ("leaving",)], ids=["undeclared", "declared"])
+@pytest.mark.parametrize("in_exec", [False, True])
+def test_a_script_is_not_restarted_after_migrate(server, oracle, keys, in_exec):
     script = """local reply = redis.call('migrate', '127.0.0.1', ARGV[1], 'leaving', 0, 60000)
         for i = 1, 300 do redis.call('exists', i) end
         return reply"""
     call(server, "SET", "leaving", 1)
-    assert call(server, "EVAL", script, 0, oracle.port) == b"+OK\r\n"
+    call(oracle, "DEL", "leaving")
+    # A new text each time, since workers remember which scripts need the whole server.
+    request = "EVAL", f"{script} -- {keys} {in_exec}", len(keys), *keys, oracle.port
+    with server.client() as client:
+        replies = client.pipeline([("MULTI",), request, ("EXEC",)] if in_exec else [request])
+    assert replies[-1] == b"*1\r\n" * in_exec + b"+OK\r\n"
     assert [call(one, "EXISTS", "leaving") for one in (server, oracle)] == [b":0\r\n", b":1\r\n"]
 
 

@@ -171,8 +171,7 @@ def test_concurrent_copies_that_replace_values_get_no_oom(server):
             assert [other.read_reply() for other in others] == [b":1\r\n"] * len(others)
 
 
-@pytest.mark.parametrize("form", ["exec", "script"])
-def test_a_block_that_has_migrated_a_key_is_not_rolled_back(form):
+def test_a_block_that_has_migrated_a_key_is_not_rolled_back():
     with running("--auto-unite", "no", shards=3) as server, contextlib.ExitStack() as stack:
         client, other = (stack.enter_context(server.client(PATIENCE_SECONDS)) for _ in range(2))
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -180,13 +179,8 @@ def test_a_block_that_has_migrated_a_key_is_not_rolled_back(form):
         client.call("MSET", "a", 1, "{a}leaving", 1)
         limit(client, "noeviction", ROOM)
         migrate = ("MIGRATE", *listener.getsockname(), "{a}leaving", 0, 600_000)
-        if form == "exec":
-            client.pipeline([("MULTI",), migrate, ("COPY", "a", "b")])
-            client.send(encode("EXEC"))
-        else:
-            client.call("CONFIG", "SET", "busy-reply-threshold", 600_000)
-            script = "return {redis.call(unpack(ARGV)), redis.call('copy', KEYS[1], KEYS[2])}"
-            client.send(encode("EVAL", script, 3, "a", "b", "{a}leaving", *migrate))
+        client.pipeline([("MULTI",), migrate, ("COPY", "a", "b")])
+        client.send(encode("EXEC"))
         target = stack.enter_context(listener.accept()[0])
         target.settimeout(PATIENCE_SECONDS)
         assert target.recv(1024)

@@ -66,7 +66,6 @@ class Shards(Caller):
         self.in_script = False
         self.may_guess = True  # the replies to its scripts' calls
         self.sequence = 0  # of the last command that was replicated as a whole
-        self._declared = 0  # keys of its first attempt
         self.begin(Needs())
 
     # Transactions
@@ -83,7 +82,6 @@ class Shards(Caller):
 
     async def transact(self, needs: Needs, body: Callable[[], Awaitable[T]]) -> T:
         """Run `body` in a transaction, and again with more locks while it raises NeedsMore."""
-        self._declared = len(needs.keys)
         async with self.context.semaphore:
             retries = conflicts = 0
             while retries <= RETRIES_MAX + 1:  # a script may also start over without guesses
@@ -119,7 +117,7 @@ class Shards(Caller):
     def note_command(self, command: Command) -> None:
         """A command of an EXEC or a script is about to run. It may rule out reruns."""
         if not is_reversible(command):
-            if self.in_script and len(self.needs.keys) > self._declared:
+            if self.in_script:
                 self.needs.require(None)  # it may find more keys, and cannot restart for them
             self.transaction.oom_error = None
             self.may_guess = False
