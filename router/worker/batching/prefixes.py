@@ -16,7 +16,8 @@ TRACKED_MAX: Final = 256
 REPORTED_MAX: Final = 16
 KEY_BYTES_MAX: Final = 256
 """Only so much of a key is compared."""
-UNDECLARED_MAX: Final = 32
+SCRIPT_KEYS_MAX: Final = 32
+"""Of the declared keys, and of the others."""
 DENSE_EXECS: Final = 7
 SPARSE_EXECS: Final = 1021
 DENSE_SAMPLES_MAX: Final = 32
@@ -65,7 +66,8 @@ class PrefixCounts:
 
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
         """Count a script by the closest undeclared key of its batch; the rest may be others'."""
-        candidates = [key for key in undeclared[:UNDECLARED_MAX] if key not in declared]
+        declared = declared[:SCRIPT_KEYS_MAX]
+        candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
         if declared and candidates:
             candidates = [max(candidates, key=lambda key: len(shared_segments([key, declared[0]])))]
         self.note([*declared, *candidates], requests)

@@ -46,4 +46,4 @@ def items(reply: bytes) -> list[bytes]:
 
 
 def array(replies: Sequence[bytes]) -> bytes:
-    return b"*%d\r\n%b" % (len(replies), b"".join(replies))
+    return b"".join([b"*%d\r\n" % len(replies), *replies])
