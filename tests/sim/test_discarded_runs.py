@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from tests.sim.sharers import calm_world
-from tests.sim.test_batching import CALM, A, B, C
+from tests.sim.test_batching import CALM, A, B, C, Connection, rest
 from tests.sim.test_pipelined_calls import ask
 from tests.support.random_scripts import UNBATCHABLE
 
@@ -48,3 +48,17 @@ def test_only_the_accepted_run_leaves_a_trace(form, tail, caplog):
     states = [results(ask(world, (*probe, 1, key)))[0] for key in (A, B, C)]
     ran_on_a_shard = tail in ("local", "undeclared key")
     assert sorted(states) == [FIRST, FIRST, SECOND if ran_on_a_shard else FIRST]
+
+
+def test_a_batch_that_loses_a_shard_restores_the_lua_state(caplog):
+    world = calm_world(1, CALM)
+    host = world.workers[0].host
+    ask(world, ("SET", A, "the larger copy, whose shard runs the batch"))
+    client = Connection(world, 7).send(("EVAL", BODY % "", 2, A, B))
+    with caplog.at_level(logging.WARNING, "shardis"):
+        while FIRST not in caplog.messages:
+            assert world.clock.step()
+    host.leave(host.shard_client.shard_of(B))
+    rest(world)
+    assert client.replies.startswith(b"-LOADING")
+    assert results(ask(world, ("EVAL", BODY % "", 1, A))) == [FIRST]
