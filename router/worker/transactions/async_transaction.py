@@ -290,7 +290,7 @@ class Transaction:
 
     def _lock_requests(self) -> dict[int, Commands]:
         locks, mode = self.locks, self.mode
-        if sum(len(key) for keys in locks.values() for key in keys) > KEY_BYTES_MAX:
+        if sum(sum(map(len, keys)) for keys in locks.values()) > KEY_BYTES_MAX:
             writes = any(any(keys.values()) for keys in locks.values())
             locks = {shard: {} for shard in locks}
             mode = EXCLUSIVE if writes or mode == EXCLUSIVE else SHARED

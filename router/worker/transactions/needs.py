@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from protocol.commands import Command, F, Place
+from protocol.slots import key_slot
 from router.worker.transactions.async_transaction import EXCLUSIVE, KEYS_ONLY, SHARED
 from router.worker.transactions.shard_client import ShardClient
 
@@ -80,8 +81,10 @@ class Needs:
         """The keys to lock in each shard. A key of a migrating slot may be in either of two."""
         shards = self.shards if self.mode == KEYS_ONLY else range(len(client.epochs))
         locks: dict[int, dict[bytes, bool]] = {shard: {} for shard in shards}
+        shard_of, open_slots = client.dispatcher.shard_of, client.dispatcher.open_slots or {}
         for key, is_exclusive in self.keys.items():
-            for shard in (client.shard_of(key), client.taker_of(key)):
-                if shard is not None:
-                    locks.setdefault(shard, {})[key] = is_exclusive
+            slot = key_slot(key)
+            locks.setdefault(shard_of(slot), {})[key] = is_exclusive
+            if slot in open_slots:
+                locks.setdefault(open_slots[slot], {})[key] = is_exclusive
         return locks
