@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import pytest
 
+from lua.held_log import LINES_MAX
 from tests.support.fake_server import eventually
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, Server, ServerPool, Shardis
@@ -243,7 +244,9 @@ def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
         queue = f"{{{key}}}queue"
         patient.send(encode("BLPOP", queue, stuck_key, 0))
         eventually(lambda: "blocked_clients:1" in server.info())
-        endless = "redis.log(redis.LOG_WARNING, 'it has begun') while true do end"
+        endless = f"""redis.log(redis.LOG_WARNING, 'it has begun')
+            for i = 1, {LINES_MAX} do redis.log(redis.LOG_DEBUG, i) end  -- flushes the held lines
+            while true do end"""
         stack.callback(end_script, server)  # the next test may get this server
         stuck.send(encode("EVAL", endless, 1, stuck_key))
         deadline = time.monotonic() + SECONDS_MAX
