@@ -9,6 +9,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from router.worker.transactions.needs import LockConflict, NeedsMore
 from shards.execution.batch.replay import run_part
 from tests.sim.sharers import Sharer, calm_world, each_seed, live, trouble
 from tests.sim.test_batching import CALM, A, B, C, Connection, direct, rest, together
@@ -139,6 +140,26 @@ def test_only_many_undeclared_keys_lock_the_server(world, monkeypatch, keys, loc
     assert (world.clock.now_us >= until_us) == locks_server
     rest(world)
     assert (script.replies, direct(world, "GET", b"n8")) == (b"$-1\r\n", b"88")
+
+
+@pytest.mark.parametrize(("in_exec", "restarts_max"), [(False, 0.5), (True, 1.5)])
+def test_scripts_that_contend_for_undeclared_keys_rarely_restart(in_exec, restarts_max):
+    world = unbatched()
+    text = """redis.call('time')  -- prevents groups
+    for i = 1, 6 do
+        local key = 'hot' .. (i + ARGV[1]) % 6
+        redis.call('set', key, (redis.call('get', key) or 0) + 1)
+    end"""
+    clients, runs = 4, 12
+    with patch.object(LockConflict, "__init__", autospec=True) as conflicts:
+        conflicts.side_effect = lambda self: NeedsMore.__init__(self, {})
+        for n in range(clients):
+            call = "EVAL", text, 0, n
+            request = [("MULTI",), call, ("EXEC",)] if in_exec else [call]
+            Connection(world, n + 1, worker=n % 2).send(*request * runs)
+        rest(world)
+    assert {direct(world, "GET", b"hot%d" % n) for n in range(6)} == {b"%d" % (clients * runs)}
+    assert 0 < conflicts.call_count <= restarts_max * clients * runs
 
 
 def test_discarded_runs_leave_no_trace(world, caplog):

@@ -37,6 +37,7 @@ INTERPRETERS_MAX: Final = 16  # scripts that run here at once; more wait
 PROFILES_MAX: Final = 512
 SOURCE_BYTES_MAX: Final = 64 << 10  # that a profile keeps
 CONTENDED_BYTES_MAX: Final = 2 << 10  # of the key names that it keeps
+CONTENDED_RUNS: Final = 16
 GROUP_SIZE_MAX: Final = 48
 GROUP_COST: Final = 1000, 512 << 10, 6 << 10
 """What a group should have at most; see `CallLog.cost`."""
@@ -53,6 +54,7 @@ class Profile:
     source: bytes | None = None  # its text or library, which a shard must confirm
     needs_server: bool = False
     contended: set[bytes] = field(default_factory=set)  # keys of attempts that met a lock conflict
+    contended_runs: int = 0  # executions left that lock them from the start
     group_size: int = 1
     backoff: int = 0  # executions left without a group
     habits: dict[int, bytes | None] = field(default_factory=dict)  # see Guesser
@@ -147,6 +149,9 @@ class ScriptHost:
         allowance = len(needs.keys) + (GROUP_COST[0] if len(group) > 1 else 0)
         if profile.needs_server:
             needs.add_server(exclusive=True)
+        elif profile.contended_runs:
+            profile.contended_runs -= 1
+            add_contended(shards, profile, needs)
         attempts = 0
 
         async def attempt() -> list[bytes]:
@@ -156,13 +161,9 @@ class ScriptHost:
                 raise Ungroup
             shards.transaction.precheck = precheck
             log = begin_script(shards, allowance)
-            try:
-                replies = await run_in_fiber(
-                    shards.host, self._evaluate, shards, log, command, group, source, profile
-                )
-            except LockConflict:
-                add_contended(shards, profile)
-                raise
+            replies = await run_in_fiber(
+                shards.host, self._evaluate, shards, log, command, group, source, profile
+            )
             await shards.transaction.commit()
             load = max(map(truediv, log.cost, GROUP_COST)) / len(group)
             profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))
@@ -221,6 +222,9 @@ class ScriptHost:
             else:
                 group = [[args[0], source, *args[2:]] for args in group]
             return Attempt(shards, log, scripts).run(command, group, profile.habits)
+        except LockConflict:
+            note_conflict(shards, profile)
+            raise
         finally:
             if scripts.allocated > IDLE_BYTES_MAX:
                 scripts.flush()
@@ -234,13 +238,18 @@ class ScriptHost:
         return found[0] == b"1" if found else None
 
 
-def add_contended(shards: Shards, profile: Profile) -> None:
+def note_conflict(shards: Shards, profile: Profile) -> None:
     """After a conflict, also lock the keys of earlier ones, instead of restarting for each."""
     profile.contended.update(shards.needs.keys)
     if sum(map(len, profile.contended)) > CONTENDED_BYTES_MAX:
         profile.contended.clear()
-    elif shards.dispatcher.absence_of(range(shards.count)) is None:
-        shards.needs.add_keys(dict.fromkeys(sorted(profile.contended), True))
+    profile.contended_runs = CONTENDED_RUNS
+    add_contended(shards, profile, shards.needs)
+
+
+def add_contended(shards: Shards, profile: Profile, needs: Needs) -> None:
+    if shards.dispatcher.absence_of(range(shards.count)) is None:
+        needs.add_keys(dict.fromkeys(sorted(profile.contended), True))
 
 
 def has_text(command: Command) -> bool:
