@@ -2,7 +2,8 @@
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from libc.math cimport INFINITY, isnan
+from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from libc.math cimport INFINITY, isnan, sqrt
 from libc.stdint cimport int64_t, uint16_t, uintptr_t
 from libc.string cimport memcpy
 
@@ -78,12 +79,40 @@ cdef extern from *:
         if (!__builtin_cpu_supports("avx2") || !__builtin_cpu_supports("fma")) return 0;
         return (uintptr_t)(number == 0 ? graph_l2 : number == 1 ? graph_ip : graph_cosine);
     }
+
+    /* In double precision: the squared distance or else the inner product, and the row's squared
+       norm. It prefetches the next row meanwhile. */
+    AVX2 static double sum_row(const float *row, const double *query, size_t n, int is_l2,
+                               const float *next, double *norm) {
+        __m256d sum0 = {0}, sum1 = {0}, norm0 = {0}, norm1 = {0};
+        size_t i = 0;
+        for (; i + 8 <= n; i += 8) {
+            __m256d x0 = _mm256_cvtps_pd(_mm_loadu_ps(row + i));
+            __m256d x1 = _mm256_cvtps_pd(_mm_loadu_ps(row + i + 4));
+            __m256d y0 = _mm256_loadu_pd(query + i), y1 = _mm256_loadu_pd(query + i + 4);
+            __builtin_prefetch(next + i, 0, 2);
+            if (is_l2) x0 -= y0, x1 -= y1;
+            else sum0 += x0 * y0, sum1 += x1 * y1;
+            norm0 += x0 * x0, norm1 += x1 * x1;
+        }
+        sum0 += sum1, norm0 += norm1;
+        double sum = (sum0[0] + sum0[1]) + (sum0[2] + sum0[3]);
+        *norm = (norm0[0] + norm0[1]) + (norm0[2] + norm0[3]);
+        for (; i < n; i++) {
+            double x = is_l2 ? row[i] - query[i] : row[i];
+            sum += x * query[i], *norm += x * x;
+        }
+        return is_l2 ? *norm : sum;
+    }
     #else
+    #define sum_row(row, query, n, is_l2, next, norm) 0.0
     static uintptr_t find_graph_metric(int number) { return 0; }
     #endif
     """
     void prefetch_row(const void *row, size_t bytes) noexcept nogil
     uintptr_t find_graph_metric(int number) noexcept nogil
+    double sum_row(const float *row, const double *query, size_t n, bint is_l2, const float *next,
+                   double *norm) noexcept nogil
 
 
 def graph_metric(str metric not None):
@@ -124,6 +153,38 @@ def gather(list pages not None, size_t page_rows, size_t row_bytes, const int64_
         memcpy(PyBytes_AS_STRING(gathered) + i * row_bytes,
                find_row(pages, page_rows, row_bytes, rows[i]), row_bytes)
     return gathered
+
+
+def measure_float32(list pages not None, size_t page_rows, const int64_t[::1] rows,
+                    bytes query not None, str metric not None, double[::1] measured):
+    """As `Space.measure`, without copying the rows. The CPU must have a `graph_metric`."""
+    cdef size_t i, count = rows.shape[0], dim = len(query) // sizeof(float)
+    cdef bint is_l2 = metric == "L2", is_cosine = metric == "COSINE"
+    cdef const float *row = <const float *>PyBytes_AS_STRING(query)
+    cdef const float *ahead
+    cdef double value, norm = 0, query_norm = 0
+    if not (find_graph_metric(0) and 0 < count == <size_t>measured.shape[0]):
+        raise ValueError("expected AVX2, and a result for each row")
+    cdef double *wide = <double *>PyMem_Malloc(dim * sizeof(double))
+    if wide == NULL:
+        raise MemoryError
+    try:
+        for i in range(dim):
+            wide[i] = row[i]
+        ahead = <const float *>find_row(pages, page_rows, len(query), rows[0])
+        sum_row(row, wide, dim, False, ahead, &query_norm)
+        for i in range(count):
+            row = ahead
+            if i + 1 < count:
+                ahead = <const float *>find_row(pages, page_rows, len(query), rows[i + 1])
+            value = sum_row(row, wide, dim, is_l2, ahead, &norm)
+            if is_cosine and norm and query_norm:
+                value = max(1 - value / sqrt(norm * query_norm), 0.0)
+            elif is_cosine:
+                value = norm != query_norm
+            measured[i] = value
+    finally:
+        PyMem_Free(wide)
 
 
 def to_distances(double[::1] measured, bint is_product, bint is_single_precision):

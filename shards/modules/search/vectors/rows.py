@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 from pyroaring import AbstractBitMap
 
-from shards.modules.search.vectors.kernels import gather
+from shards.modules.search.vectors.kernels import gather, graph_metric, measure_float32
 from shards.modules.search.vectors.space import Distances, Integers, Space, Vectors
 
 PAGE_BYTES_MAX = 4 << 20
@@ -54,6 +54,7 @@ class Rows:
         self.owners: Integers = np.empty(16, np.int64)
         self.page_rows = max(1, min(PAGE_BYTES_MAX // space.blob_bytes, PAGE_ROWS_MAX))
         self._gather_rows = max(1, min(GATHER_BYTES_MAX // space.blob_bytes, 4096))
+        self._reads_in_place = space.params.type == "FLOAT32" and graph_metric("L2") != 0
         self._pages: list[mmap.mmap] = []
 
     @property
@@ -129,13 +130,17 @@ class Rows:
 
     def measure(self, rows: Integers, query: Vectors, deadline: Deadline) -> Distances:
         """The distances of scattered rows. O(their size)."""
-        space, step = self.space, self._gather_rows
+        space, step = self.space, self.page_rows if self._reads_in_place else self._gather_rows
         if len(rows) > step:
             pieces = (rows[at : at + step] for at in range(0, len(rows), step))
             return np.concatenate([self.measure(piece, query, deadline) for piece in pieces])
         deadline.check()
         if not len(rows):
             return np.empty(0)
+        if self._reads_in_place:
+            measured, metric = np.empty(len(rows)), space.params.metric
+            measure_float32(self._pages, self.page_rows, rows, query.tobytes(), metric, measured)
+            return space.distances(measured)
         gathered = gather(self._pages, self.page_rows, space.blob_bytes, rows)
         return space.distances(space.measure(space.matrix(gathered), query))
 
@@ -156,11 +161,13 @@ class Rows:
             rows = np.array([row for document in allowed for row in find(document, ())], np.int64)
         else:
             rows = are_allowed(owners, allowed).nonzero()[0]
-        if len(rows) * GATHER_COST < self.count:
+        if self._reads_in_place or len(rows) * GATHER_COST < self.count:
             return owners[rows], self.measure(rows, query, deadline)
         return owners[rows], self._measure_all(query, deadline)[rows]
 
     def _measure_all(self, query: Vectors, deadline: Deadline) -> Distances:
+        if self._reads_in_place:
+            return self.measure(np.arange(self.count), query, deadline)
         measured = np.empty(self.count)
         for at in range(0, self.count, self.page_rows):
             deadline.check()
