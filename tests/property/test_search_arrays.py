@@ -9,14 +9,16 @@ import pytest
 from pyroaring import BitMap
 
 from protocol.errors import CommandError
+from protocol.reply import Reply
+from shards.modules.search.aggregate.writer import write_rows
 from shards.modules.search.arrays.arithmetic import OPERATIONS
 from shards.modules.search.arrays.columns import MISSING, Coded, narrowed, take, to_list
 from shards.modules.search.arrays.grouping import condense_sums, distinct, distinct_pairs, tally
-from shards.modules.search.arrays.selection import leading
+from shards.modules.search.arrays.selection import leading, quantiles
 from shards.modules.search.expressions.budget import Budget
 from shards.modules.search.expressions.nodes import Frame, column_of
 from shards.modules.search.expressions.parser import Expression
-from shards.modules.search.expressions.values import order
+from shards.modules.search.expressions.values import order, text
 from shards.modules.search.fields import ordering, string_order
 from shards.modules.search.index.index import Index
 from shards.modules.search.schema.parser import parse_create
@@ -25,6 +27,7 @@ from tests.support.soak import scaled
 NUMBERS = [0.0, -0.0, 1.0, 1 + 2**-52, -0.5, -3.0, 1.7e9, 1e308, -math.inf, math.inf, math.nan]
 OTHERS = [b"", b"\0", b"2", b"\xff", b"long prefix a", b"long prefix b", None]
 OTHERS += [(), (None,), (b"a", math.nan), (b"a",), (1.0,)]
+SIMILAR = [b"x" * n + end for n in (6, 7, 14, 200) for end in (b"", b"\0", b"a", b"b")]
 
 
 @pytest.fixture(params=range(scaled(2, 40)))
@@ -33,7 +36,8 @@ def rng(request):
 
 
 def column(rng, length):
-    pool = rng.choice([NUMBERS, OTHERS, NUMBERS + OTHERS, [rng.random() for _ in range(900)]])
+    fractions = [rng.random() for _ in range(900)]
+    pool = rng.choice([NUMBERS, OTHERS, NUMBERS + OTHERS, SIMILAR, fractions])
     pool = [*pool, pool[0], MISSING]
     coded = Coded(array("I", rng.choices(range(len(pool)), k=length)), pool)
     return rng.choice([coded, to_list(coded), narrowed(to_list(coded))])
@@ -51,6 +55,27 @@ def test_selection_matches_a_stable_sort(rng):
             rows.sort(key=last.__getitem__)
         count, start = rng.choice([0, 1, 10, 150, 999]), rng.choice([0, 0, 5, 140])
         assert list(leading(keys, count, nulls_last, start)) == rows[start:count]
+
+
+def test_quantiles_are_elements_of_the_sorted_groups(rng):
+    for length in 0, 1, 30, 900:
+        groups = array("I", rng.choices(range(3), k=length))
+        numbers = array("d", [rng.choice([*NUMBERS[:-1], rng.random()]) for _ in groups])
+        for fraction in 0, rng.random(), 1:
+            for group, found in enumerate(quantiles(groups, 4, numbers, fraction)):
+                ordered = sorted(n for g, n in zip(groups, numbers, strict=True) if g == group)
+                rank = max(math.ceil(fraction * len(ordered)), 1)
+                assert found == ordered[rank - 1] if ordered else math.isnan(found)
+
+
+def test_replies_show_numbers_as_expressions_do(rng):
+    numbers = [*NUMBERS]
+    for power in range(-6, 14):
+        edges = 1, 1 - 1e-16, 1 - 4e-13, 1 - 6e-13, 1 + 1e-14, 1.000000000005, 1.5
+        numbers += [n * 10.0**power for n in (*edges, *(rng.uniform(-9, 9) for _ in range(200)))]
+    reply = Reply(2)
+    write_rows(reply, len(numbers), {b"n": array("d", numbers)}, None, b"", b"", lambda: None)
+    assert reply.take().split(b"\r\n")[4::5] == [*map(text, numbers)]
 
 
 def test_groups_are_numbered_by_first_appearance(rng):

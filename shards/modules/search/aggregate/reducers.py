@@ -21,6 +21,7 @@ from shards.modules.search.arrays import grouping
 from shards.modules.search.arrays.arithmetic import calculate
 from shards.modules.search.arrays.columns import (
     MISSING,
+    as_numbers,
     has_lists,
     has_missing,
     presence,
@@ -30,7 +31,7 @@ from shards.modules.search.arrays.columns import (
     where,
 )
 from shards.modules.search.arrays.forms import Column, Numbers, Rows
-from shards.modules.search.arrays.selection import first_of_groups, leading
+from shards.modules.search.arrays.selection import first_of_groups, leading, quantiles
 from shards.modules.search.expressions.literals import shown, to_number
 from shards.modules.search.expressions.nodes import apply
 from shards.modules.search.expressions.values import Value, number
@@ -68,16 +69,14 @@ def parse_reducer(name: bytes, args: list[bytes]) -> Reducer:
         case b"MIN" | b"MAX":
             return numeric(partial(_extremes, is_maximum=name == b"MAX"), _first_column)
         case b"STDDEV":
-            return numeric(_without_nan, partial(_of_sorted, _deviation))
+            return numeric(_without_nan, _deviations)
         case b"QUANTILE":
             fraction = to_number(args[1])
             if fraction is None or not 0 <= fraction <= 1:
                 raise _bad(name, b"the quantile must be from 0 to 1")
-            return numeric(_without_nan, partial(_of_sorted, partial(_quantile, fraction)))
+            return numeric(_without_nan, partial(_quantiles, fraction))
         case b"TOLIST":
-            return Reducer(
-                (source,), partial(_elements, source), _distinct, partial(_of_sorted, tuple)
-            )
+            return Reducer((source,), partial(_elements, source), _distinct, _sorted_lists)
         case b"RANDOM_SAMPLE":
             count = to_number(args[1])
             if count is None or not (count.is_integer() and 0 <= count <= SAMPLE_MAX):
@@ -152,15 +151,24 @@ def _condense_sums(count: int, groups: Rows, *columns: Numbers) -> State:
     return grouping.condense_sums(groups, count, *columns)
 
 
-def _totals(count: int, groups: Rows, terms: Numbers, weights: Numbers, *, is_mean: bool) -> Column:
+def _totals(
+    count: int, groups: Rows, terms: Numbers, weights: Numbers, *, is_mean: bool
+) -> Numbers:
     weights = weights[:count]
     divisors = weights if is_mean else calculate(b">", weights, 0.0)
-    totals = calculate(b"/", terms[:count], divisors)  # NaN for a group without numbers
+    owners, remainders = groups[count:], terms[count:]
+    sums = calculate(b"+", terms[:count], grouping.tally(owners, count, remainders))
+    totals = calculate(b"/", sums, divisors)  # NaN for a group without numbers
+    # That has rounded a sum only once, unless it has several remainders or is not finite.
+    is_inexact = calculate(b">", grouping.tally(owners, count), 1.0)
+    is_inexact = calculate(b"+", is_inexact, calculate(b"-", sums, sums))
     inexact: dict[int, list[float]] = {}
-    for group, term in zip(groups[count:], terms[count:], strict=True):
-        inexact.setdefault(group, [terms[group]]).append(term)
+    for row in where(take(is_inexact, owners), True):
+        inexact.setdefault(owners[row], [terms[owners[row]]]).append(remainders[row])
     for group, parts in inexact.items():
-        totals[group] = _exact_quotient(parts, int(divisors[group]))
+        totals[group] = _exact_quotient(parts, 1) / divisors[group]
+        if math.isinf(totals[group]):  # the mean may still be finite
+            totals[group] = _exact_quotient(parts, int(divisors[group]))
     return totals
 
 
@@ -180,26 +188,27 @@ def _exact_quotient(terms: list[float], divisor: int) -> float:
 
 
 def _without_nan(count: int, groups: Rows, numbers: Numbers) -> State:
-    return _select(where(calculate(b"==", numbers, numbers), True), groups, numbers)
+    rows = where(calculate(b"==", numbers, numbers), True)
+    return (groups, numbers) if len(rows) == len(groups) else _select(rows, groups, numbers)
 
 
-def _of_sorted(
-    function: Callable[[list[Any]], Value], count: int, groups: Rows, values: Column
-) -> Column:
-    """A function of each group's sorted values."""
+def _sorted_lists(count: int, groups: Rows, values: Column) -> Column:
     rows = leading([(values, False)], len(values), nulls_last=True)
-    return [*map(function, grouping.split(take(groups, rows), count, to_list(take(values, rows))))]
+    return _lists(count, *_select(rows, groups, values))
 
 
-def _deviation(ordered: list[float]) -> float:
-    if len(ordered) < 2:
-        return 0.0
-    offsets = calculate(b"-", array("d", ordered), sum(ordered) / len(ordered))
-    return math.sqrt(sum(calculate(b"*", offsets, offsets)) / (len(ordered) - 1))
+def _deviations(count: int, groups: Rows, numbers: Numbers) -> Column:
+    means = _totals(count, *grouping.condense_sums(groups, count, numbers), is_mean=True)
+    offsets = calculate(b"-", numbers, take(means, groups))
+    squares = grouping.condense_sums(groups, count, calculate(b"*", offsets, offsets))
+    # Sums skip the NaN that an infinite number causes.
+    sums = calculate(b"+", _totals(count, *squares, is_mean=False), calculate(b"-", means, means))
+    pairs = zip(sums, grouping.tally(groups, count), strict=True)
+    return array("d", [math.sqrt(total / (n - 1)) if n > 1 else 0.0 for total, n in pairs])
 
 
-def _quantile(fraction: float, ordered: list[float]) -> float:
-    return ordered[max(0, math.ceil(fraction * len(ordered)) - 1)] if ordered else math.nan
+def _quantiles(fraction: float, count: int, groups: Rows, numbers: Numbers) -> Column:
+    return quantiles(groups, count, numbers, fraction)
 
 
 def _elements(source: bytes, table: Table, groups: Rows) -> State:
@@ -229,10 +238,11 @@ def _sample(
 ) -> State:
     """The values with the lowest random priorities."""
     if priorities is None:
-        priorities = array("d", [random.random() for _ in groups])
-    rows = leading([(priorities, False)], len(groups))
-    by_group = grouping.split(take(groups, rows), count, rows.tolist())
-    kept = array("I", [row for members in by_group for row in members[:size]])
+        priorities = as_numbers(array("I", random.randbytes(groups.itemsize * len(groups))))
+    rows = leading([(as_numbers(groups), False), (priorities, False)], len(groups))
+    owners = as_numbers(take(groups, rows))
+    earlier = (array("d", [-1]) * size + owners)[: len(owners)]  # the group `size` rows before
+    kept = take(rows, where(calculate(b"!=", owners, earlier), True))
     return _select(kept, groups, values, priorities)
 
 

@@ -82,14 +82,16 @@ class Table:
         table.columns[RANK] = as_numbers(row_range(0, table.length))
         return table
 
-    def export(self, names: Iterable[Name]) -> dict[Name, Any]:
-        """Some columns as arrays and lists, for `pack` or a reply. Raises CommandError."""
+    def export(
+        self, names: Iterable[Name], decode: Callable[[Coded], Any] = to_list
+    ) -> dict[Name, Any]:
+        """Some columns without their dictionaries, for `pack` or a reply. Raises CommandError."""
         exported: dict[Name, Any] = {}
         held = 0
         for name in dict.fromkeys(names):
             column = self[name]
             self.budget.require(held := held + expanded_size(column, self.budget.limit_bytes))
-            exported[name] = to_list(column) if isinstance(column, Coded) else column
+            exported[name] = decode(column) if isinstance(column, Coded) else column
         return exported
 
 

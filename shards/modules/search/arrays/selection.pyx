@@ -12,11 +12,13 @@ from cpython.list cimport PyList_GetItem
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.object cimport PyObject
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
+from libc.math cimport NAN, ceil
 from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint32_t, uint64_t
 from libc.string cimport memcmp, memset
 
 from shards.modules.search.arrays.columns cimport (
-    Coded, Reader, bits_of, is_gap, new_rows, object_at, reader_of, rows_of,
+    Coded, Reader, bits_of, is_gap, new_numbers, new_rows, numbers_of, object_at, reader_of,
+    rows_of,
 )
 
 import os
@@ -28,13 +30,16 @@ cdef enum:
     KIND_BITS = 3
     INSERTION_SORT_MAX = 12
     SPARE_ENTRIES = 64
+    PREFIX_BYTES = 7        # of a string, that fit into a prefix whole
+    PREFIXED_BYTES_MAX = 128    # strings with longer common beginnings are compared directly
+    FULL_SORT_DIVISOR = 8   # to select this fraction of the rows or more, hold all of them
 
 ctypedef struct SortKey:
     Reader column
     bint descends
 
 ctypedef struct Entry:
-    uint64_t prefix     # of the first column's value; it decides most comparisons
+    uint64_t prefix     # of the value that is being sorted by; it decides most comparisons
     uint32_t row
 
 cdef uint64_t PIVOT_SEED = int.from_bytes(os.urandom(8), "little")
@@ -97,16 +102,55 @@ cdef inline uint64_t number_prefix(double number, bint descends) noexcept:
     return prefix_of(NUMBER, ~bits if bits >> 63 else bits | 1ULL << 63, descends)
 
 
-cdef inline uint64_t object_prefix(value, bint descends, bint nulls_last) noexcept:
+cdef inline uint64_t object_prefix(value, bint descends, bint nulls_last,
+                                   Py_ssize_t offset) noexcept:
     cdef Kind kind = kind_of(value, nulls_last)
     cdef uint64_t bits = 0
     cdef Py_ssize_t i
     if kind == NUMBER:
         return number_prefix(PyFloat_AS_DOUBLE(value), descends)
     if kind == STRING:
-        for i in range(min(PyBytes_GET_SIZE(value), 8)):
-            bits |= <uint64_t><unsigned char>PyBytes_AS_STRING(value)[i] << (56 - 8 * i)
+        for i in range(min(PyBytes_GET_SIZE(value) - offset, 8)):
+            bits |= <uint64_t><unsigned char>PyBytes_AS_STRING(value)[offset + i] << (56 - 8 * i)
     return prefix_of(kind, bits, descends)
+
+
+cdef inline uint64_t row_prefix(const SortKey *key, uint32_t row, bint nulls_last,
+                                Py_ssize_t offset) noexcept:
+    if key.column.is_numeric:
+        return number_prefix(key.column.numbers[row], key.descends)
+    return object_prefix(<object>object_at(&key.column, row), key.descends, nulls_last, offset)
+
+
+cdef inline int compare_rows(const SortKey *key, uint32_t a, uint32_t b, bint nulls_last) noexcept:
+    cdef const Reader *column = &key.column
+    cdef PyObject *x
+    cdef PyObject *y
+    cdef Kind first, second
+    cdef int order
+    if column.is_numeric:
+        first, second = kind_of_number(column.numbers[a]), kind_of_number(column.numbers[b])
+        order = <int>first - <int>second or sign(column.numbers[a], column.numbers[b])
+    else:
+        x, y = object_at(column, a), object_at(column, b)
+        if x == y:
+            return 0
+        first, second = kind_of(<object>x, nulls_last), kind_of(<object>y, nulls_last)
+        order = <int>first - <int>second or compare_alike(<object>x, <object>y, first)
+    return -order if key.descends and first != ABSENT and second != ABSENT else order
+
+
+cdef inline Entry *move_below(Entry *low, Entry *high, uint64_t prefix) noexcept:
+    """Move the entries with lower prefixes to the front, and return their end."""
+    cdef Entry *at = low
+    cdef Entry entry
+    while at < high:
+        entry = at[0]
+        at[0] = low[0]
+        low[0] = entry
+        low += <int>(entry.prefix < prefix)
+        at += 1
+    return low
 
 
 cdef void *allocate(size_t size) except NULL:
@@ -145,29 +189,17 @@ cdef class Sorter:
         PyMem_Free(self.code_prefixes)
 
     cdef bint row_precedes(self, uint32_t a, uint32_t b) noexcept:
-        cdef const Reader *column
-        cdef PyObject *x
-        cdef PyObject *y
-        cdef Kind first, second
         cdef Py_ssize_t i
         cdef int order
         for i in range(self.key_count):
-            column = &self.keys[i].column
-            if column.is_numeric:
-                first, second = kind_of_number(column.numbers[a]), kind_of_number(column.numbers[b])
-                order = <int>first - <int>second or sign(column.numbers[a], column.numbers[b])
-            else:
-                x, y = object_at(column, a), object_at(column, b)
-                if x == y:
-                    continue
-                first = kind_of(<object>x, self.nulls_last)
-                second = kind_of(<object>y, self.nulls_last)
-                order = <int>first - <int>second or compare_alike(<object>x, <object>y, first)
+            order = compare_rows(self.keys + i, a, b, self.nulls_last)
             if order:
-                if first == ABSENT or second == ABSENT:
-                    return second == ABSENT
-                return (order < 0) != self.keys[i].descends
+                return order < 0
         return a < b
+
+    cdef inline Entry *pick(self, Entry *low, Entry *high) noexcept:
+        self.random = self.random * 6364136223846793005ULL + 1442695040888963407ULL
+        return low + ((self.random >> 32) * <uint64_t>(high - low) >> 32)
 
     cdef inline bint precedes(self, Entry a, Entry b) noexcept:
         if a.prefix != b.prefix:
@@ -182,8 +214,7 @@ cdef class Sorter:
         while high - low > INSERTION_SORT_MAX:
             if high <= start or end <= low:
                 return
-            self.random = self.random * 6364136223846793005ULL + 1442695040888963407ULL
-            at = low + ((self.random >> 32) * <uint64_t>(high - low) >> 32)
+            at = self.pick(low, high)
             pivot = at[0]
             at[0] = (high - 1)[0]
             at = split = low
@@ -209,6 +240,52 @@ cdef class Sorter:
                 split -= 1
             split[0] = entry
             at += 1
+
+    cdef void sort_by_prefix(self, Entry *low, Entry *high, const Entry *start, const Entry *end,
+                             Py_ssize_t key, Py_ssize_t offset) noexcept:
+        """As `sort`, but ties get new prefixes instead of comparisons: a multikey quicksort."""
+        cdef Entry *split
+        cdef uint64_t pivot
+        while high - low > INSERTION_SORT_MAX:
+            if high <= start or end <= low:
+                return
+            pivot = self.pick(low, high).prefix
+            split = move_below(low, high, pivot)
+            if split == low:    # the pivot is the least
+                split = high if pivot == UINT64_MAX else move_below(low, high, pivot + 1)
+                self.sort_ties(low, split, start, end, key, offset)
+                low = split
+            elif split - low < high - split:
+                self.sort_by_prefix(low, split, start, end, key, offset)
+                low = split
+            else:
+                self.sort_by_prefix(split, high, start, end, key, offset)
+                high = split
+        self.sort(low, high, start, end)
+
+    cdef void sort_ties(self, Entry *low, Entry *high, const Entry *start, const Entry *end,
+                        Py_ssize_t key, Py_ssize_t offset) noexcept:
+        """Continue with the next bytes of their strings, the next column, or their row numbers."""
+        cdef Entry *at = low + 1
+        if at == high or high <= start:
+            return
+        while at < high and not compare_rows(self.keys + key, low.row, at.row, self.nulls_last):
+            at += 1
+        if at == high:
+            key, offset = key + 1, 0
+        elif (offset < PREFIXED_BYTES_MAX and not self.keys[key].column.is_numeric
+                and type(<object>object_at(&self.keys[key].column, low.row)) is bytes):
+            offset += PREFIX_BYTES
+        else:
+            self.sort(low, high, start, end)
+            return
+        at = low
+        while at < high:
+            at.prefix = at.row
+            if key < self.key_count:
+                at.prefix = row_prefix(self.keys + key, at.row, self.nulls_last, offset)
+            at += 1
+        self.sort_by_prefix(low, high, start, end, key, offset)
 
 
 cdef Py_ssize_t next_candidate(const SortKey *key, const uint64_t *by_code, Entry bar,
@@ -243,6 +320,8 @@ def leading(list keys not None, Py_ssize_t count, bint nulls_last=False, Py_ssiz
     if not 0 <= start < count:
         return new_rows(0)
     cdef Py_ssize_t capacity = min(2 * count + SPARE_ENTRIES, sorter.length + 1)
+    if count * FULL_SORT_DIVISOR >= sorter.length:
+        capacity = sorter.length + 1
     cdef Entry *entries = <Entry *>allocate(capacity * sizeof(Entry))
     sorter.entries = entries
     column = keys[0][0]
@@ -250,7 +329,7 @@ def leading(list keys not None, Py_ssize_t count, bint nulls_last=False, Py_ssiz
         by_code = <uint64_t *>allocate(len(column.dictionary) * sizeof(uint64_t))
         sorter.code_prefixes = by_code
         for i, value in enumerate((<Coded>column).dictionary):
-            by_code[i] = object_prefix(value, key.descends, nulls_last)
+            by_code[i] = object_prefix(value, key.descends, nulls_last, 0)
     i = -1
     while True:
         i += 1
@@ -259,13 +338,10 @@ def leading(list keys not None, Py_ssize_t count, bint nulls_last=False, Py_ssiz
         if i == sorter.length:
             break
         entry.row = i
-        if key.column.is_numeric:
-            entry.prefix = number_prefix(key.column.numbers[i], key.descends)
-        elif by_code != NULL:
+        if by_code != NULL:
             entry.prefix = by_code[key.column.codes[i]]
         else:
-            value = <object>object_at(&key.column, i)
-            entry.prefix = object_prefix(value, key.descends, nulls_last)
+            entry.prefix = row_prefix(&key, i, nulls_last, 0)
         if entry.prefix > bar.prefix or (has_bar and not sorter.precedes(entry, bar)):
             continue
         entries[held] = entry
@@ -273,7 +349,7 @@ def leading(list keys not None, Py_ssize_t count, bint nulls_last=False, Py_ssiz
         if held == capacity:
             sorter.sort(entries, entries + held, entries + count - 1, entries + count)
             held, bar, has_bar = count, entries[count - 1], True
-    sorter.sort(entries, entries + held, entries + start, entries + count)
+    sorter.sort_by_prefix(entries, entries + held, entries + start, entries + count, 0, 0)
     cdef array rows = new_rows(count - start)
     for i in range(count - start):
         rows.data.as_uints[i] = entries[start + i].row
@@ -293,6 +369,36 @@ def first_of_groups(list keys not None, array groups not None, Py_ssize_t count)
         if best[group[i]] == UINT32_MAX or sorter.row_precedes(i, best[group[i]]):
             best[group[i]] = i
     return rows
+
+
+def quantiles(array groups not None, Py_ssize_t count, array numbers not None, double fraction):
+    """The nearest-rank quantile of each group's numbers; NaN without any. Expected O(rows)"""
+    if not 0 <= fraction <= 1:
+        raise ValueError("the fraction must be from 0 to 1")
+    cdef Sorter sorter = Sorter([(numbers, False)], False)
+    cdef const double *number = numbers_of(numbers, sorter.length)
+    cdef const uint32_t *group = rows_of(groups, sorter.length, count)
+    cdef array bounds = new_rows(count + 1), found = new_numbers(count)
+    cdef uint32_t *starts = bounds.data.as_uints
+    cdef Entry *low
+    cdef Entry *wanted
+    cdef Py_ssize_t i, size
+    sorter.entries = <Entry *>allocate(sorter.length * sizeof(Entry))
+    for i in range(sorter.length):
+        starts[group[i]] += 1
+    for i in range(count):
+        starts[i + 1] += starts[i]
+    for i in range(sorter.length):
+        starts[group[i]] -= 1
+        sorter.entries[starts[group[i]]] = Entry(number_prefix(number[i], False), i)
+    for i in range(count):
+        low, size = sorter.entries + starts[i], starts[i + 1] - starts[i]
+        found.data.as_doubles[i] = NAN
+        if size:
+            wanted = low + max(<Py_ssize_t>ceil(fraction * size) - 1, 0)
+            sorter.sort_by_prefix(low, low + size, wanted, wanted + 1, 0, 0)
+            found.data.as_doubles[i] = number[wanted.row]
+    return found
 
 
 def bisect_strings(array ids not None, list strings not None, bytes wanted not None):
