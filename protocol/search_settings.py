@@ -17,7 +17,10 @@ class SearchSettings:
     default_scorer: str = "BM25STD"
     index_cursor_limit: int = 128
     max_aggregate_results: int = 1_000_000
+    max_prefix_expansions: int = 100_000
     max_search_results: int = 1_000_000
+    min_prefix: int = 1
+    on_timeout: str = "FAIL"
     timeout: int = 5000  # ms; 0: none
     version: int = 0
     """Grows with every change, for caches of parsed queries."""

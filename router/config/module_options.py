@@ -21,7 +21,7 @@ SEARCH_TUNING: Final = """
     max-aggregate-groups max-doctablesize min-operation-workers min-phonetic-term-len
     monitor-expiration mt-mode no-gc no-mem-pools on-oom partial-indexed-docs raw-docid-encoding
     threads tiered-hnsw-buffer-limit topology-validation-timeout union-iterator-heap vss-max-resize
-    worker-threads workers workers-priority-bias-threshold
+    worker-threads workers-priority-bias-threshold
 """
 TIME_SERIES: Final = """
     chunk-size-bytes compaction-policy duplicate-policy encoding ignore-max-time-diff
@@ -48,6 +48,7 @@ SEARCH_OPTIONS: Final = {
     "MINPREFIX": "search-min-prefix",
     "ON_TIMEOUT": "search-on-timeout",
     "TIMEOUT": "search-timeout",
+    "WORKERS": "search-workers",
 }
 """Those that have a value for FT.CONFIG GET."""
 BLOOM_OPTIONS: Final = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -24,7 +25,7 @@ from router.config.directives import (
 )
 from router.config.key_groups import IN_CLUSTER_MODE, configured_groups
 from router.config.kinds import Directory, Rewritten, ValueRefused
-from router.config.module_options import directives_in
+from router.config.module_options import MODULE_DIRECTIVES_WITHOUT_EFFECT, directives_in
 from router.config.newer import ALIASES_74, KINDS_74, SUBSTITUTES, WITHOUT_EFFECT
 from router.config.pending import NOT_ACTED_ON
 from router.config.reader import read_lines
@@ -236,6 +237,11 @@ class Config:
         for raw_name, raw_value in pairs:
             shown = text_of(raw_name)
             name = shown.lower()
+            if ignored := MODULE_DIRECTIVES_WITHOUT_EFFECT.get(name):
+                if not ignored.taken and text_of(raw_value) not in ignored.allowed:
+                    raise set_failed(shown, ignored.reason)
+                logging.getLogger("shardis").warning("%s has no effect: %s", name, ignored.reason)
+                continue
             directive = lookup(name)
             if directive is None:
                 shown = shown.partition("\0")[0]

@@ -2,26 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING
 
 from protocol.commands import Place, command
 from protocol.errors import CommandError, wrong_count
 from router.config import SetError
-from router.config.module_options import (
-    MODULE_DIRECTIVES_WITHOUT_EFFECT,
-    SEARCH_OPTIONS,
-    directive_value,
-    search_directive,
-)
+from router.config.module_options import SEARCH_OPTIONS, directive_value, search_directive
 from router.config.words import bytes_of, text_of
 from router.control.commands.config import ADMIN
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from router.control.admin import Admin, Caller
-
-logger = logging.getLogger("shardis")
 
 
 @command("FT.CONFIG", arity=-3, flags=ADMIN, place=Place.ADMIN)
@@ -54,11 +46,6 @@ async def _set(admin: Admin, caller: Caller, option: str, value: str) -> None:
     name = search_directive(option)
     if name is None:
         raise CommandError(b"Invalid option")
-    if ignored := MODULE_DIRECTIVES_WITHOUT_EFFECT.get(name):
-        if not ignored.taken and value not in ignored.allowed:
-            raise CommandError(f"ERR {ignored.reason}".encode())
-        logger.warning("%s has no effect: %s", name, ignored.reason)
-        return
     pair = name.encode(), bytes_of(directive_value(name, value))
     try:
         await admin.change([pair], False, in_exec=bool(caller.get("exec")))

@@ -86,10 +86,9 @@ def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
     from shards.modules.search.aggregate import merge, plan_cache
 
     try:
-        parts = results(replies)
-        return merge.encode(
-            merge.finish(plan_cache.parse_plan(args), parts), merge.Part(*parts[0]).resp
-        )
+        plan, parts = plan_cache.parse_plan(args), results(replies)
+        result = merge.finish(plan, parts, may_be_partial=plan.may_be_partial())
+        return merge.encode(result, merge.Part(*parts[0]).resp)
     except CommandError as error:
         return b"-%b\r\n" % error.message
 

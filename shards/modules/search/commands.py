@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 
 from protocol.commands import F, Place, command
 from protocol.replies import replies as split_replies
+from protocol.search_settings import SEARCH
 from protocol.strategies import FanOut, Request, Survey
+from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
 from shards.modules.search.readiness import open_query
+from shards.modules.search.timeouts import without_documents
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,9 +59,23 @@ def needs_survey(args: list[bytes]) -> bool:
     return _survey_test()(args)
 
 
-def start(ctx: Context, args: list[bytes], resp: int) -> Search:
-    """Find this shard's matches."""
-    return _search_type()(open_query(ctx, args), args, resp)
+def shard_part(
+    ctx: Context,
+    args: list[bytes],
+    resp: int,
+    surveys: list[Any] | None = None,
+    *,
+    is_only: bool = False,
+) -> bytes:
+    """This shard's input to the merge. The only shard of a server is its own survey."""
+    view = open_query(ctx, args)
+    try:
+        started = _search_type()(view, args, resp)
+        return started.part([started.survey()] if is_only else surveys)
+    except QueryTimeoutError:
+        if SEARCH.on_timeout == "FAIL":
+            raise
+        return _search_type()(*without_documents(view, args), resp).part(surveys, TIMED_OUT)
 
 
 @command(
@@ -76,14 +93,13 @@ def search(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the documents that match a query. O(M) for M matches of the most selective clause."""
     from shards.modules.search.query.merge import merge
 
-    started = start(ctx, args, reply.resp)
-    reply.raw(merge([started.part([started.survey()])]))  # this is the only shard
+    reply.raw(merge([shard_part(ctx, args, reply.resp, is_only=True)]))
 
 
 @command("SHARDIS.FT.SEARCH", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's part of an FT.SEARCH: see query/merge."""
-    reply.bulk(start(ctx, args, reply.resp).part())
+    reply.bulk(shard_part(ctx, args, reply.resp))
 
 
 @command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
@@ -91,8 +107,13 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's statistics or first sort values for an FT.SEARCH."""
     from shards.modules.search.query.search import survey
 
-    view = open_query(ctx, args)
-    reply.bulk(msgpack.packb(survey(view, args)))
+    try:
+        found = survey(open_query(ctx, args), args)
+    except QueryTimeoutError:
+        if SEARCH.on_timeout == "FAIL":
+            raise
+        found = None  # all shards then do without a survey
+    reply.bulk(msgpack.packb(found))
 
 
 @command("SHARDIS.FT.RANK", arity=-4, flags=PARTIAL, place=Place.FANOUT)
@@ -101,4 +122,4 @@ def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     from shards.modules.search.query.merge import payloads
 
     known = [msgpack.unpackb(packed) for packed in payloads(split_replies(args[-1]))]
-    reply.bulk(start(ctx, args[:-1], reply.resp).part(known))
+    reply.bulk(shard_part(ctx, args[:-1], reply.resp, known))

@@ -54,3 +54,42 @@ def test_the_cursor_limit(client):
     query = "FT.AGGREGATE", "i", "*", "WITHCURSOR", "COUNT", 1
     ask(client, *query)
     assert b"limit of 1 open cursors" in client.call(*query)
+
+
+def test_tuning_directives_can_be_set(client):
+    ask(client, "CONFIG", "SET", "search-workers", 4, "search-fork-gc-run-interval", 5)
+    ask(client, "CONFIG", "SET", "search-min-stem-len", 4)
+    assert b"not configurable" in client.call("CONFIG", "SET", "search-min-stem-len", 3)
+    assert ask(client, "FT.CONFIG", "GET", "WORKERS") == [[b"WORKERS", b"4"]]
+
+
+def test_a_short_affix_matches_nothing(client):
+    def totals():
+        texts = "r*", "*d", "*h*", "re*", "w'r*'", "r*|hat"
+        return [int(ask(client, "FT.SEARCH", "i", text, "DIALECT", 2)[0]) for text in texts]
+
+    assert totals() == [2, 2, 2, 2, 2, 3]
+    ask(client, "FT.CONFIG", "SET", "MINPREFIX", 2)
+    assert totals() == [0, 0, 0, 2, 2, 1]
+
+
+@pytest.mark.parametrize("command", ["FT.SEARCH", "FT.AGGREGATE"])
+def test_expansions_are_cut_with_a_warning(client, command):
+    for number in range(3):
+        ask(client, "HSET", f"{{one}}{number}", "t", f"word{number}")
+    client.call("HELLO", 3)
+    for limit, warnings in (3, b"*0"), (2, b"*1\r\n+Max prefix expansions limit was reached"):
+        ask(client, "CONFIG", "SET", "search-max-prefix-expansions", limit)
+        for text in "wor*", "%word%":
+            reply = client.call(command, "i", text)
+            assert reply.endswith(b":%d\r\n+warning\r\n%b\r\n" % (limit, warnings))
+    client.call("HELLO", 2)
+
+
+@pytest.mark.parametrize("command", ["FT.SEARCH", "FT.AGGREGATE"])
+def test_a_timeout_can_be_a_warning(client, command):
+    query = command, "i", "|".join(["@t:*"] * 3000), "TIMEOUT", 1, "DIALECT", 2
+    ask(client, "FT.CONFIG", "SET", "ON_TIMEOUT", "RETURN")
+    client.call("HELLO", 3)
+    assert client.call(*query).endswith(b"+warning\r\n*1\r\n+Timeout limit was reached\r\n")
+    client.call("HELLO", 2)

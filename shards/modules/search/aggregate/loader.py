@@ -127,5 +127,6 @@ def load_keys(
         for at, doc_id in enumerate(map(view.index.ids.get, keys))
         if doc_id is not None and doc_id in view.visible
     }
-    loader = Loader(view, plan, {}, budget_until(limits.Deadline(plan.options.timeout_ms)))
+    deadline = limits.Deadline(0 if plan.may_be_partial() else plan.options.timeout_ms)
+    loader = Loader(view, plan, {}, budget_until(deadline))
     return array("I", found), loader.table(array("I", found.values())).export(names)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -21,7 +22,13 @@ from shards.modules.search.aggregate.table import (
 )
 from shards.modules.search.aggregate.writer import write_rows
 from shards.modules.search.arrays.columns import narrowed
-from shards.modules.search.query.limits import Deadline
+from shards.modules.search.expressions.budget import Budget
+from shards.modules.search.query.limits import (
+    TIMED_OUT,
+    Deadline,
+    QueryTimeoutError,
+    closing_entries,
+)
 from shards.modules.search.query.scoring import Scorer
 
 
@@ -53,6 +60,7 @@ class Part(NamedTuple):
     """An exported table, or the keys and then the states of Groups."""
     knn: tuple[int, bytes] | None
     statistics: Any
+    warning: bytes
 
 
 class Result(NamedTuple):
@@ -61,14 +69,31 @@ class Result(NamedTuple):
     total: int
     table: Table
     outputs: dict[Name, Name]
+    warnings: Sequence[bytes] = ()
 
 
-def finish(plan: Plan, received: Iterable[Sequence[Any]]) -> Result:
+def finish(
+    plan: Plan, received: Iterable[Sequence[Any]], *, may_be_partial: bool = False
+) -> Result:
     """Run the rest of the pipeline on the shards' unpacked parts. Raises CommandError."""
-    parts = [Part(*part) for part in received]
-    first, deadline = parts[0], Deadline(0)
-    deadline.at = min(part.deadline for part in parts)
-    budget, steps = budget_until(deadline), plan.steps[first.steps_done :]
+    parts, deadline = [Part(*part) for part in received], Deadline(plan.options.timeout_ms)
+    budget, warnings = budget_until(deadline), [part.warning for part in parts]
+    if not may_be_partial:  # otherwise a slow shard must not cost the others' rows
+        deadline.at = min(part.deadline for part in parts)
+    try:
+        return Result(*_merged(plan, parts, budget)[:3], warnings)
+    except QueryTimeoutError:
+        if not may_be_partial:
+            raise
+        return Result(0, Table(0, {}, budget), {}, [TIMED_OUT])
+    finally:
+        if may_be_partial:
+            deadline.at = math.inf  # finished rows are always returned
+
+
+def _merged(plan: Plan, parts: list[Part], budget: Budget) -> Result:
+    first = parts[0]
+    steps = plan.steps[first.steps_done :]
     if first.is_grouped:
         group = steps.pop(0)
         assert isinstance(group, Group)
@@ -94,7 +119,7 @@ def _groups(part: Part) -> Groups:
 
 def run_steps(start: Result, steps: Iterable[Step]) -> Result:
     """Run steps on a whole table. SORTBY and LIMIT do not change the total."""
-    total, table, outputs = start
+    total, table, outputs, _ = start
     for step in steps:
         table = step.run(table)
         if isinstance(step, Group | Filter):
@@ -121,5 +146,5 @@ def encode(result: Result, resp: int) -> bytes:
         reply.raw(b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n")
         reply.array(result.table.length)
         write_maps(reply, result, b"%2\r\n+extra_attributes\r\n", b"+values\r\n*0\r\n")
-        reply.raw(b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n" % result.total)
+        reply.raw(closing_entries(result.total, result.warnings))
     return reply.take()

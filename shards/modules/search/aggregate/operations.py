@@ -10,10 +10,14 @@ from protocol.modules import NO_CURSOR
 from shards.modules.search.aggregate.cursors import Cursor, Cursors, Page, Reader
 from shards.modules.search.aggregate.hybrid_plan import HybridPlan
 from shards.modules.search.aggregate.loader import load_keys
+from shards.modules.search.aggregate.merge import Part
+from shards.modules.search.aggregate.plan import Plan
 from shards.modules.search.aggregate.source import shard_part, survey
 from shards.modules.search.expressions.literals import shown
 from shards.modules.search.index.access import View, find_index
 from shards.modules.search.index.acl import readable_keys
+from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
+from shards.modules.search.timeouts import without_documents
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
@@ -23,6 +27,27 @@ SMALL_CURSOR_BYTES = 4096
 """No cursor of this size is refused for lack of memory."""
 RESERVE_DIVISOR = 100
 """Cursors may take this fraction of maxmemory even in a full cache."""
+
+
+def survey_in_time(view: View, plan: Plan) -> Any:
+    """This shard's statistics, or None if search-on-timeout permits that."""
+    try:
+        return survey(view, plan)
+    except QueryTimeoutError:
+        if not plan.may_be_partial():
+            raise
+        return None
+
+
+def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
+    """This shard's rows or groups, or none if search-on-timeout permits that."""
+    try:
+        return shard_part(view, plan, *arguments)
+    except QueryTimeoutError:
+        if not plan.may_be_partial():
+            raise
+        view, args = without_documents(view, plan.args)
+        return shard_part(view, Plan(args), *arguments)._replace(warning=TIMED_OUT)
 
 
 def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ...]:
@@ -91,8 +116,8 @@ def delete(ctx: Context, name: bytes, cursor_id: int) -> bool:
 
 
 ON_QUERIES: dict[str, Callable[..., Any]] = {
-    "survey": survey,
-    "part": shard_part,
+    "survey": survey_in_time,
+    "part": part_in_time,
     "load": load_keys,
     "hybrid survey": lambda view, plan: survey(view, plan.text_plan()),
     "hybrid": hybrid_parts,

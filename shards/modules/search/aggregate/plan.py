@@ -127,6 +127,10 @@ class Plan:
                 return names
         return names.union(outputs)
 
+    def may_be_partial(self) -> bool:
+        """Whether a timeout is only a warning. Not for a cursor, which would skip rows."""
+        return SEARCH.on_timeout != "FAIL" and self.cursor is None and self.COMMAND == Plan.COMMAND
+
     def best_scores(self) -> int | None:
         """How many rows the first step keeps, if it ranks them as FT.SEARCH does."""
         step = next(iter(self.steps), None)

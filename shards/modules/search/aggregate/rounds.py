@@ -81,7 +81,7 @@ def keep(
     args: list[bytes], options: CursorOptions, result: Result, start: int, after: bytes | None
 ) -> Steps[int]:
     """Open a cursor that resumes the query after a key, or else holds the rows from `start`."""
-    total, table, outputs = result
+    total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]
     length, blocks = 0, []
     if after is None:
@@ -138,9 +138,10 @@ def load(args: list[bytes], table: Table, names: Iterable[Name]) -> Steps[Table]
 
 def _query(plan: Plan, request: Request) -> Steps[tuple[Result, bool]]:
     if needs_survey(plan):
-        request = request._replace(statistics=(yield "survey", plan.args))
+        statistics = yield "survey", plan.args
+        request = request._replace(statistics=None if None in statistics else statistics)
     parts = yield "part", plan.args, 0, *request
-    return finish(plan, parts), Part(*parts[0]).is_page
+    return finish(plan, parts, may_be_partial=plan.may_be_partial()), Part(*parts[0]).is_page
 
 
 def _reply(args: list[bytes], result: Result, resp: int) -> Steps[bytes]:

@@ -85,7 +85,7 @@ class _Source:
         else:
             table = self._page() if is_page else self._rows(step)
             is_eager = request.page_rows <= EAGER_PAGE_ROWS if is_page else not request.loads_late
-            length, columns = table.length, table.export(self._sent(is_eager))
+            length, columns = table.length, table.export(self._sent(is_eager), compacted)
         return Part(
             resp,
             found.deadline.at,
@@ -98,6 +98,7 @@ class _Source:
             columns,
             found.knn,
             found.statistics() if self.sends_features else None,
+            found.deadline.warning,
         )
 
     def _rows(self, step: Step | None) -> Table:

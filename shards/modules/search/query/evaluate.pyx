@@ -3,8 +3,11 @@
 from pyroaring import BitMap
 
 from protocol.errors import CommandError
+from protocol.search_settings import SEARCH
 from shards.modules.search.fields.words import fold, stem
-from shards.modules.search.query.limits import EXPANSIONS_MAX, SCORED_FILTERS_MAX, exceeded
+from shards.modules.search.query.limits import (
+    EXPANSIONS_CUT, EXPANSIONS_MAX, SCORED_FILTERS_MAX, exceeded,
+)
 from shards.modules.search.query.nodes import (
     Everything, Fuzzy, Intersection, Missing, Negation, Optional, Pattern, Radius, Range, Tags,
     Term, Union, VectorRange,
@@ -16,6 +19,9 @@ from libc.stdint cimport int64_t
 
 from shards.modules.search.fields.vocabulary cimport Vocabulary, term_of
 from shards.modules.search.query.positions cimport close_together
+
+cdef enum:
+    TERM_ESTIMATE = 64      # after a filter with fewer matches, a common word copies no bitmap
 
 cdef bytes NEEDS_INDEX_EMPTY = (
     b"Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
@@ -167,17 +173,22 @@ cdef class Evaluator:
     cdef list expansions(self, Vocabulary field, pattern):
         """The words or tags that match a Pattern, in order, or a Fuzzy."""
         cdef list found, segments
+        cdef Py_ssize_t limit = min(SEARCH.max_prefix_expansions, EXPANSIONS_MAX)
         self.check()
         if type(pattern) is Fuzzy:
-            found = field.similar(
-                fold(pattern.word), pattern.distance, EXPANSIONS_MAX + 1, self.check)
+            found = field.similar(fold(pattern.word), pattern.distance, limit + 1, self.check)
         else:
             segments = pattern.segments
+            if pattern.is_affix and 0 < sum([len(one[0]) for one in segments]) < SEARCH.min_prefix:
+                return []
             if not field.field.case_sensitive:
                 segments = [[fold(literal) for literal in segment] for segment in segments]
-            found = field.matching(segments, EXPANSIONS_MAX + 1, self.check)
+            found = field.matching(segments, limit + 1, self.check)
         if len(found) > EXPANSIONS_MAX:
             raise exceeded("expansions of a pattern", EXPANSIONS_MAX)
+        if len(found) > limit:
+            del found[limit:]
+            self.deadline.warning = EXPANSIONS_CUT
         return found
 
     cdef list synonyms(self, Vocabulary field, bytes group):
@@ -239,7 +250,7 @@ cdef int64_t estimate(Evaluator self, node) except -1:
     cdef int64_t count = 0
     kind = type(node)
     if kind is Term:
-        return 0    # its cost hardly depends on what came before
+        return TERM_ESTIMATE
     if kind is Tags:
         for number in self.literal_tags(node):
             count += term_of(self.index.fields[node.field].vocabulary, number).postings.count

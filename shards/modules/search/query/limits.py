@@ -32,11 +32,25 @@ RESULT_BYTES_MAX = 256 << 20
 ITEMS_PER_CHECK = 1024
 T = TypeVar("T")
 
-TIMED_OUT = b"ERR Timeout limit was reached"
+TIMED_OUT = b"Timeout limit was reached"
+EXPANSIONS_CUT = b"Max prefix expansions limit was reached"
+
+
+class QueryTimeoutError(CommandError):
+    """A query has passed its deadline."""
+
+
+def closing_entries(total: int, warnings: Iterable[bytes]) -> bytes:
+    """The last entries of a query's RESP3 reply. Empty and repeated warnings are left out."""
+    lines = sorted({b"+%b\r\n" % warning for warning in warnings if warning})
+    return b"+total_results\r\n:%d\r\n+warning\r\n*%d\r\n%b" % (total, len(lines), b"".join(lines))
 
 
 class Deadline:
     """Long loops call `check` between bounded steps. A timeout of 0 never expires."""
+
+    warning = b""
+    """Names the limit that has made the query's results incomplete."""
 
     def __init__(self, timeout_ms: int) -> None:
         self.at = monotonic() + timeout_ms / 1000 if timeout_ms else math.inf
@@ -44,7 +58,7 @@ class Deadline:
     def check(self) -> None:
         """Raise CommandError if the time is up."""
         if monotonic() > self.at:
-            raise CommandError(TIMED_OUT)
+            raise QueryTimeoutError(b"ERR " + TIMED_OUT)
 
     def checked(self, items: Iterable[T]) -> Iterator[T]:
         """Iterate over cheap items, and check the time between chunks of them."""

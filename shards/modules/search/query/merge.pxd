@@ -1,7 +1,7 @@
 """Merges the shards' parts of an FT.SEARCH into its reply. Runs in a worker, without NumPy.
 
-A part is the marshalled tuple (Page as bytes, scorer, total, statistics, rows). Its statistics are
-None if scores are neither shown nor sorted by.
+A part is the marshalled tuple (Page as bytes, scorer, total, statistics, rows, warning). Its
+statistics are None if scores are neither shown nor sorted by.
 """
 
 from libc.stdint cimport int64_t

@@ -3,6 +3,8 @@
 from marshal import loads
 from operator import itemgetter
 
+from shards.modules.search.query.limits import closing_entries
+
 from libc.stdint cimport int64_t
 from libc.string cimport memcpy, strlen
 
@@ -20,13 +22,14 @@ def payloads(list replies not None):
 
 def merge(list packed not None):
     """The reply. O(R log R) for R candidates"""
-    cdef list rows = [], statistics = []
+    cdef list rows = [], statistics = [], warnings = []
     cdef bytes header = None
     cdef int64_t total = 0
     cdef Page page
     name = None
     for part in packed:
-        header, name, count, share, candidates = loads(part)
+        header, name, count, share, candidates, warning = loads(part)
+        warnings.append(warning)
         total += <int64_t>count
         rows += candidates
         if share is not None:
@@ -42,7 +45,7 @@ def merge(list packed not None):
     elif page.by_score:
         ranked = sorted([(-scorer.rank((<tuple>row)[FEATURES]), row) for row in rows])
         rows = [row for _, row in ranked[:page.end]]
-    return encoded(&page, total, rows[page.start:page.end], scorer)
+    return encoded(&page, total, rows[page.start:page.end], scorer, warnings)
 
 
 cdef list by_value(list rows, bint descending):
@@ -62,7 +65,7 @@ cdef inline void if_resp3(Reply reply, const char *text) noexcept:
         buffer_append(reply.out, text, strlen(text))
 
 
-cdef bytes encoded(const Page *page, int64_t total, list rows, Scorer scorer):
+cdef bytes encoded(const Page *page, int64_t total, list rows, Scorer scorer, list warnings):
     """In RESP2, the total and then each row's elements. In RESP3, a map with a map for each row."""
     cdef Reply reply = Reply(page.resp)
     cdef int extras = (<int>page.with_scores + page.with_payloads + page.with_sort_keys
@@ -76,7 +79,7 @@ cdef bytes encoded(const Page *page, int64_t total, list rows, Scorer scorer):
             reply_header(reply.out, b"%", 2 + extras)
         write_row(reply, page, row, scorer)
     if page.resp == 3:
-        reply.raw(b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n" % total)
+        reply.raw(closing_entries(total, warnings))
     return reply.take()
 
 

@@ -29,6 +29,8 @@ class Pattern:
     """
 
     segments: list[list[bytes]]
+    is_affix: bool = False
+    """Whether it was written without `w'...'`, so that search-min-prefix applies."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,7 +47,8 @@ def pattern(bytes text not None, bytes wildcards not None):
         return b"".join(segments[0][0])
     if len(text) > PATTERN_BYTES_MAX:
         raise exceeded("bytes in a pattern", PATTERN_BYTES_MAX)
-    return Pattern([[b"".join(pieces) for pieces in segment] for segment in segments])
+    return Pattern([[b"".join(pieces) for pieces in segment] for segment in segments],
+                   b"?" not in wildcards)
 
 
 def escaped(literal):

@@ -83,19 +83,20 @@ cdef class Search:
         return leaders(self.sort_field, self.view.index.keys, self.found.ids, self.page.end,
                        self.page.descending)
 
-    def part(self, list surveys=None):
+    def part(self, list surveys=None, bytes warning=b""):
         """The input of the merge. It is smaller given the `surveys` of all shards."""
         found, keys = self.found, self.view.index.keys
         cdef list rows = []
         cdef dict features = {}, distances = self.distances[found.knn[1]] if found.knn else {}
         statistics = None
         if self.page.end:
-            ids = self.candidates(surveys if surveys and surveys[0] is not None else None)
+            ids = self.candidates(surveys if surveys and None not in surveys else None)
             if self.page.by_score or self.page.with_scores:
                 features, statistics = found.features(ids), found.statistics()
+            load = self.loader.load
             for doc_id in ids:
                 key = keys[doc_id]
-                content = self.loader.load(doc_id, key) if self.page.with_content else b""
+                content = load(doc_id, key) if self.page.with_content else b""
                 rows.append((<double>distances.get(doc_id, 0.0), key, self.sort_value(doc_id),
                              features.get(doc_id), content))
                 if len(rows) % ROWS_PER_CHECK == 0:
@@ -103,7 +104,8 @@ cdef class Search:
         self.check()
         header = (<char *>&self.page)[:sizeof(Page)]
         # Version 2 does not search for repeated objects.
-        return dumps((header, self.options.scorer, len(found.ids), statistics, rows), 2)
+        return dumps((header, self.options.scorer, len(found.ids), statistics, rows,
+                      warning or found.deadline.warning), 2)
 
     cdef sort_value(self, doc_id):
         if not self.page.by_value:
