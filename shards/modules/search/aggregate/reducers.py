@@ -193,7 +193,10 @@ def _without_nan(count: int, groups: Rows, numbers: Numbers) -> State:
 
 
 def _sorted_lists(count: int, groups: Rows, values: Column) -> Column:
-    rows = leading([(values, False)], len(values), nulls_last=True)
+    keys: list[tuple[Column, bool]] = [(values, False)]
+    if isinstance(values, array):  # each group's floats are then allocated side by side
+        keys.insert(0, (as_numbers(groups), False))
+    rows = leading(keys, len(values), nulls_last=True)
     return _lists(count, *_select(rows, groups, values))
 
 

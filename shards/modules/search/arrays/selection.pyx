@@ -8,7 +8,6 @@ cimport cython
 from cpython.array cimport array
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.float cimport PyFloat_AS_DOUBLE
-from cpython.list cimport PyList_GetItem
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.object cimport PyObject
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
@@ -399,17 +398,3 @@ def quantiles(array groups not None, Py_ssize_t count, array numbers not None, d
             sorter.sort_by_prefix(low, low + size, wanted, wanted + 1, 0, 0)
             found.data.as_doubles[i] = number[wanted.row]
     return found
-
-
-def bisect_strings(array ids not None, list strings not None, bytes wanted not None):
-    """Where a string is or belongs, among ids in the order of their strings. O(log ids)"""
-    cdef Py_ssize_t middle, low = 0, high = len(ids)
-    cdef const uint32_t *at = rows_of(ids, high, -1)
-    while low < high:
-        middle = (low + high) // 2
-        string = <object>PyList_GetItem(strings, at[middle])
-        if type(string) is bytes and compare_alike(string, wanted, STRING) < 0:
-            low = middle + 1
-        else:
-            high = middle
-    return low
