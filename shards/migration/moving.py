@@ -14,7 +14,7 @@
                           are all the same, which no move has brought
             slots-put     keep these keys, hidden: nobody counts, lists or serves them. With
                           "sealed" they were the last ones, and the slots are served.
-                          "until" as above
+                          "until" as above. With "indexed", it answers once search has them
             slots-received  the memory that these keys take, which maxmemory does not count until
             slots-charge    the router has told the source to stop counting as much (slots-credit)
     both    slots-unseal  not yet: the source goes on with its slots
@@ -125,6 +125,15 @@ def named(slots: bytes) -> list[int]:
         found.append(at)
         at = slots.find(1, at + 1)
     return found
+
+
+def document_keys(items: bytes) -> Iterator[bytes]:
+    """The keys that these items change in database 0, which search indexes cover."""
+    offset = 0
+    while offset < len(items):
+        database, key, kind, _, offset = item(items, offset)
+        if database == 0 and kind != Kind.PIECE:
+            yield key
 
 
 class Place:
@@ -405,6 +414,10 @@ class Moving:
                 self._freed = asyncio.Event()
             await self._freed.wait()
 
+    def _tell_search(self, migrating: list[int]) -> None:
+        if self._context.search is not None:
+            self._context.search.follower.set_migrating(migrating)
+
     def _show(self, slots: Iterable[int]) -> None:
         found = self._hidden.intersection(slots)
         self._hidden -= found
@@ -450,7 +463,9 @@ class Moving:
                 return self._size(message["slots"])
             case "slots-put":
                 with self._context.effects.only(TO_AOF), self._incoming:
-                    return self._put(message)
+                    is_kept = self._put(message)
+                waits = is_kept and message.get("indexed") and self._context.search is not None
+                return self._await_indexing() if waits else is_kept
             case "slots-drop":
                 self._drop(message["slots"])
             case "slots-count":
@@ -492,6 +507,7 @@ class Moving:
         self._stay()
         self._leaving = Leaving(self._runner, self._executor.locks, slots)
         self._leaving.keys_at_once = keys_at_once or sys.maxsize
+        self._tell_search(slots)
 
     def _read(self, message: dict[str, Any]) -> dict[str, Any]:
         """The next keys, and how far it is. O(the keys)"""
@@ -549,6 +565,7 @@ class Moving:
     def _stay(self) -> None:
         """The slots of `slots-leave` stay here."""
         self._unseal()
+        self._tell_search([])
         if self._leaving is not None:
             self._leaving.close()
             self._leaving = None
@@ -591,6 +608,7 @@ class Moving:
             if not size:
                 self._coming = slots
                 self._hide(slots)
+                self._tell_search(slots)
                 self._exchanges = self._keyspace.exchanges
         finally:
             self._executor.unlock(ticket)
@@ -611,6 +629,8 @@ class Moving:
             return True
         items = b"".join(self._parts)
         self._parts.clear()
+        if self._context.search is not None:
+            self._context.search.follower.add_imported(document_keys(items))
         offset = keep(self._context, items, 0)
         while offset < len(items):
             database, key, kind, data, offset = item(items, offset)
@@ -629,6 +649,12 @@ class Moving:
             self._executor.watches.take_slots(mask_of(self._coming))
             for (database, key), times in self._local_ttls.items():
                 self._context.replica.local_expiry.adopt(database, key, times)
+        return True
+
+    async def _await_indexing(self) -> bool:
+        """Backpressure: after the cutover, queries would wait for whatever is not indexed."""
+        while self._context.search.follower.imported:
+            await asyncio.sleep(STEP_SECONDS)
         return True
 
     def _keep_piece(self, database: int, key: bytes, kind: int, data: bytes) -> bool:
@@ -675,6 +701,7 @@ class Moving:
     def _drop(self, slots: Iterable[int]) -> None:
         """The slots of `slots-put` do not come after all."""
         self._unseal()
+        self._tell_search([])
         self._give_up_parcel()
         self._parts.clear()
         self._local_ttls.clear()

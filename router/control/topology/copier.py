@@ -117,6 +117,7 @@ class Copier:
         if 0 < job.bytes_max < job.bytes and job.is_under_way:
             job.state = "cancelled"
         part = {name: found[name] for name in ("place", "bytes", "cut", "sealed")}
+        part["indexed"] = not in_time and self._holds.held is None
         request = self._ask_in_time if in_time else ask
         return bool(await request(taker, {"op": "slots-put", **part}))
 

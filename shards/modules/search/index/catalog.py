@@ -237,6 +237,8 @@ class Catalog:
     def _count_memory(self, indexes: Iterable[Index]) -> None:
         for index in indexes:
             size = index.memory()
+            if index.foreign:  # like their keys, migrating documents count on only one shard
+                size -= size * len(index.foreign) // len(index.live)
             self._bytes += size - self._sizes.get(index, 0)
             self._sizes[index] = size
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
@@ -260,7 +262,7 @@ class Catalog:
         return [
             (
                 name,
-                len(index.ids) - len(index.masked),
+                len(index.ids) - len(index.masked | index.foreign),
                 self._reported(index),
                 index.failures,
                 self.progress(index),

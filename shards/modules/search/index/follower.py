@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
 from protocol.knobs import knob
-from protocol.slots import SLOTS, key_slot
+from protocol.slots import SLOTS, key_slot, mask_of
 from shards.modules.search.index.deadlines import NEVER
 from shards.modules.search.index.disposal import Disposal
 from shards.modules.search.index.documents import passes_filter, read_indexed
@@ -27,7 +27,7 @@ from shards.modules.search.index.keys import (
 from shards.modules.search.index.scan import Scan, matching_keys
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Iterable
 
     from shards.lane.context import Context
     from shards.modules.search.index.index import Index
@@ -43,6 +43,7 @@ SHARED_SCAN_DELAY_SECONDS_MAX: Final = 2.0
 EXPIRY_BYTES: Final = 200
 AT_ONCE: Final = -1  # as a time
 ALL_SLOTS: Final = b"\1" * SLOTS
+NO_SLOTS: Final = bytes(SLOTS)
 AS_FLAG: Final = b"\0" + b"\1" * 255
 
 
@@ -78,6 +79,10 @@ class Follower:
         """The indexes whose queries are held as during a build, because many fields expire."""
         self._hidden_at: dict[bytes, int] = {}  # when keys were indexed without their expired data
         self._last_hidden_ms = 0
+        self._migrating = NO_SLOTS  # these stay indexed while the shard does not serve them
+        self._prepared: set[Index] = set()  # those that need no scan when it starts to
+        self.imported: set[bytes] = set()
+        """Keys that a migration has written, and that are not indexed yet."""
         self.touched: set[Index] = set()
         """Indexes that have changed since the owner last took them out."""
         self.disposal = Disposal()
@@ -101,6 +106,7 @@ class Follower:
         self._indexes.remove(index)
         self.touched.discard(index)
         self._expiring.discard(index)
+        self._prepared.discard(index)
         self._expiries.indexes.discard(index)
         if index in self.lagging:
             self.lagging.remove(index)
@@ -119,17 +125,19 @@ class Follower:
             self._changed.watch(self._by_prefix)
         if not self._indexes:
             self._forget_expiries()
+            self.imported.clear()
 
     def rescan(self, index: Index, *, is_backfill: bool) -> None:
         """Scan all keys again. After a backfill, only the pending fields can have changed."""
         for scan, was_backfill in list(self._builds.get(index, {}).items()):
-            if scan.is_full:  # the new scan would not find the documents of lost slots
+            if scan.is_full:  # the new scan would not find the keys that a migration deleted
                 is_backfill &= was_backfill
                 self._leave(scan, index)
         self._scan_all([index], is_backfill)
         self.builds_version += 1
 
     def _scan_all(self, indexes: list[Index], is_backfill: bool = False) -> None:
+        self._prepared.difference_update(indexes)  # a scan skips the slots that are not served
         now = monotonic()
         self._burst_builds = self._burst_builds + 1 if now < self._burst_ends else 1
         self._burst_ends = now + BURST_GAP_SECONDS
@@ -156,15 +164,57 @@ class Follower:
         if self._indexes:
             self._changed.invalidate()
 
+    # Slot migration, in which keys arrive and leave without effects
+
+    def set_migrating(self, slots: Iterable[int]) -> None:
+        """Keep these slots indexed until the next call. Each must be served or empty."""
+        was_migrating, self._migrating = self._migrating != NO_SLOTS, NO_SLOTS
+        if was_migrating:
+            self._hide_foreign(self._ctx.own_slots)
+        self._migrating, self._prepared = mask_of(slots), set(self._indexes)
+        self.imported.clear()
+
+    def add_imported(self, keys: Iterable[bytes]) -> None:
+        """A migration has written or deleted these keys, in slots that are not served yet."""
+        if self._indexes:
+            prefixes, lengths = self._by_prefix, self._prefix_lengths
+            self.imported.update(key for key in keys for n in lengths if key[:n] in prefixes)
+            self._on_work()
+
     def slots_changed(self, before: bytes | None, after: bytes | None) -> None:
-        """Keys arrive and leave without effects when their slot moves."""
+        """The shard serves other slots from now on. O(documents), vectorized"""
         if not self._indexes or (old := slot_bits(before)) == (new := slot_bits(after)):
             return
-        gained, lost = (new & ~old).to_bytes(SLOTS), (old & ~new).to_bytes(SLOTS)
-        self._scans.append(scan := Scan(self._keyspace, list(self._indexes), gained, lost))
+        if old & ~new:
+            self._prepared.difference_update(self._builds)
+        if gained := new & ~old:
+            prepared = set() if gained & ~slot_bits(self._migrating) else self._prepared
+            self._scan_slots(self._indexes - prepared, gained.to_bytes(SLOTS), [])
+            if len(self.imported) > BACKLOG_KEYS_MAX:
+                self._scan_slots(self._indexes, NO_SLOTS, list(self.imported))
+            else:
+                self._changed.keys.update(self.imported)
+            self.imported.clear()
+        self._hide_foreign(after)
+
+    def _scan_slots(self, indexes: set[Index], slots: bytes, other_keys: list[bytes]) -> None:
+        if indexes:
+            self._scans.append(scan := Scan(self._keyspace, list(indexes), slots))
+            scan.page = other_keys
+            for index in indexes:
+                self._builds.setdefault(index, {})[scan] = False
+            self.builds_version += 1
+
+    def _hide_foreign(self, served: bytes | None) -> None:
+        """Hide the documents of other slots, and remove them later unless those are migrating."""
+        kept = (slot_bits(served) | slot_bits(self._migrating)).to_bytes(SLOTS)
         for index in self._indexes:
-            self._builds.setdefault(index, {})[scan] = False
-        self.builds_version += 1
+            if index.live:
+                index.foreign = index.outside(served or ALL_SLOTS)
+                self.touched.add(index)
+            if index.foreign:
+                index.masked |= index.outside(kept)
+                self._sweep_later(index, AT_ONCE)
         self._on_work()
 
     # State
@@ -258,6 +308,10 @@ class Follower:
             self._update_lagging()
         if self._sweep_after_ms < self._keyspace.now_ms:
             has_more |= not self._sweep(monotonic() + seconds)
+        until = monotonic() + seconds
+        while self.imported and monotonic() < until:
+            self._refresh(self.imported.pop())
+        has_more |= bool(self.imported)
         if self._shared and monotonic() >= min(self._burst_ends, self._shared_starts_by):
             self._shared = None
         if scans := [scan for scan in self._scans if scan is not self._shared]:
@@ -284,6 +338,8 @@ class Follower:
         return document is not None and index.accepts(document)
 
     def _restart(self) -> None:
+        # The first import into an empty shard creates its database, and loses nothing by this.
+        unaffected = {index for index in self._prepared if self.imported and not index.live}
         self._changed.reset()
         self._forget_expiries()
         self._scans.clear()
@@ -292,6 +348,7 @@ class Follower:
             self._clear(index)
         self.touched |= self._indexes
         self._scan_all(list(self._indexes))
+        self._prepared = unaffected
         self.builds_version += 1
         self._on_work()
 
@@ -331,7 +388,10 @@ class Follower:
     def _sweep_step(self, index: Index) -> bool:
         """Returns whether there was anything to do."""
         if index.masked:
+            key = index.keys[index.masked.max()]
             index.purge_one()
+            if key in self._expiries.by_key and not self._is_followed(key):
+                self._refresh(key)
             self.touched.add(index)
         elif expired := index.deadlines.expired(self._keyspace.now_ms, 1):
             self._refresh(index.keys[expired[0]])
@@ -368,9 +428,14 @@ class Follower:
         if not changed:
             changed.clear()  # shrinks the table, which `pop` would have to search
 
+    def _is_followed(self, key: bytes) -> bool:
+        slots, slot = self._ctx.own_slots, key_slot(key)
+        return slots is None or bool(slots[slot] or self._migrating[slot])
+
     def _refresh(self, key: bytes, only: set[Index] | None = None) -> None:
         keyspace, slots = self._keyspace, self._ctx.own_slots
-        is_ours = slots is None or slots[key_slot(key)]
+        is_served = slots is None or slots[key_slot(key)]
+        is_ours = is_served or self._is_followed(key)
         expiry = next_expiry(keyspace, key) if is_ours else None
         deadline_ms = (expiry and key_expiry(keyspace, key)) or NEVER
         if expiry == deadline_ms:  # no field expires before the key
@@ -397,6 +462,8 @@ class Follower:
                 index.discard(key, keyspace.now_ms)
             else:
                 is_document |= self._update(index, key, deadline_ms)
+                if not is_served and (doc_id := index.ids.get(key)) is not None:
+                    index.foreign.add(doc_id)
         if (expiry and is_document) or key in self._expiries.by_key:
             self._expiries.update(key, expiry, covering)
 

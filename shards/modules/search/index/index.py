@@ -7,10 +7,12 @@ import sys
 from array import array
 from typing import TYPE_CHECKING, Any, Final
 
+import numpy as np
 from pyroaring import BitMap
 
 from protocol.errors import CommandError
 from protocol.modules import ANY_FIELD, ANY_TEXT_FIELD
+from protocol.slots import key_slot
 from shards.modules.search.fields.string_order import StringOrder
 from shards.modules.search.index.deadlines import NEVER, Deadlines
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
@@ -52,6 +54,9 @@ class Index:
         self.deadlines = Deadlines()
         self.masked = BitMap()
         """Live ids that queries must not see, and that are removed in the background."""
+        self.foreign = BitMap()
+        """Live ids in slots that the shard does not serve. Queries must not see them either."""
+        self._slots = array("H")  # by id
         self.pending: set[bytes] = set()
         """Attributes that FT.ALTER has added, and that some documents still lack."""
         self._doomed = BitMap()  # rejected by a pending field
@@ -196,11 +201,18 @@ class Index:
         """Delete a masked document."""
         self.delete(self.keys[self.masked.max()])
 
+    def outside(self, slots: bytes) -> BitMap:
+        """The live ids whose byte in `slots` is 0. O(ids), vectorized"""
+        flags = np.frombuffer(slots, np.uint8).take(np.frombuffer(self._slots, np.uint16))
+        ids = (flags == 0).nonzero()[0].astype(np.uint32)
+        return self.live & BitMap(array("I", ids.tobytes()))
+
     def visible(self, now_ms: int) -> BitMap:
         """The documents that exist at this time: `live` itself, if that is all of them."""
-        if self.deadlines.earliest >= now_ms and not self.masked:
+        if self.deadlines.earliest >= now_ms and not (self.masked or self.foreign):
             return self.live
-        return self.live - self.masked - BitMap(self.deadlines.expired(now_ms, len(self.keys)))
+        expired = BitMap(self.deadlines.expired(now_ms, len(self.keys)))
+        return self.live - self.masked - self.foreign - expired
 
     def delete(self, key: bytes) -> int | None:
         """Remove a document, and return the id that it had."""
@@ -220,6 +232,7 @@ class Index:
         self.ids.remove(doc_id)
         self.keys[doc_id] = b""
         self.live.remove(doc_id)
+        self.foreign.discard(doc_id)
         self._free.add(doc_id)
         return doc_id
 
@@ -228,9 +241,11 @@ class Index:
             doc_id = self._free.min()
             self._free.remove(doc_id)
             self.keys[doc_id] = key
+            self._slots[doc_id] = key_slot(key)
         else:
             doc_id = len(self.keys)
             self.keys.append(key)
+            self._slots.append(key_slot(key))
             for column in self._columns:
                 column[3].append(ABSENT)
         self.ids.add(doc_id)
@@ -266,6 +281,7 @@ class Index:
         return (
             self.ids.memory()
             + len(self.keys) * 8 * (1 + len(self._columns))
+            + len(self._slots) * self._slots.itemsize
             + self.deadlines.memory()
             + self.synonyms.memory()
             + len(self.ids) * DOCUMENT_OVERHEAD_BYTES
@@ -281,7 +297,8 @@ class Index:
     def check(self) -> None:
         """Raise AssertionError on a broken invariant. O(size)"""
         assert self.live == BitMap(self.ids.values())
-        assert self.masked | self._doomed <= self.live
+        assert self.masked | self._doomed | self.foreign <= self.live
+        assert all(self._slots[doc_id] == key_slot(self.keys[doc_id]) for doc_id in self.live)
         assert BitMap(self.deadlines.expired(NEVER, len(self.keys))) <= self.live
         self.deadlines.check()
         assert len(self.live) == len(self.ids)

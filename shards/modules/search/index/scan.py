@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from persistence.files.layout import ranges_in
-from protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -43,15 +42,11 @@ def matching_keys(
 class Scan:
     """Survives any change of the keyspace between its steps.
 
-    `gained` and `lost` have a byte for each slot. Without them, all keys are scanned.
+    `gained` has a byte for each slot. Without it, all keys are scanned.
     """
 
     def __init__(
-        self,
-        keyspace: Keyspace,
-        indexes: list[Index],
-        gained: bytes | None = None,
-        lost: bytes | None = None,
+        self, keyspace: Keyspace, indexes: list[Index], gained: bytes | None = None
     ) -> None:
         self.indexes = set(indexes)
         self.is_full = gained is None
@@ -60,17 +55,9 @@ class Scan:
         """Keys that were found and not yet indexed."""
         self._passed = 0
         self._expected = max(keyspace.size(0), 1)
-        self._pages = self._walk(keyspace, gained, lost)
+        self._pages = self._walk(keyspace, gained)
 
-    def _walk(
-        self, keyspace: Keyspace, gained: bytes | None, lost: bytes | None
-    ) -> Iterator[tuple[int, list[bytes]]]:
-        if lost is not None and any(lost):
-            for index in list(self.indexes):
-                at = 0
-                while index in self.indexes and (keys := index.keys[at : at + PAGE_KEYS]):
-                    at += len(keys)
-                    yield len(keys), [key for key in keys if lost[key_slot(key)]]
+    def _walk(self, keyspace: Keyspace, gained: bytes | None) -> Iterator[tuple[int, list[bytes]]]:
         prefixes = {prefix for index in self.indexes for prefix in index.definition.prefixes}
         yield from matching_keys(keyspace, tuple(prefixes), gained)
 
