@@ -11,9 +11,9 @@ from protocol.commands import F, Place, command
 from protocol.replies import replies as split_replies
 from protocol.search_settings import SEARCH
 from protocol.strategies import FanOut, Request, Survey
+from shards.modules.search.index.access import without_documents
 from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
 from shards.modules.search.readiness import open_query
-from shards.modules.search.timeouts import without_documents
 
 if TYPE_CHECKING:
     from collections.abc import Callable

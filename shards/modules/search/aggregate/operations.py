@@ -14,10 +14,9 @@ from shards.modules.search.aggregate.merge import Part
 from shards.modules.search.aggregate.plan import Plan
 from shards.modules.search.aggregate.source import shard_part, survey
 from shards.modules.search.expressions.literals import shown
-from shards.modules.search.index.access import View, find_index
+from shards.modules.search.index.access import View, find_index, without_documents
 from shards.modules.search.index.acl import readable_keys
 from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
-from shards.modules.search.timeouts import without_documents
 
 if TYPE_CHECKING:
     from shards.lane.context import Context

@@ -99,3 +99,11 @@ def visible_documents(ctx: Context, name: bytes, index: Index) -> BitMap:
     if readable.covers(index.definition.prefixes):
         return visible
     return index.subset(readable) if visible is index.live else index.subset(readable) & visible
+
+
+def without_documents(view: View, args: list[bytes]) -> tuple[View, list[bytes]]:
+    """A query that has timed out, on an empty index. Its part fits those of the other shards."""
+    from shards.modules.search.index.index import Index
+
+    empty = Index(view.index.definition)
+    return View(view.ctx, empty, empty.live), [*args, b"TIMEOUT", b"0"]
