@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any
 
 from shards.modules.search.fields.columns import SortKeys, scalars
@@ -22,14 +23,20 @@ def as_text(value: object) -> bytes:
     raise ValueError("Invalid JSON type: a TEXT field needs strings")
 
 
+@lru_cache(maxsize=1)
+def encoded(words: frozenset[str]) -> frozenset[bytes]:
+    """Cached, so that fields share their stop words."""
+    return frozenset(word.encode(errors="surrogateescape") for word in words)
+
+
 class TextIndex:
     """Words, their frequencies and their order. An indexed empty value is the word b""."""
 
     def __init__(self, field: Field, definition: Definition) -> None:
         self.field = field
         self.language = definition.language
-        stop_words = (word.encode(errors="surrogateescape") for word in definition.stop_words)
-        self.vocabulary = Vocabulary(field, frozenset(stop_words), not definition.no_frequencies)
+        stop_words = encoded(definition.stop_words)
+        self.vocabulary = Vocabulary(field, stop_words, not definition.no_frequencies)
         self.sort_keys = SortKeys()
 
     def prepare(self, values: list[Any], language: str | None = None) -> Prepared:

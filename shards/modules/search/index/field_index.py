@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -48,8 +49,13 @@ class FieldIndex(Protocol):
         """Raise AssertionError on a broken invariant."""
 
 
+@cache
+def _implementation(field_type: str) -> Any:
+    module, name = IMPLEMENTATIONS[field_type]
+    return getattr(import_module(f"shards.modules.search.{module}"), name)
+
+
 def create_field_index(field: Field, definition: Definition) -> FieldIndex:
-    module, name = IMPLEMENTATIONS[field.type]
-    factory = getattr(import_module(f"shards.modules.search.{module}"), name)
+    factory = _implementation(field.type)
     created: FieldIndex = factory(field.vector) if field.vector else factory(field, definition)
     return created
