@@ -48,6 +48,8 @@ SLOW_RETRY_SECONDS: Final = 60.0
 PRUNE_SECONDS: Final = 3600.0
 FALLBACK_SECONDS: Final = 30.0
 """How long a replica stands in before the given address is tried again."""
+STALL_SECONDS_MAX: Final = 60.0
+"""How long a server that still answers may send nothing, as it may during one huge write."""
 STOP_SECONDS_MAX: Final = 10.0
 PENDING_MARKS_MAX: Final = 86_400
 MARK_PHASE_MS: Final = 950
@@ -80,6 +82,7 @@ class Follower:
         self._replicas: list[Target] = []
         self._marks: deque[Mark] = deque()
         self._observed = 0.0, Mark(0, "", 0)  # the last mark, and when it was requested
+        self._answered = 0.0  # when the server last replied to INFO
         self._streaming = ""  # the replication ID
         self._failure: Exception | None = None
 
@@ -260,7 +263,7 @@ class Follower:
                 if asked > began and mark.replid not in lineage:
                     raise ConnectionError("the primary has changed")
                 segmenter.take_marks(self._marks, lineage)
-                if now - progressed > self._target.timeout_seconds + MARK_SECONDS_MAX:
+                if has_stalled(now - progressed, now - self._answered, link.target.timeout_seconds):
                     raise TimeoutError("the stream has stalled")
                 if commit():
                     self._streaming = start.replid
@@ -299,6 +302,7 @@ class Follower:
             while source == self._source and not self.stopping.is_set():
                 asked = time.monotonic()
                 mark, info = read_mark(client)
+                self._answered = time.monotonic()
                 replicas = replication_from(info).replicas
                 if replicas and source == self._target:
                     self._replicas = [
@@ -361,6 +365,12 @@ class Follower:
         if self._stored_ms and self._source is not None:
             prune(self._store, self._stored_ms - int(self._options.retention * 1000))
             self.stopping.wait(min(self._options.retention / 4, PRUNE_SECONDS))
+
+
+def has_stalled(idle_seconds: float, unanswered_seconds: float, timeout_seconds: float) -> bool:
+    """Leaving a server that is only slow can overrun its backlog, and cost a new snapshot."""
+    is_gone = min(idle_seconds, unanswered_seconds) > timeout_seconds + MARK_SECONDS_MAX
+    return is_gone or idle_seconds > max(STALL_SECONDS_MAX, timeout_seconds)
 
 
 def has_current_offset(info: dict[str, str]) -> bool:

@@ -10,6 +10,7 @@ import pytest
 
 from protocol.requests import encode
 from shardctl.archive.catalog import Catalog
+from shardctl.archive.follower import has_stalled
 from shardctl.archive.objects import Branch, Mark, pack, parse, segment_stem, snapshot_stem, unpack
 from shardctl.archive.reader import Archive
 from shardctl.archive.rebuild import write_commands
@@ -160,3 +161,10 @@ def test_a_spool_is_bounded_private_and_inherited(tmp_path):
     assert list(heir.snapshots) == [kept]
     assert os.listdir(heir.path) == [kept.name]
     heir.close()
+
+
+def test_a_slow_server_gets_more_time_than_a_silent_one():
+    assert not has_stalled(11, 99, 10)
+    assert has_stalled(13, 13, 10)
+    assert not has_stalled(59, 9, 10)
+    assert has_stalled(61, 0, 10)
