@@ -24,7 +24,7 @@ FIRST_SEEDS = dict.fromkeys(
     2000,
 )
 FIRST_SEEDS["continuous_backup"] = 5000
-REPLACED_STEPS = {2552: (slice(6, 9), "continuous_backup")}
+REPLACED_STEPS = {1058: (slice(8, 9), ["continuous_backup"]), 2552: (slice(7, 9), [])}
 """Gives CI's seeds a newer feature, in place of steps that come after their bug."""
 SETTINGS: dict[str, tuple[Any, ...]] = {
     "shards": (1, 2, 2, 3, 3, 4),
@@ -67,8 +67,9 @@ class Plan:
         has_replicas = any(step.action == "replicas" for step in self.steps)
         self.has_relays = has_replicas and self.topology == "standalone" and self._has(0.4, "relay")
         if seed in REPLACED_STEPS:
-            span, action = REPLACED_STEPS[seed]
-            self.steps[span] = [replace(self.steps[span.start], action=action, traffic="steady")]
+            span, actions = REPLACED_STEPS[seed]
+            model = replace(self.steps[span.start], traffic="steady")
+            self.steps[span] = [replace(model, action=action) for action in actions]
         # Whatever has happened, the busy server can still save, and has lost nothing.
         self.steps.append(Step("save", "primary", "surge", tuple(self.workloads), is_verified=True))
 
