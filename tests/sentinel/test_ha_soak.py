@@ -161,6 +161,7 @@ def test_one_address_survives_failures_and_a_flush(s3, packages, tmp_path):  # n
             stdout=stack.enter_context(log.open("wb")),
         )
 
+        until("Node.js has loaded BullMQ", lambda: jobs("added"), PATIENCE_SECONDS)
         writers = stack.enter_context(Writers(address))
         await_traffic("started")
 
