@@ -13,6 +13,7 @@ cdef enum CallMode:
     CALL_QUIET = 1              # a read without side effects
     CALL_CAPTURES = 2           # return its keyspace events instead of publishing them
     CALL_REPLICATES_ONLY = 4    # do not execute it, but pass it to the replicas in its mark
+    CALL_FOR_CLIENT = 8         # a read of an EXEC, whose reply may be dropped (protocol/oversize)
 
 cdef enum CallsFailure:
     CALLS_CONFLICT = 1          # a late lock failed, and nothing was executed

@@ -17,7 +17,7 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from lua.flags import declares_writes, only_reads
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
-from protocol.errors import OVERSIZE, CommandError
+from protocol.errors import OVERSIZE_REPLY, CommandError
 from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
 from protocol.transit import transit_budget
@@ -310,7 +310,7 @@ class Host(Barriers):
             with contextlib.suppress(ControlClosed, ControlFailure):
                 await self.control.request({"op": "save-flushed"})
         is_awaited = not (session.closed or session.run_flags & REPLY_OFF)
-        if is_awaited and reply == b"-%b\r\n" % OVERSIZE:  # see protocol/oversize
+        if is_awaited and reply == OVERSIZE_REPLY:  # see protocol/oversize
             close_for_output(session)
         return reply
 

@@ -81,6 +81,7 @@ def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
         gets = {key: encode("MGET", *key * 100) for key in ("a", "b", "ab")}
         part = encode("GETRANGE", "a", 0, 99_999)
         blocks = gets["a"] + gets["b"], part * 1000, (part + encode("GET", "b")) * 100
+        blocks += gets["ab"], gets["a"] + encode("MGET", "x{a}", "x{b}")
         locking = encode("WATCH", "a", "b") + encode("MULTI") + encode("INCR", "n")
         for request in (
             *gets.values(),

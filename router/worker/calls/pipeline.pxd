@@ -41,6 +41,7 @@ cdef class Pipeline:
     cdef list in_flight         # calls that continue after the next round trip
     cdef set busy               # keys that a call in flight has yet to use
     cdef set dirty              # those of them that it may modify, so they cannot be copied yet
+    cdef size_t client_bytes    # of the replies to the reads of an EXEC
     cdef int transfers          # that are reading
     cdef bint is_near_oom       # as of the first of them; copies then wait for their budget
     cdef Call flow              # the last move, until anything but a like one uses its keys

@@ -3,7 +3,7 @@
 from functools import cache
 
 from protocol.commands import F, Place, Response
-from protocol.errors import NO_SUCH_KEY, WRONG_TYPE, CommandError
+from protocol.errors import NO_SUCH_KEY, OVERSIZE_REPLY, WRONG_TYPE, CommandError
 from protocol.knobs import knob
 from protocol.numbers import parse_int64
 from protocol.scan_pages import discard_last_merge
@@ -18,12 +18,13 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 
 from lua.machine cimport REPL_AOF, REPL_REPLICA
 from protocol.buffer cimport buffer_free, buffer_reserve
-from protocol.calls cimport CALL_CAPTURES, CALL_QUIET, CALL_REPLICATES_ONLY
+from protocol.calls cimport CALL_CAPTURES, CALL_FOR_CLIENT, CALL_QUIET, CALL_REPLICATES_ONLY
 from protocol.cross cimport (
     CROSS_COMPUTE, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_RENAME, TRAIT_CONVERTS,
 )
 from protocol.merges cimport first_error, merge, merge_fan_out
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
+from protocol.oversize cimport OVERSIZE_BYTES_MIN
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, CommandSpec
@@ -196,10 +197,22 @@ cdef int drain(Pipeline self) except -1:
     return 0
 
 
+cdef inline bint is_for_client(Pipeline self, Call call) noexcept:
+    return not call.traits & SCRIPTED and self.table.specs[call.id].flags & FLAG_READONLY
+
+
+cdef bytes within_output_limit(Pipeline self, bytes reply):
+    self.client_bytes += len(reply)
+    if self.client_bytes <= OVERSIZE_BYTES_MIN:
+        return reply
+    limits = self.shards.settings.get("client-output-buffer-limit")
+    return OVERSIZE_REPLY if limits and 0 < limits[0][0] <= self.client_bytes else reply
+
+
 cdef int set_reply(Pipeline self, Call call, bytes reply) except -1:
     call.results = None
     if call.reply is None:
-        call.reply = reply
+        call.reply = within_output_limit(self, reply) if is_for_client(self, call) else reply
     elif call.reply != reply and not may_differ(self, call):
         self.shards.may_guess = False       # the script has seen a reply that no longer holds
         raise NeedsMore({})
@@ -222,8 +235,10 @@ cdef uint32_t next_sequence(Pipeline self) except? 0:
 
 
 cdef int add(Pipeline self, Call call, int32_t shard, bytes raw, bint is_marked) except -1:
-    return self.transport.add(call, shard, raw, CALL_CAPTURES if self.is_ordered else 0,
-                              next_sequence(self) if is_marked else 0)
+    cdef uint8_t mode = CALL_CAPTURES if self.is_ordered else 0
+    if call.kind in (SINGLE, SPLIT) and is_for_client(self, call):
+        mode |= CALL_FOR_CLIENT
+    return self.transport.add(call, shard, raw, mode, next_sequence(self) if is_marked else 0)
 
 
 cdef int add_keyed(Pipeline self, Call call, list args, bint is_marked) except -1:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 
 from protocol.commands import Command, F, Place
-from protocol.errors import LOADING, OUT_OF_MEMORY, CommandError
+from protocol.errors import LOADING, OUT_OF_MEMORY, OVERSIZE_REPLY, CommandError
 from protocol.instants import time_reply
 from protocol.strategies import Local
 from router.worker.calls.fiber import run_in_fiber, wait
@@ -103,7 +103,7 @@ class Block:
             raise ShardAbsent(LOADING) from None
         await transaction.commit()
         log.report()
-        return array(replies)
+        return OVERSIZE_REPLY if OVERSIZE_REPLY in replies else array(replies)
 
     def _check_memory(self) -> None:
         """Check maxmemory again: other writes may have committed while it waited for its locks."""

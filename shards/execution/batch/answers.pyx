@@ -1,7 +1,7 @@
 """Execute runs and send their replies; the contract is in answers.pxd."""
 
 from protocol.commands import F, Place
-from protocol.errors import OVERSIZE
+from protocol.errors import OVERSIZE_REPLY
 
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -52,6 +52,7 @@ cdef Knob INLINE_BYTES_MAX = knob("bulk-reply-bytes", 512 << 10, lowest=128)
 
 cdef uint8_t PLACE_SESSION = Place.SESSION.value
 cdef uint32_t FLAG_READONLY = F.READONLY
+cdef bytes OVERSIZE = OVERSIZE_REPLY
 
 
 @cython.final
@@ -238,7 +239,7 @@ cdef bint is_oversize(Answers answers, size_t n) except -1:
 
 
 cdef void reply_oversize(Answers answers) noexcept:
-    reply_error(&answers.out, OVERSIZE, len(OVERSIZE))
+    buffer_append(&answers.out, <const char *>OVERSIZE, len(OVERSIZE))
     answers.close_part(PART_PARKED, False)
     (<PartHeader *>(answers.out.data + answers.part_at)).flags |= PART_OVERSIZE
     answers.open_part(&answers.run)

@@ -1,16 +1,19 @@
 """Executes the calls that a worker sends in bulk for a script or EXEC (protocol/calls.pxd)."""
 
+from protocol.errors import OVERSIZE_REPLY
+
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.calls cimport (
-    CALL_CAPTURES, CALL_QUIET, CALL_REPLICATES_ONLY, CALLS_CONFLICT, CALLS_TOO_LARGE, CallHeader,
-    ResultHeader,
+    CALL_CAPTURES, CALL_FOR_CLIENT, CALL_QUIET, CALL_REPLICATES_ONLY, CALLS_CONFLICT,
+    CALLS_TOO_LARGE, CallHeader, ResultHeader,
 )
 from protocol.envelope cimport RUN_INTERNAL, RUN_NO_TOUCH, RUN_QUIET
 from protocol.numbers cimport format_int64, parse_int64
+from protocol.oversize cimport OVERSIZE_BYTES_MIN, REPLY_FOR_CLIENT
 from protocol.reply cimport reply_bulk, reply_header, reply_integer
 from protocol.resp cimport Span
 from shards.execution.call.runner cimport Call, Runner
@@ -28,6 +31,8 @@ from shards.lane.records cimport read_length
 
 cdef enum:
     FIRST_BYTES = 512
+
+cdef bytes OVERSIZE = OVERSIZE_REPLY
 
 
 cdef void ignore_miss(void *effects, Store *store, const Key *key) noexcept nogil:
@@ -115,6 +120,7 @@ cdef class Calls:
 
     cdef Runner runner
     cdef Buffer args, results
+    cdef size_t client_bytes    # of the replies to calls with CALL_FOR_CLIENT
 
     def __dealloc__(self):
         buffer_free(&self.args)
@@ -155,6 +161,17 @@ cdef class Calls:
             at += header.length
         return True
 
+    cdef int _run_for_client(self, Call call) except -1:
+        cdef size_t start = self.results.used
+        call.flags |= REPLY_FOR_CLIENT
+        self.runner.run_inline(&call, &self.results)
+        self.client_bytes += self.results.used - start
+        if (self.client_bytes > OVERSIZE_BYTES_MIN
+                and 0 < self.runner.context.settings.reply_bytes_max <= self.client_bytes):
+            self.results.used = start
+            buffer_append(&self.results, <const char *>OVERSIZE, len(OVERSIZE))
+        return 0
+
     cdef int _run_one(self, Call *call, const CallHeader *header, const char *raw) except -1:
         cdef Runner runner = self.runner
         cdef Store *store = runner.shard.store
@@ -181,6 +198,8 @@ cdef class Calls:
         try:
             if header.mode & CALL_QUIET:
                 run_quietly(runner, call[0], out)
+            elif header.mode & CALL_FOR_CLIENT:
+                self._run_for_client(call[0])
             elif not header.mode & CALL_REPLICATES_ONLY:
                 runner.run_inline(call, out)
         finally:
