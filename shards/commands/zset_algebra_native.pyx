@@ -372,8 +372,8 @@ cdef void subtract(const Store *store, const Query *query, Result *result) noexc
     cdef SortedItem item
     cdef Member *member
     cdef double score
-    cdef uint32_t i, larger = 1     # the others are sorted by size; this is the first larger one
-    while larger < query.count and query.sources[larger].length <= first.length:
+    cdef uint32_t i, larger = 1     # the others are sorted by size; this is the first probed one
+    while larger < query.count and 2 * query.sources[larger].length <= first.length:
         larger += 1
     memset(&reader, 0, sizeof(reader))
     while next_item(first, &reader, &item):
@@ -381,7 +381,10 @@ cdef void subtract(const Store *store, const Query *query, Result *result) noexc
             if find_score(&query.sources[i], &item, &score):
                 break
         else:
-            find(store, result, &item, True)
+            if larger == 1:
+                append(result, &item, item.score, 0)
+            else:
+                find(store, result, &item, True)
     cdef size_t left = result.count
     for i in range(1, larger):
         memset(&reader, 0, sizeof(reader))
