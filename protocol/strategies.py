@@ -143,6 +143,8 @@ class Compute:
     """The destination's keyspace event, if it is not the command's name."""
     keeps_target: Predicate | None = None
     """Whether it only touches its source and replies 0 when the destination exists."""
+    duplicates: Predicate | None = None
+    """Whether it otherwise stores its source as it is, and replies 1."""
     leaves_database: Predicate | None = None
     """Whether it may use a key of another database."""
     converts: Callable[[bytes], Args] | None = None

@@ -11,13 +11,20 @@ class Lent:
     def next_piece(self) -> bytes:
         """Whole elements, or bytes of a string; nothing after the last ones. O(the piece)"""
 
-def lend(ctx: Context, key: bytes, database: int | None = None) -> bytes | Lent:
+@final
+class Streamed:
+    """Like Lent, for a locked module value."""
+
+    def next_piece(self) -> bytes: ...
+
+def lend(ctx: Context, key: bytes, database: int | None = None) -> bytes | Lent | Streamed:
     """The parcel of a key, or if it is large, what gives it piece by piece."""
 
 @final
 class Parcel:
     """A parcel that comes in pieces, until it is put under a key."""
 
+    log: PieceLog | None
     is_logged: bool  # `log` has all of it
     def __init__(self, log: PieceLog | None = None) -> None: ...
     def add(self, ctx: Context, piece: bytes) -> None: ...
@@ -30,12 +37,9 @@ def unpack(ctx: Context, key: bytes, parcel: bytes) -> None:
     """Make a key of the context's database what `pack` was given elsewhere. O(n)"""
 
 def pack_small(
-    ctx: Context,
-    keys: list[bytes],
-    large: list[bytes] | None = None,
-    fields: list[bytes] | None = None,
+    ctx: Context, keys: list[bytes], large: list[bytes], fields: list[bytes], bytes_max: int
 ) -> bytes:
-    """Keys with their parcels, for `unpack_small`; of large ones the names alone. O(n)"""
+    """Take keys off the list, and pack them for `unpack_small`, until that exceeds `bytes_max`."""
 
 def set_aside(ctx: Context, keys: Iterable[bytes]) -> dict[bytes, bytes]:
     """The parcels of keys that are lent to us and here already: their slots are about to come."""
@@ -53,6 +57,9 @@ def set_usages(ctx: Context, used: bytes) -> None:
 
 def usage(ctx: Context, key: bytes) -> int:
     """A key's LRU clock or LFU, as its entry has it; -1 without the key. O(1)"""
+
+def reset_usage(ctx: Context, key: bytes) -> None:
+    """Give a key, if it exists, the LRU clock or LFU of a new one. O(1)"""
 
 def set_usage(ctx: Context, key: bytes, lru: int) -> None:
     """Give a key, if it exists, what `usage` has said elsewhere. O(1)"""

@@ -8,22 +8,25 @@ stand for a key that does not exist.
 
 A large one goes in pieces, so that nobody waits for all of it: `Lent` gives them as the value is
 when it is lent (persistence/snapshot/frozen), and they are unpacked piece by piece, too. The groups
-of a stream go with its first piece.
+of a stream go with its first piece. The module values of a transaction have a format of their own
+(persistence/migration/streaming).
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
-from libc.stdlib cimport free, malloc
+from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
 from persistence.migration.piece_log cimport PieceLog
+from persistence.migration.streaming cimport Receiver, Sender, new_receiver, new_sender
 from persistence.rdb.core_types cimport CoreType, core_type
 from persistence.rdb.decode cimport decode_piece, decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded, Growing
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, RDB_HASH, RDB_HASH_LISTPACK, RDB_STRING, encode_length, encode_string,
 )
+from persistence.rdb.module_format cimport RDB_MODULE
 from persistence.rdb.reader cimport Reader, read_length
 from persistence.rdb.values cimport encode_value, rdb_type
 from persistence.snapshot.frozen cimport (
@@ -42,7 +45,7 @@ from shards.keyspace.store cimport (
     FORM_RAW, FORM_SHORTEST, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE,
     REMOVED_EXPIRED, Database, Store, store_delete, store_find, store_is_expired, store_pool,
     store_entry_footprint, store_prefetch_all, store_remove, store_set_blob, store_set_string,
-    store_set_value,
+    store_set_usage, store_set_value,
 )
 from shards.lane.effects cimport Consumer, effects_attach, effects_detach
 from shards.memory.allocation cimport pool_charge, pool_discharge
@@ -57,7 +60,7 @@ from shards.views.hash_entry cimport hash_load
 cdef packed struct Label:
     int64_t expire_ms           # or EXPIRE_NONE
     uint32_t lru                # the entry's LRU clock or LFU, as it is
-    int32_t fill                # of a quicklist
+    int32_t fill                # of a quicklist; or the EntryType of a module value that grows
     uint32_t compress_depth     # of a quicklist
     uint8_t type                # RDB's
     uint8_t encoding            # EntryEncoding
@@ -70,6 +73,7 @@ cdef packed struct Labelled:    # before each key of many
 cdef enum:
     LARGE = 0xFFFFFFFF          # the bytes of a parcel that is left out
     PIECE_BYTES = 256 << 10     # of what is packed whole
+    NEW_KEY_FREQUENCY = 5       # its LFU counter
     PROJECTED_BYTES_MIN = 512   # a smaller collection is cheaper to copy whole
 
 
@@ -85,6 +89,8 @@ cdef void start(Buffer *out, const Entry *entry, bint grows=False) noexcept nogi
     if label.type == RDB_HASH_LISTPACK:     # also a listpackex whose TTLs are all gone
         label.encoding = ENCODING_LISTPACK
     label.grows = grows
+    if grows and label.type == RDB_MODULE:
+        label.fill = <int32_t>entry_type(entry)
     if label.encoding == ENCODING_QUICKLIST:
         quicklist = <const Quicklist *>entry_pointer(entry)
         label.fill = quicklist.fill
@@ -164,13 +170,18 @@ def lend(ctx, bytes key not None, database=None):
     cdef bint is_collection = live and has_parts(entry) and parcel_is_large(keyspace.store, entry)
     cdef Encoder encoder
     lent.keyspace = keyspace
+    if (live and database is None and ctx.transaction is not None
+            and parcel_is_large(keyspace.store, entry)):
+        sender = new_sender(entry_type(entry), entry_pointer(entry))
+        if sender is not None:
+            return stream(lent, sender, entry)
     if is_collection or (live and is_long(keyspace.store, entry)):
         lent.frozen = frozen_new(keyspace.store, native.database, entry, False, COMPRESS_NOT)
         # Of a collection 32 KiB: a millisecond, in which it is made elsewhere.
         lent.piece_bytes = bytes_max // 2 if is_collection else bytes_max * 3
         if is_collection:
             lent.watch()
-        # A module value is sent in pieces, too, but decoded whole.
+        # Without a Sender, a module value is decoded whole.
         start(&lent.out, entry, is_collection and lent.frozen.core != NULL)
         encode_length(&lent.out, frozen_length(lent.frozen))
         if has_trailer(entry_type(entry)):
@@ -179,6 +190,35 @@ def lend(ctx, bytes key not None, database=None):
         return lent
     lent.parcel = pack(ctx, key, database)
     return lent.parcel if <size_t>len(lent.parcel) <= bytes_max else lent
+
+
+@cython.final
+cdef class Streamed:
+    """Like Lent, for a locked module value."""
+
+    cdef Lent lent
+    cdef Sender sender
+
+    def next_piece(self):
+        cdef Buffer *out = &self.lent.out
+        self.sender.write(out, self.lent.piece_bytes)
+        piece = PyBytes_FromStringAndSize(out.data, out.used)
+        out.used = 0
+        return piece
+
+
+cdef Streamed stream(Lent lent, Sender sender, const Entry *entry):
+    cdef Streamed streamed = Streamed.__new__(Streamed)
+    streamed.lent, streamed.sender = lent, sender
+    lent.frozen = <Frozen *>calloc(1, sizeof(Frozen))       # it only keeps the value alive
+    if lent.frozen == NULL:
+        raise MemoryError
+    lent.frozen.structure = entry_pointer(entry)
+    lent.frozen.type, lent.frozen.encoding = entry_type(entry), entry_encoding(entry)
+    lent.piece_bytes = lent.keyspace.store.inline_bytes_max // 2 + 1
+    lent.watch()
+    start(&lent.out, entry, True)
+    return streamed
 
 
 cdef inline bint is_long(const Store *store, const Entry *entry) noexcept nogil:
@@ -212,7 +252,8 @@ cdef class Parcel:
     cdef uint32_t database      # this,
     cdef Database *held         # which may be emptied meanwhile; then there must be no more pieces
     cdef Keyspace keyspace      # of the first piece
-    cdef PieceLog log           # or None
+    cdef public PieceLog log    # or None
+    cdef Receiver receiver      # of a module value that grows
 
     def __cinit__(self, PieceLog log=None):
         self.log = log
@@ -258,9 +299,23 @@ cdef class Parcel:
             decoded.value = NULL
         let_database_go(self.keyspace.reaper, held)
 
+    cdef int _receive(self, const uint8_t *data, size_t n) except -1:
+        cdef Decoded *decoded = &self.growing.decoded
+        if self.receiver is None:
+            self.log = None
+            decoded.type = <EntryType>self.label.fill
+            decoded.encoding = <EntryEncoding>self.label.encoding
+            self.receiver = new_receiver(decoded.type)
+        self.growing.left = 1       # in case it fails
+        self.growing.left = self.receiver.read(&self.held.pool, <const char *>data, n)
+        decoded.value = self.receiver.value
+        return 0
+
     cdef int _grow(self, const uint8_t *data, size_t n) except -1:
         cdef ListRules rules
         cdef Reader reader, again
+        if self.label.type == RDB_MODULE:
+            return self._receive(data, n)
         rules.fill = self.label.fill
         rules.compress_depth = self.label.compress_depth
         rules.plain_bytes_min = PLAIN_BYTES_MIN
@@ -420,10 +475,12 @@ cdef bint write_fields(Store *store, const Key *key, list fields, Buffer *out) e
     return True
 
 
-def pack_small(ctx, list keys not None, list large=None, list fields=None) -> bytes:
-    """Keys with their parcels, for `unpack_small`; of large ones the names alone. O(n)
+def pack_small(ctx, list keys not None, list large not None, list fields not None,
+               size_t bytes_max) -> bytes:
+    """Take keys off the list, and pack them for `unpack_small`, until that exceeds `bytes_max`.
 
-    large: gets those names too. fields: only strings and these distinct hash fields will be read.
+    large: gets the keys that are left out. fields: only strings and these distinct hash fields
+    will be read. O(keys + the result)
     """
     cdef Keyspace keyspace = ctx.keyspace
     cdef uint32_t i, count = <uint32_t>len(keys)
@@ -444,13 +501,17 @@ def pack_small(ctx, list keys not None, list large=None, list fields=None) -> by
         buffer_append(&out, natives[i].data, natives[i].length)
         start = out.used
         labelled.number = LARGE
-        if ((fields is not None and write_fields(keyspace.store, &natives[i], fields, &out))
+        if (write_fields(keyspace.store, &natives[i], fields, &out)
                 or write_parcel(keyspace, &natives[i], &out, True)):
             labelled.number = <uint32_t>(out.used - start)
-        elif large is not None:
+        else:
             large.append(keys[i])
         memcpy(out.data + at, &labelled, sizeof(labelled))
+        if out.used > bytes_max:
+            count = i + 1
+            break
     free(natives)
+    del keys[:count]
     try:
         return PyBytes_FromStringAndSize(out.data, out.used)
     finally:
@@ -649,6 +710,15 @@ def usage(ctx, bytes key not None) -> int:
     cdef Key native = keyspace.key(key, ctx.database)
     cdef Entry *entry = keyspace.live_entry(&native)
     return <int64_t>-1 if entry == NULL else <int64_t>entry_lru(entry)
+
+
+def reset_usage(ctx, bytes key not None) -> None:
+    """Give a key, if it exists, the LRU clock or LFU of a new one. O(1)"""
+    cdef Keyspace keyspace = ctx.keyspace
+    cdef Key native = keyspace.key(key, ctx.database)
+    cdef Entry *entry = keyspace.live_entry(&native)
+    if entry != NULL:
+        store_set_usage(keyspace.store, entry, 0, NEW_KEY_FREQUENCY)
 
 
 def set_usage(ctx, bytes key not None, uint32_t lru) -> None:

@@ -21,3 +21,9 @@ cdef double load_double(Decoder *decoder) noexcept nogil
 # True: the caller calls text_free afterwards.
 cdef bint load_string(Decoder *decoder, Text *text) noexcept nogil
 cdef bint load_failed(const Decoder *decoder) noexcept nogil
+# Copy a loaded string to its place in the value.
+cdef void fill_table(void *table, const Text *text) noexcept nogil
+
+# Until the next call, `save_string` and `fill_table` copy no bytes for this Encoder or Decoder.
+# They append each table's memory to the Buffer `tables` instead, as an empty Buffer.
+cdef void omit_tables(const void *coder, void *tables) noexcept nogil

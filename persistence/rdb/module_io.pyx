@@ -8,8 +8,21 @@ from persistence.rdb.module_format cimport (
     MODULE_DOUBLE, MODULE_STRING, MODULE_UNSIGNED, ModuleOpcode,
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, take
-from protocol.buffer cimport buffer_append
+from protocol.buffer cimport Buffer, buffer_append
 from shards.types.datatype cimport Decoder, Encoder
+
+cdef const void *omitting_coder = NULL
+cdef Buffer *omitted_tables = NULL
+
+
+cdef void omit_tables(const void *coder, void *tables) noexcept nogil:
+    global omitting_coder, omitted_tables
+    omitting_coder, omitted_tables = coder, <Buffer *>tables
+
+
+cdef void omit(const void *data, size_t n) noexcept nogil:
+    cdef Buffer table = Buffer(<char *>data, 0, n)
+    buffer_append(omitted_tables, &table, sizeof(table))
 
 
 cdef void save_unsigned(Encoder *encoder, uint64_t number) noexcept nogil:
@@ -23,6 +36,10 @@ cdef void save_double(Encoder *encoder, double number) noexcept nogil:
 
 
 cdef void save_string(Encoder *encoder, const void *data, size_t n) noexcept nogil:
+    if <const void *>encoder == omitting_coder:
+        save_unsigned(encoder, n)
+        omit(data, n)
+        return
     encode_length(encoder.out, MODULE_STRING)
     encode_string(encoder.out, data, n, <Compression>encoder.compress)
 
@@ -62,7 +79,18 @@ cdef double load_double(Decoder *decoder) noexcept nogil:
 
 cdef bint load_string(Decoder *decoder, Text *text) noexcept nogil:
     cdef Reader *reader = <Reader *>decoder.reader
+    if (<const void *>decoder == omitting_coder and reader.p < reader.end
+            and reader.p[0] == MODULE_UNSIGNED):
+        text.data, text.owned, text.n = NULL, NULL, load_unsigned(decoder)
+        return not reader.failed
     return expect(reader, MODULE_STRING) and read_string(reader, text)
+
+
+cdef void fill_table(void *table, const Text *text) noexcept nogil:
+    if text.data != NULL:
+        memcpy(table, text.data, text.n)
+    elif text.n:
+        omit(table, text.n)
 
 
 cdef bint load_failed(const Decoder *decoder) noexcept nogil:

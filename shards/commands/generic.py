@@ -166,7 +166,10 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
     verbatim=True,
     keys=(Keys(1, flags="RO access"), Keys(2, flags="OW update")),
     cross=Compute(
-        keeps_target=lambda args: len(args) == 3, leaves_database=lambda args: len(args) > 4
+        event=b"copy_to",
+        keeps_target=lambda args: len(args) == 3,
+        duplicates=lambda args: all(arg.upper() == b"REPLACE" for arg in args[3:]),
+        leaves_database=lambda args: len(args) > 4,
     ),
 )
 def copy(ctx: Context, args: list[bytes], reply: Reply) -> None:

@@ -17,6 +17,7 @@ from persistence.migration.parcel import (
     Parcel,
     end_small,
     pack_small,
+    reset_usage,
     set_aside,
     set_usage,
     set_usages,
@@ -25,6 +26,7 @@ from persistence.migration.parcel import (
     usage,
 )
 from persistence.migration.parcel import lend as lent
+from persistence.migration.staging import StagedParcel
 from persistence.rdb.dump import as_restore
 from protocol.commands import F, Keys, command
 from protocol.errors import NO_SUCH_KEY, CommandError
@@ -36,7 +38,7 @@ from shards.inspect.digest import of_database
 from shards.inspect.hashtables import pack as pack_figures
 from shards.inspect.layout import table_figures
 from shards.lane.context import NeedKeys
-from shards.lane.effects import TO_AOF
+from shards.lane.effects import TO_AOF, TO_REPLICAS
 from shards.lane.native_only import native_only
 from shards.views.stream import LOWEST, StreamView
 
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
 
 READS = F.READONLY | F.INTERNAL
 WRITES = F.WRITE | F.INTERNAL
+GIVEN_BYTES_MAX = 192 << 10
 
 
 @command("SHARDIS.LOCK", arity=-3, flags=READS)
@@ -76,9 +79,10 @@ def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.PIECE", arity=2, flags=READS)
 def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give the next piece of a lent key's parcel; an empty one ends it. O(1): 256 KiB or so"""
-    found = ctx.transaction.lent[args[1]].next_piece()
+    parcel = ctx.transaction.lent.get(args[1])
+    found = b"" if parcel is None else parcel.next_piece()  # a worker may ask past the end
     if not found:
-        del ctx.transaction.lent[args[1]]
+        ctx.transaction.lent.pop(args[1], None)
     reply.bulk(found)
 
 
@@ -86,6 +90,21 @@ def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Keep the next piece of a parcel that another shard lends: key, piece. O(N) for N bytes."""
     ctx.transaction.borrow(ctx, args[1], args[2])
+    reply.ok()
+
+
+@command("SHARDIS.PRELOG", arity=2, flags=READS)
+def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Announce that a key will be borrowed for STORE, so that the AOF can get it in pieces. O(1)"""
+    if ctx.settings.aof_file is not None:
+        ctx.transaction.borrowed[args[1]] = StagedParcel(ctx)
+    reply.ok()
+
+
+@command("SHARDIS.KEEP", arity=-2, flags=READS)
+def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Keep GIVE replies, which the next WITH puts in front of its own. O(N) for N bytes"""
+    ctx.transaction.given.extend(args[1:])
     reply.ok()
 
 
@@ -140,7 +159,9 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     used, keyspace misses, an argument of USED per GIVE reply], or [further keys that it needs].
     """
     at = 2 + int(args[1])
-    run_lent(ctx, args[2:at], args[at:], reply)
+    given = ctx.transaction.given + args[2:at]
+    ctx.transaction.given.clear()
+    run_lent(ctx, given, args[at:], reply)
 
 
 @command("SHARDIS.INTO", arity=-3, flags=READS)
@@ -217,10 +238,17 @@ def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the parcels of keys that SORT patterns refer to, then the names of large ones. O(N)
 
     Arguments: the number of keys, the keys, and the hash fields that the patterns name.
+    If it stops after GIVEN_BYTES_MAX, the reply ends with the number of keys that are left.
     """
     end = 2 + int(args[1])
+    keys = args[2:end]
     large: list[bytes] = []
-    reply.bulks([pack_small(ctx, args[2:end], large, args[end:]), *large])
+    parcels = pack_small(ctx, keys, large, args[end:], GIVEN_BYTES_MAX)
+    reply.array(1 + len(large) + bool(keys))
+    for item in (parcels, *large):
+        reply.bulk(item)
+    if keys:
+        reply.integer(len(keys))
 
 
 @command("SHARDIS.PROBE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
@@ -314,11 +342,18 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     A third argument is RENAME's source, whose event has to come between those of the target.
     """
-    if args[2] in (b"rename_to", b"restore"):
+    if args[2] in (b"rename_to", b"restore", b"copy_to"):
         ctx.clear(args[1])  # so that the key counts as a new one: somebody may wait for it
-        ctx.transaction.takes_over = True
-    ctx.transaction.borrowed.pop(args[1]).put(ctx, args[1])
-    log_value(ctx, args[1], ctx.database)
+        ctx.transaction.takes_over |= args[2] != b"copy_to"
+    parcel = ctx.transaction.borrowed.pop(args[1])
+    parcel.put(ctx, args[1])
+    if args[2] == b"copy_to":
+        reset_usage(ctx, args[1])
+    if parcel.is_logged:
+        with ctx.effects.only(TO_REPLICAS):
+            log_value(ctx, args[1], ctx.database)
+    else:
+        log_value(ctx, args[1], ctx.database)
     for source in args[3:]:
         ctx.keyspace_events.announce(ctx.database, source, b"rename_from")
     ctx.changed(args[1], args[2])

@@ -333,6 +333,7 @@ class AppendOnly:
         """Write to the manifest's last incr file from now on."""
         self._record.begin_file(0)  # the switch still writes to the previous one
         self.log.switch(descriptor, size)
+        self._runner.context.settings.aof_file = object()
         self._record.begin_file(self.manifest.increments[-1].sequence, size)
 
     def _first_base(self) -> bytes:
@@ -540,6 +541,7 @@ class AppendOnly:
         if self.on:
             self.finish()
             self.log.close()
+            self._runner.context.settings.aof_file = None
             self.history.generation = None
             self._record.begin_file(0)
             self.on = self.has_base = self._record.has_gap = False

@@ -31,6 +31,7 @@ class Settings:
     old_json_rules: bool  # the running command comes from an AOF or a 0.2.0 primary
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
+    aof_file: object  # identifies the incr file that is being written; None without one
     lazyfree_lazy_expire: bool
     lazyfree_lazy_server_del: bool
     lazyfree_lazy_user_flush: bool

@@ -21,7 +21,7 @@ from shards.lane.effects cimport (
 
 from shards.lane.keyspace_events cimport KeyspaceEvents
 
-from protocol.slots import key_slot
+from protocol.slots cimport key_slot
 
 from time import monotonic, sleep as _sleep
 
@@ -53,6 +53,7 @@ class Settings:
         self.active_expire = True
         self.skip_checksum_validation = False
         self.lazyfree_lazy_expire = False
+        self.aof_file = None
         self.lazyfree_lazy_server_del = False
         self.lazyfree_lazy_user_flush = False
         self.cluster_enabled = False
@@ -193,7 +194,8 @@ cdef class Context:
 
     def _remote(self, list keys):
         lent = self.runner.lent or () if self.runner is not None else ()
-        return [key for key in keys if key not in lent and not self.slots[key_slot(key)]]
+        cdef bytes key
+        return [key for key in keys if not self.slots[key_slot(key, len(key))] and key not in lent]
 
     def flush(self, int database, bint lazily=False):
         self.keyspace.store.changes += self.keyspace.flush(database, lazily)

@@ -73,7 +73,7 @@ async def move_some(
         leave = [key for key in found if key not in refused]
         arrive = [key for key in leave if exists is Exists.REPLACE or key not in there]
         for key in arrive:
-            await transaction.borrow(key, target, found[key], source, key)
+            await transaction.borrow(key, target, found[key], source, key, stores=True)
         if leave:
             await transaction.write(
                 [(target, [b"SHARDIS.IMPORT", key]) for key in arrive]

@@ -9,19 +9,31 @@ the destination. Sources are reduced before they are copied (reduction.py).
 from __future__ import annotations
 
 from functools import cache
+from typing import Final
 
 from protocol.commands import Command, F
 from protocol.errors import CommandError
 from protocol.key_specs import key_positions
 from protocol.reductions import Reduction
-from protocol.strategies import Compute
-from router.worker.commands.reduction import LARGE_BYTES, Operand, Sources, measure
+from protocol.run_flags import NO_TOUCH
+from protocol.strategies import Compute, Selection
+from router.worker.commands.pattern_keys import PatternKeys
+from router.worker.commands.reduction import (
+    LARGE_BYTES,
+    NARROWED_MEMBERS_MIN,
+    Operand,
+    Sources,
+    measure,
+)
 from router.worker.commands.replicated import write_as
 from router.worker.transactions.async_transaction import ABSENT, Step
-from router.worker.transactions.merge import bulk, integer, is_error, items
+from router.worker.transactions.merge import bulk, bulks, integer, is_error, items
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
 from shards.commands.sorting import NOT_A_NUMBER, split_pattern
+
+LOCKED_KEYS_MAX: Final = 1024
+"""That the patterns of a write refer to. For more, locking the whole server is cheaper."""
 
 
 async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
@@ -40,14 +52,28 @@ async def run_with_copies(
     is_selective = strategy.selective and (not strategy.only_if or strategy.only_if(args))
     keeps_target = strategy.keeps_target and strategy.keeps_target(args)
     home = shards.of(keys[0] if target is None else target)
-    if is_simple and (is_selective or keeps_target or (strategy.reduce and len(sources) > 2)):
+    duplicates = strategy.duplicates and strategy.duplicates(args)
+    if is_simple and (
+        is_selective or keeps_target or duplicates or (strategy.reduce and len(sources) > 2)
+    ):
         sizes = await measure(shards, keys)
         largest = max((sizes[key] for key in sources), key=lambda one: one.size)
         is_large = largest.size >= LARGE_BYTES
         if is_large and keeps_target and target is not None and sizes[target].size:
             shards.touch(b"TOUCH", sources)
             return b":0\r\n"
+        if is_large and duplicates and target is not None:
+            (lent,) = await shards.look([b"SHARDIS.LEND", sources[0]])
+            await shards.transaction.borrow(
+                target, home, lent, largest.shard, sources[0], stores=True
+            )
+            shards.touch(b"EXISTS" if shards.flags & NO_TOUCH else b"TOUCH", sources)
+            store = [b"SHARDIS.STORE", target, strategy.event]
+            stored = await execute(shards, command, args, (home, store))
+            return stored if is_error(stored) else b":1\r\n"
         reduction = reduction_of(command, args, strategy, sizes, target)
+        if strategy.selective is Selection.DIFFERENCE and reduction and len(sources) > 2:
+            is_large |= sizes[sources[0]].members >= NARROWED_MEMBERS_MIN  # each shard may need it
         if reduction or (is_large and is_selective):
             if is_large and (is_selective or target is None):
                 home = largest.shard
@@ -61,7 +87,8 @@ async def run_with_copies(
     # An earlier attempt may have found the keys that the patterns of a SORT refer to.
     found = set() if shards.transaction.is_block else shards.needs.keys.keys() - {*keys}
     while isinstance(reply := await run_at(shards, command, args, home, sources, found), list):
-        shards.needs.require(dict.fromkeys(reply, False))
+        is_many = len(reply) > LOCKED_KEYS_MAX and F.WRITE in command.flags
+        shards.needs.require(None if is_many else dict.fromkeys(reply, False))
         if found.issuperset(reply):
             raise CommandError(b"TRYAGAIN The set of keys needed by this command keeps changing")
         found.update(reply)
@@ -105,27 +132,17 @@ async def run_at(
     transaction = shards.transaction
     await shards.locate(found)
     named = list(dict.fromkeys(shards.keys(command, args)))
-    groups: dict[int, list[bytes]] = {}  # there can be many, so each shard sends them in one reply
-    for key in found:
-        groups.setdefault(shards.of(key), []).append(key)
-    at_home = groups.pop(home, None)
     fields = pattern_fields(shards, command, args)
-    replies = await shards.look(
-        *([b"EXISTS" if shards.of(key) == home else b"SHARDIS.LEND", key] for key in named),
-        *(
-            [b"SHARDIS.GIVE", b"%d" % len(keys), *keys, *filter(None, fields)]
-            for keys in groups.values()
-        ),
-    )
-    if at_home:  # so that they count as used, for late locks
-        transaction.tell([(home, [b"SHARDIS.PROBE", *at_home])])
+    referred = PatternKeys(shards, home, found, [field for field in fields if field])
+    steps: list[Step] = [
+        (shard, [b"EXISTS" if shard == home else b"SHARDIS.LEND", key])
+        for key, shard in zip(named, map(shards.of, named), strict=True)
+    ]
+    replies = await transaction.look(steps + referred.requests())
     values = dict(zip(named, replies, strict=False))
-    parcels = []
-    for given in replies[len(named) :]:
-        small, *large = map(bulk, items(given))
-        parcels.append(small)
-        for key in large:
-            (values[key],) = await shards.look([b"SHARDIS.LEND", key])
+    parcels, large = await referred.copy(replies[len(named) :])
+    for key in large:
+        (values[key],) = await shards.look([b"SHARDIS.LEND", key])
     remote = {key: value for key, value in values.items() if shards.of(key) != home}
     for key, value in remote.items():
         await transaction.borrow(key, home, value, shards.of(key), key)
@@ -135,15 +152,13 @@ async def run_at(
     call = [b"SHARDIS.WITH", b"%d" % len(parcels), *parcels, *args]
     first, *rest = items(await execute(shards, command, whole, (home, call)))
     if not rest:
-        return [bulk(key) for key in items(first)]
+        return bulks(first)
     usage, misses, *used = rest
     pass_usage(shards, usage)
-    for (shard, keys), blob in zip(groups.items(), used, strict=True):
-        transaction.tell(
-            [(shard, [b"SHARDIS.USED", bulk(blob)]), (shard, [b"SHARDIS.MEET", *keys])]
-        )
+    referred.settle(used)
+    reply = bulk(first)
     missing = [key for key, value in remote.items() if value == ABSENT]
-    if is_error(bulk(first)):  # it has looked up only some of its sources, in order
+    if is_error(reply):  # it has looked up only some of its sources, in order
         gone = [
             key
             for key in sources
@@ -151,7 +166,7 @@ async def run_at(
         ]
         missing = [key for key in gone[: integer(misses)] if key in remote]
     shards.expire(missing)
-    return bulk(first)
+    return reply
 
 
 def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
@@ -202,7 +217,7 @@ async def run_reduced(
     if reply == b":0\r\n":
         await execute(shards, command, args, (shards.of(target), [b"DEL", target]))
     elif not is_error(reply):
-        await transaction.borrow(target, shards.of(target), result, home, target)
+        await transaction.borrow(target, shards.of(target), result, home, target, stores=True)
         event = strategy.event or command.name.lower().encode()
         await execute(shards, command, args, (shards.of(target), [b"SHARDIS.STORE", target, event]))
     return reply

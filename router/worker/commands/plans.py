@@ -44,6 +44,7 @@ from shards.commands.stream import NEW_WITHOUT_GROUP
 from shards.views.stream import BAD_ID, read_id
 
 OK: Final = b"+OK\r\n"
+SEARCHED_KEYS_MAX: Final = 128
 NO_TYPE: Final = b"+none\r\n"
 LOOKED_AT: Final = {b"-%b\r\n" % error for error in (WRONG_TYPE, BAD_ID, NEW_WITHOUT_GROUP)}
 """Of XREAD, once it has looked at the stream; all other errors come before."""
@@ -125,16 +126,35 @@ async def validated(
     return next((reply for reply in replies if reply != OK), OK)
 
 
+async def first_key(shards: Shards, keys: list[bytes], *, exists: bool) -> int:
+    """The index of the first key that exists, or that does not; `len(keys)` if there is none."""
+    start = 0
+    if len(keys) > SEARCHED_KEYS_MAX:  # first find the run of keys that has it
+        runs = [
+            (at, shard, some)
+            for at in range(0, len(keys), SEARCHED_KEYS_MAX)
+            for shard, some in shards.grouped(keys[at : at + SEARCHED_KEYS_MAX]).items()
+        ]
+        counts = await shards.transaction.look([(one, [b"EXISTS", *some]) for _, one, some in runs])
+        for (at, _, some), count in zip(runs, counts, strict=True):
+            if integer(count) != (0 if exists else len(some)):
+                start = at
+                break
+        else:
+            return len(keys)
+    found = await shards.look(*([b"EXISTS", key] for key in keys[start:][:SEARCHED_KEYS_MAX]))
+    return next((at for at, one in enumerate(found, start) if integer(one) == exists), len(keys))
+
+
 async def all_or_none(
     shards: Shards, command: Command, args: list[bytes], strategy: AllOrNone
 ) -> bytes:
     must_exist = strategy.must_exist(args, time.time_ns() // 1_000_000)
     parts = split_keys(shards, command, args)
     keys = [] if must_exist is None else shards.keys(command, args)
-    for at, exists in enumerate(await shards.look(*([b"EXISTS", key] for key in keys))):
-        if integer(exists) != must_exist:
-            shards.expire(keys[:at])
-            return b":0\r\n"
+    if (at := await first_key(shards, keys, exists=not must_exist)) < len(keys):
+        shards.expire(keys[:at])
+        return b":0\r\n"
     await write_in_order(shards, [(shard, strategy.write(args, part)) for shard, part in parts])
     return b":1\r\n"
 
@@ -155,7 +175,9 @@ async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
     )
     if shards.context.coordinator.orders_events:  # this one goes between the target's events
         store, drop = [*store, source], [*drop[:2], b""]
-    await shards.transaction.borrow(target, shards.of(target), value, shards.of(source), source)
+    await shards.transaction.borrow(
+        target, shards.of(target), value, shards.of(source), source, stores=True
+    )
     await write_as(shards, args, [(shards.of(target), store), (shards.of(source), drop)])
     return OK if strategy.overwrites else b":1\r\n"
 
@@ -192,9 +214,8 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
     keys, options = args[positions[0] : positions[-1] + 1], args[positions[-1] + 1 :]
     if positions[0] + 1 + len(options) < abs(command.arity):  # too short with a single key
         raise CommandError(SYNTAX)
-    kinds = await shards.look(*([b"TYPE", key] for key in keys))
     # If none exists, any key will do to validate the arguments.
-    at = next((at for at, kind in enumerate(kinds) if kind != NO_TYPE), len(keys) - 1)
+    at = min(await first_key(shards, keys, exists=True), len(keys) - 1)
     shards.expire(keys[:at])
     head = [*args[:count_at], b"1"] if count_at else args[: positions[0]]
     return (await write_in_order(shards, [(shards.of(keys[at]), [*head, keys[at], *options])]))[0]

@@ -50,9 +50,7 @@ class Operand(NamedTuple):
 
 
 async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, Operand]:
-    groups: dict[int, list[bytes]] = {}
-    for key in dict.fromkeys(keys):
-        groups.setdefault(shards.of(key), []).append(key)
+    groups = shards.grouped(dict.fromkeys(keys))
     replies = await shards.transaction.look(
         [(shard, [b"SHARDIS.SIZES", *some]) for shard, some in groups.items()]
     )
@@ -263,7 +261,4 @@ class Sources:
         self.shards.transaction.tell(self._per_shard(name, keys))
 
     def _per_shard(self, name: bytes, keys: Iterable[bytes]) -> list[Step]:
-        commands: dict[int, list[bytes]] = {}
-        for key in keys:
-            commands.setdefault(self.operands[key].shard, [name]).append(key)
-        return list(commands.items())
+        return [(shard, [name, *some]) for shard, some in self.shards.grouped(keys).items()]

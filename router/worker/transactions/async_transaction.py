@@ -51,6 +51,9 @@ SILENT: Final = b"SHARDIS.SILENT"
 FAILURES: Final = REFUSED, b"-%b\r\n" % LOADING
 KEY_BYTES_MAX: Final = knob("lock-key-bytes", 16 << 10, lowest=16)
 """In a lock request, which holds up the main link. With more, whole shards are locked."""
+STAGED_BYTES_MIN: Final = 256 << 10
+"""A smaller value goes to the AOF in one step."""
+PIECES_AT_ONCE: Final = 2
 
 
 class ClientGone(Unanswerable):
@@ -165,32 +168,47 @@ class Transaction:
         """Send commands that are not part of the commit, and ignore their replies."""
         self._send(by_shard(steps), self.flags & ~UNDO | REPLY_OFF)
 
-    async def borrow(self, key: bytes, to: int, lent: bytes, source: int, name: bytes) -> None:
+    async def borrow(
+        self, key: bytes, to: int, lent: bytes, source: int, name: bytes, *, stores: bool = False
+    ) -> None:
         """Give a shard a value that `source` has under `name`. lent: its reply to SHARDIS.LEND.
 
-        A large value goes piece by piece, so that other clients are served in between.
+        A large value goes piece by piece, so that other clients are served in between. If the shard
+        `stores` it as it is, the pieces go to its AOF too (persistence/migration/staging).
         """
-        self._borrowers.add(to)
-        budget, grows = self.context.copy_budget, self.oom_error is not None
         is_large = lent.startswith(b":")
+        size = integer(lent) if is_large else len(lent)
+        await self.reserve(size, is_large=is_large)
+        if not is_large:
+            self.give(to, [b"SHARDIS.BORROW", key, bulk(lent)])
+            return
+        if stores and size >= STAGED_BYTES_MIN and self.mode != EXCLUSIVE:  # else it may FLUSHDB
+            self._send({to: [[b"SHARDIS.PRELOG", key]]}, NO_TOUCH | REPLY_OFF)
+        while True:
+            for piece in await self.look([(source, [b"SHARDIS.PIECE", name])] * PIECES_AT_ONCE):
+                if piece == ABSENT:
+                    return
+                self.give(to, [b"SHARDIS.BORROW", key, bulk(piece)])
+
+    async def reserve(self, size: int, *, is_large: bool) -> None:
+        """Wait until the transit budget allows copying so many more bytes."""
+        budget, grows = self.context.copy_budget, self.oom_error is not None
         if is_large and not self._has_large_copy:
             self._has_large_copy = True
             budget.release(self)  # a reservation for small copies must not exempt it from waiting
         if is_large or (grows and budget.is_near_oom):
-            await budget.reserve(self, integer(lent) if is_large else len(lent), grows=grows)
+            await budget.reserve(self, size, grows=grows)
         if self.oom_error is not None and self.context.dispatcher.is_full:
             raise self.oom_error()  # other writes have committed since it was admitted
-        if not is_large:
-            self._give(to, key, bulk(lent))
-            return
-        while piece := bulk(*await self.look([(source, [b"SHARDIS.PIECE", name])])):
-            self._give(to, key, piece)  # a failure shows in the next request
 
-    def _give(self, shard: int, key: bytes, piece: bytes) -> None:
-        commands = [[b"SHARDIS.BORROW", key, piece]]
-        self._send({shard: commands}, NO_TOUCH | REPLY_OFF)
-        if self.flags & UNDO:
-            self._native.add_to_redo(shard, commands)
+    def give(self, shard: int, command: Command) -> None:
+        """Send copies that a later command needs. A failure shows in the next request."""
+        self._borrowers.add(shard)
+        self._send({shard: [command]}, NO_TOUCH | REPLY_OFF)
+        if self.flags & UNDO and self.context.coordinator.logged:
+            self._native.add_to_redo(shard, [command])
+        elif self.flags & UNDO:
+            self.forgo_redo(shard)
 
     def _send(self, parts: Mapping[int, Commands], flags: int) -> None:
         self._native.act_for(self.caller)

@@ -45,5 +45,13 @@ def items(reply: bytes) -> list[bytes]:
     return elements(reply) or []
 
 
+def bulks(reply: bytes) -> list[bytes]:
+    """The contents of an array of bulk strings."""
+    lines = reply.split(b"\r\n")
+    if len(lines) == 2 * int(lines[0][1:]) + 2:  # none contains a line break
+        return lines[2::2]
+    return [bulk(item) for item in items(reply)]
+
+
 def array(replies: Sequence[bytes]) -> bytes:
     return b"".join([b"*%d\r\n" % len(replies), *replies])

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from protocol.commands import Command, F, Response
 from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
-from protocol.slots import SLOTS
+from protocol.slots import SLOTS, key_slot
 from protocol.table import NativeTable
 from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
 from router.worker.transactions.context import TransactionContext
@@ -144,6 +144,15 @@ class Shards(Caller):
         home = self._homes.get((self.database, key))
         return self.shard_client.shard_of(key) if home is None else home
 
+    def grouped(self, keys: Iterable[bytes]) -> dict[int, list[bytes]]:
+        """These keys by shard."""
+        keys = list(keys)
+        homes = map(self.dispatcher.shard_of, map(key_slot, keys))
+        groups: dict[int, list[bytes]] = {}
+        for key, shard in zip(keys, map(self.of, keys) if self._homes else homes, strict=True):
+            groups.setdefault(shard, []).append(key)
+        return groups
+
     async def locate(self, keys: Iterable[bytes]) -> None:
         """Let `of` find locked keys of migrating slots (router/control/topology/open_slots).
 
@@ -179,7 +188,8 @@ class Shards(Caller):
 
     def expire(self, keys: Iterable[bytes]) -> None:
         """Remove those of these keys that have expired."""
-        self.touch(b"SHARDIS.MEET", keys)
+        groups = self.grouped(keys).items()
+        self.transaction.tell([(shard, [b"SHARDIS.MEET", *some]) for shard, some in groups])
 
     # Commands for given shards
 

@@ -8,6 +8,7 @@ whatever must not run (persistence/aof/recovery).
 
 from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
+from persistence.migration.staging import STAGING_PREFIX
 from protocol.commands import F, Place
 from protocol.modules import module_of
 from protocol.reply import Reply
@@ -189,6 +190,7 @@ cdef class Replay:
     cdef list events                    # of the running command; None: they are published
     cdef list announcements
     cdef Message adoptable              # its holder is borrowed; NULL: values are copied
+    cdef set staging_keys               # see persistence/migration/staging; None: none so far
     cdef int32_t select_id
     cdef int32_t multi_id
     cdef int32_t exec_id
@@ -252,6 +254,8 @@ cdef class Replay:
                     self._set_clock()
                     if budget_us and clock_ns(CLOCK_MONOTONIC) >= until:
                         break
+            if not more and self.staging_keys is not None:
+                self._delete_staging_keys()
         finally:
             self.store.replaying = settings.old_json_rules = False
             self.runner.shard.bulk_bytes_max = bulk_bytes_max
@@ -260,6 +264,22 @@ cdef class Replay:
             if self.out.size > OUT_KEEP_BYTES:
                 buffer_free(&self.out)
         return not more
+
+    cdef int _note_if_staging(self, bytes key) except -1:
+        is_aof = self.store.replaying and not (self.replicated or self.is_migration)
+        if is_aof and key.startswith(STAGING_PREFIX):
+            self.staging_keys = self.staging_keys or set()
+            self.staging_keys.add(key)
+        return 0
+
+    cdef int _delete_staging_keys(self) except -1:
+        """Those that are left were never committed. SWAPDB may have moved them."""
+        for database in range(self.store.database_count):
+            if self.runner.keyspace.size(database):
+                self.runner.context.database = database
+                self.runner.run_arguments([b"DEL", *self.staging_keys], Reply(2))
+        self.staging_keys = None
+        return 0
 
     cdef int _set_clock(self) except -1:
         self.runner.start_batch()
@@ -456,6 +476,8 @@ cdef class Replay:
         self.runner.load(call, &step.args, raw, self.scanned.length)
         if likely(call.keyed):
             store_prefetch_table(self.store, &call.argv.key)
+            if unlikely(call.argv.key.length and call.argv.key.data[0] == 0):
+                self._note_if_staging(call.argv.key.data[:call.argv.key.length])
         self.count += 1
         return 0
 

@@ -44,6 +44,11 @@ cdef class Transaction:
             self.for_others = {}
         return self.for_others
 
+    @property
+    def given(self):
+        """Replies of SHARDIS.GIVE for its next SHARDIS.WITH. A rollback drops them with `lent`."""
+        return self.lent.setdefault(None, [])
+
     def borrow(self, ctx, bytes key, bytes piece):
         """Keep a piece of another shard's key; an empty parcel stands for a key that does not exist."""
         parcel = self.borrowed.get(key)

@@ -4,9 +4,10 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
+from persistence.migration.streaming cimport register_table_streaming
 from persistence.rdb.module_io cimport (
-    load_double, load_failed, load_string, load_unsigned, save_bytes, save_double, save_string,
-    save_string_header, save_unsigned,
+    fill_table, load_double, load_failed, load_string, load_unsigned, save_bytes, save_double,
+    save_string, save_string_header, save_unsigned,
 )
 from persistence.rdb.reader cimport Text, text_free
 from protocol.native cimport out_of_memory
@@ -16,7 +17,7 @@ from shards.modules.bloom.chain cimport (
     chain_free, chain_is_compact, chain_new, chain_parts, chain_revert, layer_is_valid, layer_parts,
 )
 from shards.types.datatype cimport DataType, Decoder, Encoder
-from shards.types.kinds cimport EntryEncoding
+from shards.types.kinds cimport EntryEncoding, EntryType
 from shards.types.registry cimport register_type
 
 
@@ -127,7 +128,7 @@ cdef bint load_layer(Decoder *decoder, Chain *chain) noexcept:
         not load_failed(decoder) and layer_is_valid(&layer) and bitmap.n == layer.bits // 8
         and chain_append(decoder.pool, chain, &layer))
     if is_loaded:
-        memcpy(chain.layers[chain.count - 1].bitmap, bitmap.data, bitmap.n)
+        fill_table(chain.layers[chain.count - 1].bitmap, &bitmap)
     text_free(&bitmap)
     return is_loaded
 
@@ -196,3 +197,4 @@ hooks.is_compact = is_compact
 hooks.part_count = part_count
 hooks.encode_part = encode_part
 TYPE = <int>register_type("MBbloom--", &hooks)
+register_table_streaming(<EntryType><int>TYPE)

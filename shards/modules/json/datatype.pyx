@@ -3,9 +3,11 @@
 from shards.modules.json import limits
 from shards.modules.json.cbor import load_cbor
 from shards.modules.json.outline import size_of_cbor
+from shards.modules.json.streaming import DocumentReceiver, DocumentSender
 
 from libc.stdint cimport uint32_t, uint64_t
 
+from persistence.migration.streaming cimport register_streaming
 from persistence.rdb.module_io cimport load_string, save_string
 from persistence.rdb.reader cimport Text, text_free
 from protocol.buffer cimport Buffer, buffer_free
@@ -110,3 +112,4 @@ hooks.contents = contents
 hooks.check = check
 hooks.revert = revert
 TYPE_JSON = register_type("ReJSON-RL", &hooks)
+register_streaming(TYPE_JSON, DocumentSender, DocumentReceiver)

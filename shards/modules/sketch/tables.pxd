@@ -12,7 +12,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
-from persistence.rdb.module_io cimport load_string, save_bytes, save_string_header
+from persistence.rdb.module_io cimport fill_table, load_string, save_bytes, save_string_header
 from persistence.rdb.reader cimport Text, text_free
 from protocol.native cimport DEBUG, out_of_memory
 from shards.memory.allocation cimport (
@@ -206,7 +206,7 @@ cdef inline bint load_table(Decoder *decoder, Sketch *sketch, uint64_t size) noe
         return False
     cdef bint is_loaded = text.n == size and append_table(decoder.pool, sketch, size)
     if is_loaded:
-        memcpy(sketch.tables[sketch.count - 1].data, text.data, size)
+        fill_table(sketch.tables[sketch.count - 1].data, &text)
     text_free(&text)
     return is_loaded
 

@@ -1,0 +1,72 @@
+"""Copies the keys that the patterns of a SORT refer to, a page at a time, to its shard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from router.worker.transactions.async_transaction import Step
+from router.worker.transactions.merge import bulk, integer, items
+from router.worker.transactions.scope import Shards
+
+PAGE_KEYS_MAX: Final = 1024
+
+
+class PatternKeys:
+    """Each round trip fetches one page from each shard, and the worker holds no more than those."""
+
+    def __init__(
+        self, shards: Shards, home: int, keys: Iterable[bytes], fields: list[bytes]
+    ) -> None:
+        self._transaction = shards.transaction
+        self._home = home
+        self._fields = fields
+        self._groups = shards.grouped(keys)
+        self._local = self._groups.pop(home, None)
+        self._windows = dict.fromkeys(self._groups, slice(0, PAGE_KEYS_MAX))
+        self._pages: list[tuple[int, list[bytes]]] = []  # the shard and keys of each
+
+    def requests(self) -> list[Step]:
+        """For the next pages."""
+        pages = [(shard, self._groups[shard][window]) for shard, window in self._windows.items()]
+        return [
+            (shard, [b"SHARDIS.GIVE", b"%d" % len(keys), *keys, *self._fields])
+            for shard, keys in pages
+        ]
+
+    async def copy(self, replies: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+        """Continue from the replies to the first requests.
+
+        Returns the last pages, which go with the command, and the keys that fit no page.
+        """
+        transaction = self._transaction
+        large: list[bytes] = []
+        if self._local:  # so that they count as used, for late locks
+            transaction.tell([(self._home, [b"SHARDIS.PROBE", *self._local])])
+        while True:
+            answers = zip(list(self._windows), replies, strict=True)
+            pages = [self._take(shard, reply, large) for shard, reply in answers]
+            if not self._windows:
+                return pages, large
+            await transaction.reserve(sum(map(len, pages)), is_large=True)
+            transaction.give(self._home, [b"SHARDIS.KEEP", *pages])
+            replies = await transaction.look(self.requests())
+
+    def settle(self, usages: list[bytes]) -> None:
+        """Give the originals the usage of their copies, and remove those that have expired."""
+        for (shard, keys), usage in zip(self._pages, usages, strict=True):
+            self._transaction.tell(
+                [(shard, [b"SHARDIS.USED", bulk(usage)]), (shard, [b"SHARDIS.MEET", *keys])]
+            )
+
+    def _take(self, shard: int, reply: bytes, large: list[bytes]) -> bytes:
+        page, *rest = items(reply)
+        window = self._windows.pop(shard)
+        keys = self._groups[shard][window]
+        if rest and rest[-1].startswith(b":"):
+            del keys[-integer(rest.pop()) :]
+        large += map(bulk, rest)
+        self._pages.append((shard, keys))
+        if (start := window.start + len(keys)) < len(self._groups[shard]):
+            self._windows[shard] = slice(start, start + min(2 * len(keys), PAGE_KEYS_MAX))
+        return bulk(page)
