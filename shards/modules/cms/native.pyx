@@ -6,6 +6,7 @@ One table holds `depth` rows of `width` saturating 32-bit counters.
 from libc.math cimport ceil, log10f
 from libc.stdint cimport INT64_MAX, UINT32_MAX, int64_t, uint32_t, uint64_t
 
+from persistence.migration.streaming cimport register_table_streaming
 from persistence.rdb.module_io cimport load_unsigned, save_string, save_unsigned
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.numbers cimport parse_double, parse_int64
@@ -178,6 +179,7 @@ hooks.encode_part = encode_part
 hooks.decode = decode
 hooks.check = check
 cdef EntryType TYPE = register_type("CMSk-TYPE", &hooks)
+register_table_streaming(TYPE)
 
 
 # Handlers

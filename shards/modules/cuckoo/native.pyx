@@ -3,6 +3,7 @@
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
+from persistence.migration.streaming cimport register_table_streaming
 from persistence.rdb.module_io cimport load_unsigned, save_string, save_unsigned
 from protocol.buffer cimport Buffer
 from protocol.numbers cimport parse_int64
@@ -142,6 +143,7 @@ hooks.encode_part = encode_part
 hooks.decode = decode
 hooks.check = check
 cdef EntryType TYPE = register_type("MBbloomCF", &hooks)
+register_table_streaming(TYPE)
 
 
 # Handlers

@@ -4,6 +4,7 @@ from libc.stdint cimport UINT32_MAX, int64_t, uint32_t, uint64_t
 from libc.stdlib cimport qsort
 from libc.string cimport memcpy, strncasecmp
 
+from persistence.migration.streaming cimport register_table_streaming
 from persistence.rdb.module_io cimport (
     load_double, load_string, load_unsigned, save_bytes, save_double, save_string,
     save_string_header, save_unsigned,
@@ -214,6 +215,7 @@ hooks.revert = topk_revert
 hooks.part_count = part_count
 hooks.encode_part = encode_part
 cdef EntryType TYPE = register_type("TopK-TYPE", &hooks)
+register_table_streaming(TYPE)
 
 
 # Handlers
