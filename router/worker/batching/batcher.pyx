@@ -17,6 +17,7 @@ from protocol.strategies import PerKey, Stepwise
 from protocol.value_use import value_rules
 from router.worker.batching.hints import Hints
 from router.worker.batching.sampling import DENSE
+from shards.arguments.timeouts import timeout_index
 
 cimport cython
 from cpython.dict cimport PyDict_Values
@@ -251,9 +252,10 @@ cdef class Batcher:
         return True
 
     cdef bint _will_block(self, int id, list args) except -1:
-        """Whether a pop or a move probably blocks, which spares it the detour through `_admit`."""
-        if (self.dispatcher.table.specs[id].strategy == CROSS_PER_STREAM
-                or self.hints.streak > READY_STREAK_MIN):
+        """Whether a command probably blocks, which spares it the detour through `_admit`."""
+        if self.hints.streak > READY_STREAK_MIN or (
+                self.dispatcher.table.specs[id].strategy == CROSS_PER_STREAM
+                and not timeout_index(self.host.table.by_id[id], args)):
             return False
         positions = self.dispatcher.table.keys(id, args)
         return bool(positions) and hash(args[positions[0]]) not in self.hints.ready
