@@ -63,14 +63,7 @@ async def run_with_copies(
             shards.touch(b"TOUCH", sources)
             return b":0\r\n"
         if is_large and duplicates and target is not None:
-            (lent,) = await shards.look([b"SHARDIS.LEND", sources[0]])
-            await shards.transaction.borrow(
-                target, home, lent, largest.shard, sources[0], stores=True
-            )
-            shards.touch(b"EXISTS" if shards.flags & NO_TOUCH else b"TOUCH", sources)
-            store = [b"SHARDIS.STORE", target, strategy.event]
-            stored = await execute(shards, command, args, (home, store))
-            return stored if is_error(stored) else b":1\r\n"
+            return await duplicate(shards, command, args, sources[0], target, strategy.event)
         reduction = reduction_of(command, args, strategy, sizes, target)
         if strategy.selective is Selection.DIFFERENCE and reduction and len(sources) > 2:
             is_large |= sizes[sources[0]].members >= NARROWED_MEMBERS_MIN  # each shard may need it
@@ -96,6 +89,19 @@ async def run_with_copies(
     if strategy.converts and has_sorted and shards.of(keys[0]) != home:
         await shards.look(strategy.converts(keys[0]))
     return reply
+
+
+async def duplicate(
+    shards: Shards, command: Command, args: list[bytes], source: bytes, target: bytes, event: bytes
+) -> bytes:
+    """Store the copy of a large source itself. The handler would copy it again, in one step."""
+    home = shards.of(target)
+    (lent,) = await shards.look([b"SHARDIS.LEND", source])
+    await shards.transaction.borrow(target, home, lent, shards.of(source), source, stores=True)
+    shards.touch(b"EXISTS" if shards.flags & NO_TOUCH else b"TOUCH", [source])
+    shards.expire([target])
+    reply = await execute(shards, command, args, (home, [b"SHARDIS.STORE", target, event]))
+    return reply if is_error(reply) else b":1\r\n"
 
 
 def operands(

@@ -239,7 +239,8 @@ def test_a_request_for_locks_never_goes_by_the_bulk_link(host: PlayedHost) -> No
 
 def test_what_is_looked_at_under_the_locks_may_come_after_them(host: PlayedHost) -> None:
     keys = short_keys(host, 3000)
-    client_of(host, ["MSETNX", *(arg for key in [host.key(1), *keys] for arg in (key, "1"))])
+    triples = [arg for key in [host.key(1), *keys] for arg in (key, "$", "1")]
+    client_of(host, ["JSON.MSET", *triples])
     request, looks = host.runs(0)
     assert request.flags & RUN_LOCKS
     assert [args[0] for args in words(request.raw)] == [b"SHARDIS.LOCK"]
