@@ -72,6 +72,31 @@ def test_expired_documents_are_masked_until_they_are_removed(shard, are_deleted)
     assert shard.ask(query) == masked
 
 
+@pytest.mark.parametrize(("deleted", "masked"), [(21, 0), (22, 1), (190, 169)])
+def test_a_backlog_of_deleted_documents_is_masked(shard, monkeypatch, deleted, masked):
+    monkeypatch.setattr(follower, "BACKLOG_KEYS_MAX", 20)
+    index, query = shard.catalog.find(b"i"), "FT.SEARCH i word WITHSCORES NOCONTENT"
+    shard.shard.call("DEL", *range(deleted))
+    shard.catalog.follower.apply_writes()
+    assert len(index.masked) == masked
+    shard.ask("HSET 1 t word")
+    assert shard.found("i", "word|other") == {"1", *map(str, range(deleted, 200))}
+    before = shard.ask(query)
+    shard.settle()
+    index.check()
+    assert len(index.live) == 201 - deleted
+    assert shard.ask(query) == before
+
+
+def test_masked_documents_cause_no_further_eviction(shard):
+    limit = shard.shard.executor.runner.memory_limit
+    before = limit.search_bytes
+    shard.shard.call("DEL", *range(200))
+    shard.catalog.run_slice(0)
+    assert len(shard.catalog.find(b"i").live) > 190
+    assert limit.search_bytes < before / 2
+
+
 def test_many_new_indexes_share_their_scans(shard, monkeypatch):
     monkeypatch.setattr(follower, "BURST_GAP_SECONDS", 10)
     walks, walk = [], scan.matching_keys

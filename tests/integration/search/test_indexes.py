@@ -226,7 +226,8 @@ def test_indexes_count_as_memory_and_follow_eviction(server, client):
     finally:
         run(server, "CONFIG SET maxmemory 0 maxmemory-policy noeviction")
     assert found(client) == set(ask(client, "KEYS", "*")) != set()
-    used, size = (int(info(server, "everything")[name]) for name in MEMORY)
+    everything = info(server, "everything")  # read once: evicted documents are still being removed
+    used, size = (int(everything[name]) for name in MEMORY)
     run(server, "FT.DROPINDEX docs")
     assert int(info(server, "memory")["used_memory"]) < used - size // 2
 

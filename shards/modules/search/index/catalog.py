@@ -237,8 +237,9 @@ class Catalog:
     def _count_memory(self, indexes: Iterable[Index]) -> None:
         for index in indexes:
             size = index.memory()
-            if index.foreign:  # like their keys, migrating documents count on only one shard
-                size -= size * len(index.foreign) // len(index.live)
+            # A document counts where its key does, or eviction would overshoot.
+            if hidden := index.masked | index.foreign:
+                size -= size * len(hidden) // len(index.live)
             self._bytes += size - self._sizes.get(index, 0)
             self._sizes[index] = size
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()

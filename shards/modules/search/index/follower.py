@@ -459,7 +459,10 @@ class Follower:
         for index in covering if only is None else covering & only:
             self.touched.add(index)
             if expiry is None:
-                index.discard(key, keyspace.now_ms)
+                has_backlog = len(self._changed.keys) > BACKLOG_KEYS_MAX
+                index.discard(key, keyspace.now_ms, is_one_of_many=has_backlog)
+                if index.masked:
+                    self._sweep_later(index, AT_ONCE)
             else:
                 is_document |= self._update(index, key, deadline_ms)
                 if not is_served and (doc_id := index.ids.get(key)) is not None:

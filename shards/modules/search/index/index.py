@@ -186,12 +186,12 @@ class Index:
         self.masked |= self._doomed
         self._doomed.clear()
 
-    def discard(self, key: bytes, now_ms: int) -> None:
-        """Delete a document, or only mask it if it has expired, as many may have at once."""
+    def discard(self, key: bytes, now_ms: int, *, is_one_of_many: bool) -> None:
+        """Delete a document, or only mask it if many go at once, as expired ones may."""
         doc_id = self.ids.get(key)
         if doc_id is None or doc_id in self.masked:
             return
-        if self.deadlines.get(doc_id) < now_ms:
+        if is_one_of_many or self.deadlines.get(doc_id) < now_ms:
             self.deadlines.set(doc_id, NEVER)
             self.masked.add(doc_id)
         else:
