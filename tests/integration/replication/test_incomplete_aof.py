@@ -64,7 +64,8 @@ def write_confirmed(server: Shardis, value: str) -> None:
 
 def assert_protects(servers: tuple[Shardis, Shardis], reason: str) -> None:
     until(lambda: reason in info(servers[0]).get("damaged_reason", ""))
-    assert call(servers[0], "PING").startswith(b"-DAMAGED")
+    # The router publishes INFO just before it sends the refusal to the workers.
+    until(lambda: call(servers[0], "PING").startswith(b"-DAMAGED"))
     assert call(servers[1], "GET", "a") == b"$9\r\nconfirmed\r\n"
 
 
