@@ -124,6 +124,8 @@ async def shardis_remove_shard(
 @command("SHARDIS|BACKUP", arity=2, flags=DATA, **SERVER)
 async def shardis_backup(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Create a consistent copy of the AOF files, and return its directory."""
+    if caller.get("exec") and not admin.rewriter.is_whole.is_set():  # no rewrite can start in EXEC
+        raise CommandError(b"ERR Backup failed: the AOF is waiting for a rewrite")
     try:
         reply.bulk(os.fsencode(await admin.rewriter.back_up()))
     except SaveError as error:

@@ -14,7 +14,9 @@ from actors.ipc.rounds import Rounds
 from persistence.aof import log_layout
 from persistence.aof.manifest import Manifest, path_of, write
 from persistence.files.slot_files import read_slot_map
+from protocol.errors import CommandError
 from router.control.clients.refusals import Refusals
+from router.control.commands.shardis import shardis_backup
 from router.control.durability.errors import SaveError
 from router.control.durability.log_place import LogPlace
 from router.control.durability.recovery import Recovery
@@ -237,6 +239,16 @@ def test_a_backup_waits_for_the_first_rewrite(tmp_path: Path, error: str) -> Non
             assert (await backup).parent == tmp_path / "backups"
 
     asyncio.run(scenario())
+
+
+def test_a_backup_in_a_transaction_does_not_wait_for_a_rewrite(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        shards = Shards(tmp_path)
+        shards.rewriter.switched(True)
+        await shardis_backup(shards, {"exec": True}, [], None)
+
+    with pytest.raises(CommandError, match="waiting for a rewrite"):
+        asyncio.run(scenario())
 
 
 def test_a_start_deletes_a_backup_that_was_never_copied(tmp_path: Path) -> None:
