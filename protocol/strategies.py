@@ -201,6 +201,7 @@ class FanOut:
     cursor_at: int = 0
     """An argument that is a SCAN cursor. Only the shards that it reaches are asked for a page."""
     rounds: Rounds | None = None
+    """If set, these and `merge` may pause at their checkpoints (protocol/checkpoints)."""
     survey: Survey | None = None
 
 

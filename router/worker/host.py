@@ -29,6 +29,7 @@ from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.index_builds import IndexBuilds
+from router.worker.long_merges import LongMerges
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
@@ -115,6 +116,7 @@ class Host(Barriers):
             context=self.transactions,
             tracking=self.tracking,
             barriers=self.barriers,
+            long_merges=LongMerges(self),
         )
 
     def _copy_bytes_max(self, grows: bool) -> int:

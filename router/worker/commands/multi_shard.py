@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from protocol.commands import Command, F, Place
 from protocol.errors import OUT_OF_MEMORY, CommandError
@@ -24,6 +24,8 @@ TAKE_OWN_LOCKS: Final[dict[str, Callable[[Shards, list[bytes]], Awaitable[bytes]
     "DEBUG": debug,
     "MIGRATE": migrate_keys,
 }
+
+T = TypeVar("T")
 
 
 async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -> bytes:
@@ -109,18 +111,33 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     replies = await shards.execute(command, steps)
     if command.name == "FLUSHALL":
         shards.services.flushed.add(shards.session.id)
-    return merge_fan_out(strategy, args, replies)
+    merge = partial(merge_fan_out, strategy, args, replies)
+    return merge() if rounds is None else await run_merge(shards, merge, sum(map(len, replies)))
+
+
+async def run_merge(shards: Shards, merge: Callable[[], T], size: int) -> T:
+    """Process `size` bytes of replies, even if the client leaves: a script may need the result."""
+    merges = shards.services.long_merges
+    return await merges.run(merge) if merges.is_long(size) else merge()
 
 
 async def run_rounds(shards: Shards, command: Command, exchange: Exchange) -> bytes:
     """Run a fan-out's rounds until it has its reply, or a shard returns an error."""
+    outcome, size = next_round(exchange, None), 0
+    while not isinstance(outcome, bytes):
+        request, is_first_only = outcome
+        steps = [(shard, request) for shard in range(1 if is_first_only else shards.count)]
+        replies = await shards.execute(command, steps)
+        if error := next((reply for reply in replies if reply.startswith(b"-")), None):
+            return error
+        size += sum(map(len, replies))  # the exchange still holds the earlier rounds' rows
+        outcome = await run_merge(shards, partial(next_round, exchange, replies), size)
+    return outcome
+
+
+def next_round(exchange: Exchange, replies: list[bytes] | None) -> tuple[list[bytes], bool] | bytes:
+    """The next request, or else the client's reply."""
     try:
-        request, is_first_only = next(exchange)
-        while True:
-            steps = [(shard, request) for shard in range(1 if is_first_only else shards.count)]
-            replies = await shards.execute(command, steps)
-            if error := next((reply for reply in replies if reply.startswith(b"-")), None):
-                return error
-            request, is_first_only = exchange.send(replies)
+        return next(exchange) if replies is None else exchange.send(replies)
     except StopIteration as stop:
         return bytes(stop.value)

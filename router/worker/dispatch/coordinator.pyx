@@ -192,6 +192,7 @@ cdef class Transaction:
     cdef uint8_t journaled, watch_failed
     cdef uint8_t is_oversize        # a reply was dropped: see protocol/oversize
     cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
+    cdef uint8_t is_merging         # all shards have answered, and a task will finish it
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
     cdef object merged              # owns the replies that no shard has sent as they are
@@ -646,6 +647,8 @@ cdef class Transaction:
         """Enter the next phase once no participant is pending."""
         cdef Participant *participant
         cdef bint prepared = False
+        if unlikely(self.is_merging):
+            return 0
         for participant in self.participants[:self.count]:
             if participant.pending:
                 return 0
@@ -665,9 +668,18 @@ cdef class Transaction:
         return 0
 
     cdef bint merge_fan_out(self) except -1:
-        """Merge the replies into `merged`. False: a SCAN is repeated with more shards instead."""
+        """Merge the replies into `merged`. False: a task does, or a SCAN asks more shards."""
         cdef Planner planner = self.coordinator.planner
         cdef Participant *participant
+        cdef size_t size = 0
+        for participant in self.participants[:self.count]:
+            size += participant.reply.size
+        if (planner.strategies[self.command].rounds is not None
+                and self.batches.host.services.long_merges.is_long(size)):
+            self.is_merging = True
+            self.started_ns = max(self.started_ns, self.coordinator.ended_ns)
+            self.batches.host.spawn(self.finish_long_merge())
+            return False
         self.merged = planner.merge_command(&self.plan, self.request.data)
         if not (self.plan.stops and self.plan.window.is_short and planner.widen(&self.plan)):
             return True
@@ -685,6 +697,18 @@ cdef class Transaction:
             return True
         self.launch(self.needs_locks())
         return False
+
+    async def finish_long_merge(self):
+        """It stays open meanwhile, which keeps its buffers and its place in the client's ring."""
+        host = self.batches.host
+        self.merged = await host.services.long_merges.run(
+            lambda: self.coordinator.planner.merge_command(&self.plan, self.request.data),
+            <Session>self.batches.slots[self.client])
+        self.is_merging = False
+        self.coordinator.ended_ns = self.started_ns     # it was not waiting for the others
+        self.finish()
+        self.coordinator.wake()
+        host.schedule_flush()
 
     cdef int shard_down(self, int32_t shard) except -1:
         cdef Participant *participant = self.find(shard)
@@ -1144,7 +1168,7 @@ cdef class Coordinator:
         for transaction in filter(None, self.transactions):
             assert self.transactions[transaction.slot] is transaction
             assert self.batches.slots[transaction.slot] == NULL
-            pending = 0
+            pending = transaction.is_merging
             for participant in transaction.participants[:transaction.count]:
                 assert participant.pending == (participant.awaited + participant.blocks > 0)
                 pending += participant.pending

@@ -13,6 +13,7 @@ from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS, key_slot
 from protocol.table import NativeTable
+from router.worker.long_merges import LongMerges
 from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer
@@ -41,6 +42,7 @@ class Services:
     context: TransactionContext
     tracking: TrackingSync
     barriers: set[asyncio.Task[None]]  # the host's tasks in flight on shards
+    long_merges: LongMerges
     flushed: set[int] = field(default_factory=set)  # clients whose command has run FLUSHALL
 
 

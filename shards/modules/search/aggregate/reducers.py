@@ -15,6 +15,7 @@ from functools import partial
 from itertools import chain, repeat
 from typing import Any, NamedTuple, TypeAlias
 
+from protocol.checkpoints import checkpoint
 from protocol.errors import CommandError
 from shards.modules.search.aggregate.table import Table
 from shards.modules.search.arrays import grouping
@@ -120,6 +121,7 @@ def with_nulls(column: Column) -> Column:
 
 
 def _select(rows: Rows, *state: Any) -> State:
+    checkpoint()
     return [take(column, rows) for column in state]
 
 
@@ -225,7 +227,9 @@ def _elements(source: bytes, table: Table, groups: Rows) -> State:
 
 
 def _distinct(count: int, groups: Rows, values: Column) -> State:
-    return _select(grouping.distinct_pairs(groups, grouping.distinct(values)[0])[1], groups, values)
+    codes = grouping.distinct(values)[0]
+    checkpoint()
+    return _select(grouping.distinct_pairs(groups, codes)[1], groups, values)
 
 
 def _count_values(count: int, groups: Rows, values: Column) -> Column:
@@ -250,7 +254,10 @@ def _sample(
 
 
 def _lists(count: int, groups: Rows, values: Column, *others: Column) -> Column:
-    return [*map(tuple, grouping.split(groups, count, to_list(values)))]
+    checkpoint()
+    lists = grouping.split(groups, count, to_list(values))
+    checkpoint()
+    return [*map(tuple, lists)]
 
 
 def _first_value(source: bytes, args: list[bytes]) -> Reducer:

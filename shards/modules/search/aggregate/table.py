@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 import msgpack
 
+from protocol.checkpoints import checkpoint
 from shards.modules.search.arrays.columns import (
     MISSING,
     Coded,
@@ -73,6 +74,7 @@ class Table:
 
     def take(self, rows: Rows) -> Table:
         """Some of the rows. O(rows * columns)"""
+        checkpoint()
         columns = {name: take(column, rows) for name, column in self.columns.items()}
         return Table(len(rows), columns, self.budget, self.load, size(columns))
 
@@ -107,6 +109,7 @@ def compacted(column: Any) -> Any:
 
 def restored(column: Any) -> Any:
     """An exported or compacted column after `unpack`, which turns lists into tuples."""
+    checkpoint()
     if isinstance(column, dict):
         return Coded(column["codes"], list(column["dictionary"]))
     return list(column) if isinstance(column, tuple) else column
@@ -162,6 +165,7 @@ def _packer() -> Any:
 
 def pack(message: object) -> bytes:
     """MessagePack with arrays and MISSING, for another process of this server."""
+    checkpoint()
     packed: bytes = _packer().pack(message)
     if len(packed) > PACKER_BYTES_MAX:  # its buffer never shrinks
         _packer.cache_clear()
@@ -170,4 +174,5 @@ def pack(message: object) -> bytes:
 
 def unpack(packed: bytes | memoryview) -> Any:
     """The reverse of `pack`, with tuples for lists."""
+    checkpoint()
     return msgpack.unpackb(packed, use_list=False, strict_map_key=False, ext_hook=_decode)

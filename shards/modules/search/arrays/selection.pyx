@@ -22,6 +22,8 @@ from shards.modules.search.arrays.columns cimport (
 
 import os
 
+from protocol.checkpoints import checkpoint
+
 cdef enum Kind:
     NULL_VALUE, NUMBER, STRING, LIST, NOT_A_NUMBER, ABSENT
 
@@ -29,6 +31,7 @@ cdef enum:
     KIND_BITS = 3
     INSERTION_SORT_MAX = 12
     SPARE_ENTRIES = 64
+    ROWS_PER_CHECKPOINT = 4096
     PREFIX_BYTES = 7        # of a string, that fit into a prefix whole
     PREFIXED_BYTES_MAX = 128    # strings with longer common beginnings are compared directly
     FULL_SORT_DIVISOR = 8   # to select this fraction of the rows or more, hold all of them
@@ -241,13 +244,15 @@ cdef class Sorter:
             at += 1
 
     cdef void sort_by_prefix(self, Entry *low, Entry *high, const Entry *start, const Entry *end,
-                             Py_ssize_t key, Py_ssize_t offset) noexcept:
+                             Py_ssize_t key, Py_ssize_t offset) except *:
         """As `sort`, but ties get new prefixes instead of comparisons: a multikey quicksort."""
         cdef Entry *split
         cdef uint64_t pivot
         while high - low > INSERTION_SORT_MAX:
             if high <= start or end <= low:
                 return
+            if high - low > ROWS_PER_CHECKPOINT:
+                checkpoint()
             pivot = self.pick(low, high).prefix
             split = move_below(low, high, pivot)
             if split == low:    # the pivot is the least
@@ -263,7 +268,7 @@ cdef class Sorter:
         self.sort(low, high, start, end)
 
     cdef void sort_ties(self, Entry *low, Entry *high, const Entry *start, const Entry *end,
-                        Py_ssize_t key, Py_ssize_t offset) noexcept:
+                        Py_ssize_t key, Py_ssize_t offset) except *:
         """Continue with the next bytes of their strings, the next column, or their row numbers."""
         cdef Entry *at = low + 1
         if at == high or high <= start:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from protocol.checkpoints import checkpoint
 from protocol.errors import CommandError
 from shards.modules.search.arrays.columns import collect
 from shards.modules.search.expressions.literals import exceeded
@@ -17,15 +18,21 @@ class TooLargeError(CommandError):
 
 @dataclass(slots=True)
 class Budget:
-    """`check` raises CommandError when the time is up."""
+    """`check_deadline` raises CommandError when the time is up."""
 
     limit_bytes: int
-    check: Callable[[], None]
+    check_deadline: Callable[[], None]
     held_bytes: int = 0
     """Of the operands that unfinished function calls hold."""
 
+    def check(self) -> None:
+        """Call this between bounded steps. Raises CommandError."""
+        checkpoint()
+        self.check_deadline()
+
     def require(self, size: int) -> None:
         """Raise TooLargeError unless so many bytes fit."""
+        checkpoint()
         if self.held_bytes + size > self.limit_bytes:
             raise self._error()
 

@@ -1,0 +1,16 @@
+"""Lets a long computation yield to the event loop, if its caller has arranged for that."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Final
+
+ON_CHECKPOINT: Final[ContextVar[Callable[[], None]]] = ContextVar("on_checkpoint")
+"""Set only in the fibers of router/worker/long_merges. Each fiber has its own context."""
+
+
+def checkpoint() -> None:
+    """Other requests may run here, so shared state must be consistent. Raises CommandError."""
+    if (callback := ON_CHECKPOINT.get(None)) is not None:
+        callback()

@@ -1,0 +1,56 @@
+"""Merges large fan-out replies in time slices, so that the worker keeps serving other clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from time import thread_time
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from protocol.checkpoints import ON_CHECKPOINT
+from protocol.errors import CommandError
+from router.worker.calls.fiber import run_in_fiber, wait
+
+if TYPE_CHECKING:
+    from sessions.core.session import Session
+    from sessions.host.barriers import Barriers
+
+INLINE_BYTES_MAX: Final = 64 << 10
+"""Of all the shards' replies together."""
+SLICE_SECONDS: Final = 0.003
+PAUSE_SECONDS: Final = 0.001
+"""Enough for a round trip to a shard, which takes more than one iteration of the event loop."""
+
+T = TypeVar("T")
+
+
+class LongMerges:
+    """They run one at a time. Interleaved, all would hold their memory and finish late."""
+
+    def __init__(self, host: Barriers) -> None:
+        self._host = host
+        self._turn = asyncio.Lock()
+
+    def is_long(self, reply_bytes: int) -> bool:
+        """Whether a merge is worth a fiber."""
+        return reply_bytes > INLINE_BYTES_MAX
+
+    async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
+        """Call a function that pauses at its checkpoints. They raise once `client` has left."""
+        async with self._turn:
+            return await run_in_fiber(self._host, _in_slices, merge, client)
+
+
+def _in_slices(merge: Callable[[], T], client: Session | None) -> T:
+    pause_at = thread_time() + SLICE_SECONDS
+
+    def pause_if_due() -> None:
+        nonlocal pause_at
+        if client is not None and client.closed:
+            raise CommandError(b"ERR the client has disconnected")
+        if thread_time() >= pause_at:
+            wait(asyncio.sleep(PAUSE_SECONDS))
+            pause_at = thread_time() + SLICE_SECONDS
+
+    ON_CHECKPOINT.set(pause_if_due)
+    return merge()
