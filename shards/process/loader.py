@@ -71,17 +71,24 @@ class Loader:
         if pinned:
             appendonly.root = Path(pinned)
         self.loading: Loading | AppendOnly | None = None  # while it has not all its data yet
+        self._final_progress: dict[str, Any] | None = None
 
     async def load(self, indexing: Indexing) -> None:
         """Load the persisted data. Exits the process if that fails."""
         publishing = asyncio.create_task(self._publish_memory())
         await self._load()
         await indexing.load(lambda: self._is_first_load and self.values["search-wait-on-load"])
+        if progress := self.progress():
+            self._final_progress = progress | {"is_done": True}
         self.loading = None
         publishing.cancel()
         if self.boot.epoch > 1 and not self.from_aof:
             await self._fetch_libraries()
             await self.moving.forget_others(self.router.ask)
+
+    def progress(self) -> dict[str, Any] | None:
+        """For INFO, whose totals need it until the other shards have loaded too."""
+        return self._final_progress if self.loading is None else self.loading.progress()
 
     def expire_loaded(self) -> None:
         """Once the stream records: delete the expired keys that were loaded for its sake."""

@@ -134,7 +134,7 @@ class StatsReporter:
             "indexes": [] if search is None else search.statistics(),
             "log": self.appendonly.figures(),
             "persistence": self.saving.figures(),
-            "loading": self.loader.loading.progress() if self.loader.loading is not None else None,
+            "loading": self.loader.progress(),
             "blocked_clients": self.executor.serving.blocking.clients
             + (len(self.port.acks.blocked) if self.port is not None else 0),
             "blocking_keys": self.executor.serving.blocking.waited_keys,

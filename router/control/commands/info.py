@@ -399,6 +399,8 @@ def append_only_sizes(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
 def loading_progress(figures: Figures) -> Fields:
     """How far the shards are that load their data."""
     parts = [shard["loading"] for shard in figures.shards if shard and shard.get("loading")]
+    if not figures.admin.resync.refusals.is_starting:  # only restarted shards count
+        parts = [part for part in parts if not part.get("is_done")]
     if figures.admin.resync.is_active or figures.admin.resync.refusals.awaits_indexes:
         parts = [figures.admin.resync.progress]
     started = min((part["started"] for part in parts), default=time.time())

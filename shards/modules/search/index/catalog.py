@@ -255,8 +255,11 @@ class Catalog:
         if not self.has_all_keys():
             return 0
         backlog: int = sum(getattr(field, "backlog", 0) for field in index.fields.values())
-        in_graphs = 1 if backlog <= BACKLOG_MAX else max(0, 1 - backlog / max(len(index.ids), 1))
-        return min(self.follower.progress(index), in_graphs)
+        scanned = self.follower.progress(index)
+        if scanned == 1 and backlog <= BACKLOG_MAX:
+            return 1
+        unlinked = min(backlog / max(len(index.ids), 1), 1)
+        return scanned * (1 - unlinked / 2)  # such a document is half done
 
     def statistics(self) -> list[tuple[bytes, int, int, int, float]]:
         """For INFO: the name, documents, bytes, failures and progress of each index."""
