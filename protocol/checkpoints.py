@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from typing import Final
 
 ON_CHECKPOINT: Final[ContextVar[Callable[[], None]]] = ContextVar("on_checkpoint")
-"""Set only in the fibers of router/worker/long_merges. Each fiber has its own context."""
+"""Set only in the fibers of router/worker/transactions/long_merges, each in its own context."""
 
 
 def checkpoint() -> None:

@@ -29,10 +29,10 @@ from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.index_builds import IndexBuilds
-from router.worker.long_merges import LongMerges
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
+from router.worker.transactions.long_merges import LongMerges
 from router.worker.transactions.scope import Services, Shards
 from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.tracking import TrackingSync
@@ -116,7 +116,7 @@ class Host(Barriers):
             context=self.transactions,
             tracking=self.tracking,
             barriers=self.barriers,
-            long_merges=LongMerges(self),
+            long_merges=LongMerges(),
         )
 
     def _copy_bytes_max(self, grows: bool) -> int:

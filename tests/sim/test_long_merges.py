@@ -3,7 +3,7 @@
 import pytest
 
 from protocol.replies import replies
-from router.worker import long_merges
+from router.worker.transactions import long_merges
 from tests.sim.sharers import calm_world
 from tests.sim.test_batching import CALM, Connection, direct, rest, together
 
@@ -23,13 +23,13 @@ class Merges:
         together(self.world, ("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC"))
         for at in range(12):
             direct(self.world, "HSET", b"k%d" % at, "n", at % 5)
-        wait = long_merges.wait
+        sleep = long_merges.sleep
 
-        def counted(pause):
+        def counted(seconds):
             self.pauses += 1
-            wait(pause)
+            return sleep(seconds)
 
-        monkeypatch.setattr(long_merges, "wait", counted)
+        monkeypatch.setattr(long_merges, "sleep", counted)
         monkeypatch.setattr(long_merges, "SLICE_SECONDS", 0)
 
     def make_long(self):

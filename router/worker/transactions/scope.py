@@ -13,9 +13,9 @@ from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS, key_slot
 from protocol.table import NativeTable
-from router.worker.long_merges import LongMerges
 from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
 from router.worker.transactions.context import TransactionContext
+from router.worker.transactions.long_merges import LongMerges
 from router.worker.transactions.merge import integer
 from router.worker.transactions.needs import LockConflict, Needs, NeedsMore, is_reversible
 from router.worker.transactions.shard_client import Caller

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
+from asyncio import Lock, sleep
 from collections.abc import Callable
 from time import thread_time
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from greenlet import getcurrent, greenlet
+
 from protocol.checkpoints import ON_CHECKPOINT
 from protocol.errors import CommandError
-from router.worker.calls.fiber import run_in_fiber, wait
 
 if TYPE_CHECKING:
     from sessions.core.session import Session
-    from sessions.host.barriers import Barriers
 
 INLINE_BYTES_MAX: Final = 64 << 10
 """Of all the shards' replies together."""
@@ -27,9 +27,8 @@ T = TypeVar("T")
 class LongMerges:
     """They run one at a time. Interleaved, all would hold their memory and finish late."""
 
-    def __init__(self, host: Barriers) -> None:
-        self._host = host
-        self._turn = asyncio.Lock()
+    def __init__(self) -> None:
+        self._turn = Lock()
 
     def is_long(self, reply_bytes: int) -> bool:
         """Whether a merge is worth a fiber."""
@@ -38,7 +37,12 @@ class LongMerges:
     async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
         """Call a function that pauses at its checkpoints. They raise once `client` has left."""
         async with self._turn:
-            return await run_in_fiber(self._host, _in_slices, merge, client)
+            fiber = greenlet(_in_slices)
+            result: T = fiber.switch(merge, client)
+            while not fiber.dead:
+                await sleep(PAUSE_SECONDS)
+                result = fiber.switch()
+            return result
 
 
 def _in_slices(merge: Callable[[], T], client: Session | None) -> T:
@@ -49,7 +53,7 @@ def _in_slices(merge: Callable[[], T], client: Session | None) -> T:
         if client is not None and client.closed:
             raise CommandError(b"ERR the client has disconnected")
         if thread_time() >= pause_at:
-            wait(asyncio.sleep(PAUSE_SECONDS))
+            getcurrent().parent.switch()
             pause_at = thread_time() + SLICE_SECONDS
 
     ON_CHECKPOINT.set(pause_if_due)
