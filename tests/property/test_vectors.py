@@ -321,3 +321,20 @@ print(len(os.listdir("/proc/self/task")))
     environment = {name: value for name, value in os.environ.items() if "THREADS" not in name}
     threads = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env=environment)
     assert threads == b"1\n"
+
+
+def test_selection_kernels_agree_with_sorting():
+    rng = np.random.default_rng(7)
+    for count in [*range(40), 1000]:
+        owners = rng.integers(rows.DEAD, 30, count)
+        distances = rng.choice([*range(-3, 40), np.inf], count)
+        pairs = sorted(zip(distances.tolist(), owners.tolist(), strict=True))
+        for limit in (0, 1, 2, count // 2, count, count + 1):
+            for radius in (5, np.inf):
+                bound = min(radius, pairs[limit - 1][0]) if 0 < limit < count else radius
+                found = kernels.nearest_owners(owners, distances, limit, radius)
+                assert found == {owner: far for far, owner in reversed(pairs) if far <= bound}
+                assert list(found.values()) == sorted(found.values())
+        for allowed in (BitMap(), BitMap([0]), BitMap([3, 17]), BitMap(range(0, 900, 2))):
+            expected = np.isin(owners, list(allowed)).nonzero()[0].tolist()
+            assert rows.allowed_positions(owners, allowed).tolist() == expected

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 
-import numpy as np
 from pyroaring import AbstractBitMap
 
+from shards.modules.search.vectors.kernels import nearest_owners
 from shards.modules.search.vectors.params import Tuning
 from shards.modules.search.vectors.rows import Deadline, Rows
 from shards.modules.search.vectors.space import Distances, Integers, Space, Vectors
-
-FEW_ROWS = 32  # so few are sorted faster without NumPy
 
 
 @dataclass(slots=True)
@@ -32,37 +29,18 @@ class Probe:
         A document with several vectors has the distance of its nearest one.
         """
         if self.k is None:
-            return _up_to(self.radius, owners, distances)
+            return nearest_owners(owners, distances, 0, self.radius)
         rows = self.k
-        while rows < len(distances):
-            found = _up_to(np.partition(distances, rows - 1)[rows - 1], owners, distances)
-            if len(found) >= self.k:
+        while True:
+            found = nearest_owners(owners, distances, rows, self.radius)
+            if len(found) >= self.k or rows >= len(distances):
                 break
             self.deadline.check()
             rows *= 4
-        else:
-            found = _up_to(np.inf, owners, distances)
         if len(found) <= self.k:
             return found
         bound = list(found.values())[self.k - 1]
         return {document: distance for document, distance in found.items() if distance <= bound}
-
-
-def _up_to(bound: float, owners: Integers, distances: Distances) -> dict[int, float]:
-    if len(distances) > FEW_ROWS:
-        rows = (distances <= bound).nonzero()[0]
-        rows = rows[distances[rows].argsort()]
-        pairs: Iterable[tuple[float, int]] = zip(
-            distances[rows].tolist(), owners[rows].tolist(), strict=True
-        )
-    else:
-        pairs = sorted(zip(distances.tolist(), owners.tolist(), strict=True))
-    found: dict[int, float] = {}
-    for distance, document in pairs:
-        if distance > bound:
-            break
-        found.setdefault(document, distance)
-    return found
 
 
 class Flat:

@@ -8,7 +8,7 @@ from usearch.compiled import Index, MetricKind, MetricSignature, ScalarKind
 
 from shards.modules.search.vectors.flat import Probe
 from shards.modules.search.vectors.kernels import graph_metric
-from shards.modules.search.vectors.rows import DEAD, Rows, are_allowed
+from shards.modules.search.vectors.rows import DEAD, Rows, allowed_positions
 from shards.modules.search.vectors.space import Distances, Integers, Space
 
 WIDTH_MIN = 64  # a narrower search loses recall and saves little of a query's total time
@@ -122,7 +122,7 @@ class Graph:
 
     def _allowed(self, rows: Integers, probe: Probe) -> Integers:
         if probe.allowed is not None:
-            rows = rows[are_allowed(self.rows.owners[rows], probe.allowed)]
+            rows = rows[allowed_positions(self.rows.owners[rows], probe.allowed)]
         return rows
 
     def _traverse(self, probe: Probe) -> Integers | None:

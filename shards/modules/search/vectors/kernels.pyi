@@ -1,3 +1,4 @@
+from array import array
 from mmap import mmap
 
 import numpy as np
@@ -17,3 +18,7 @@ def measure_float32(
 def to_distances(
     measured: NDArray[np.float64], is_product: bool, is_single_precision: bool
 ) -> None: ...
+def owned_by(owners: NDArray[np.int64], documents: array[int]) -> bytes: ...
+def nearest_owners(
+    owners: NDArray[np.int64], distances: NDArray[np.float64], rows: int, radius: float
+) -> dict[int, float]: ...

@@ -2,9 +2,10 @@
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc
 from libc.math cimport INFINITY, isnan, sqrt
-from libc.stdint cimport int64_t, uint16_t, uintptr_t
+from libc.stdint cimport int64_t, uint16_t, uint32_t, uintptr_t
+from libc.stdlib cimport qsort
 from libc.string cimport memcpy
 
 
@@ -196,3 +197,90 @@ def to_distances(double[::1] measured, bint is_product, bint is_single_precision
         if is_single_precision:
             value = <float>value
         measured[i] = INFINITY if isnan(value) else value
+
+
+def owned_by(const int64_t[::1] owners not None, const uint32_t[::1] documents not None):
+    """The positions of the owners that are among some sorted documents, packed as int64.
+
+    O(owners + the highest document)
+    """
+    if documents.shape[0] == 0:
+        return b""
+    cdef size_t i, count = 0, end = <size_t>documents[documents.shape[0] - 1] + 1
+    cdef char *mask = <char *>PyMem_Calloc(end + 1, 1)      # all other owners read the last byte
+    cdef int64_t *found = <int64_t *>PyMem_Malloc(owners.shape[0] * sizeof(int64_t))
+    try:
+        if mask == NULL or found == NULL:
+            raise MemoryError
+        for i in range(<size_t>documents.shape[0]):
+            if documents[i] < end:
+                mask[documents[i]] = 1
+        for i in range(<size_t>owners.shape[0]):
+            found[count] = i
+            count += mask[min(<size_t>owners[i], end)]
+        return PyBytes_FromStringAndSize(<char *>found, count * sizeof(int64_t))
+    finally:
+        PyMem_Free(mask)
+        PyMem_Free(found)
+
+
+cdef struct Neighbour:
+    double distance
+    int64_t owner
+
+
+cdef int by_distance(const void *a, const void *b) noexcept nogil:
+    cdef double first = (<Neighbour *>a).distance, second = (<Neighbour *>b).distance
+    return (first > second) - (first < second)
+
+
+cdef double kth_smallest(const double *values, size_t count, size_t k) except? -1:
+    """Keeps the k smallest in a max-heap. O(count log k)"""
+    cdef size_t i, at, child
+    cdef double *heap = <double *>PyMem_Malloc(k * sizeof(double))
+    if heap == NULL:
+        raise MemoryError
+    for i in range(k):
+        heap[i] = INFINITY
+    for i in range(count):
+        if values[i] >= heap[0]:
+            continue
+        at, child = 0, 1
+        while child < k:
+            child += child + 1 < k and heap[child + 1] > heap[child]
+            if heap[child] <= values[i]:
+                break
+            heap[at] = heap[child]
+            at, child = child, 2 * child + 1
+        heap[at] = values[i]
+    cdef double kth = heap[0]
+    PyMem_Free(heap)
+    return kth
+
+
+def nearest_owners(const int64_t[::1] owners not None, const double[::1] distances not None,
+                   size_t rows, double radius):
+    """Each owner's lowest distance within `radius`, nearest first.
+
+    Unless `rows` is 0, it considers only so many of the nearest rows, and all that tie with them.
+    """
+    cdef size_t i, kept = 0, count = distances.shape[0]
+    cdef dict found = {}
+    if <size_t>owners.shape[0] != count:
+        raise ValueError("expected an owner for each distance")
+    if 0 < rows < count:
+        radius = min(radius, kth_smallest(&distances[0], count, rows))
+    cdef Neighbour *near = <Neighbour *>PyMem_Malloc(count * sizeof(Neighbour))
+    if near == NULL:
+        raise MemoryError
+    try:
+        for i in range(count):
+            if distances[i] <= radius:
+                near[kept] = Neighbour(distances[i], owners[i])
+                kept += 1
+        qsort(near, kept, sizeof(Neighbour), by_distance)
+        for i in range(kept):
+            found.setdefault(near[i].owner, near[i].distance)
+        return found
+    finally:
+        PyMem_Free(near)

@@ -7,10 +7,9 @@ from collections import deque
 from typing import Protocol
 
 import numpy as np
-from numpy.typing import NDArray
 from pyroaring import AbstractBitMap
 
-from shards.modules.search.vectors.kernels import gather, graph_metric, measure_float32
+from shards.modules.search.vectors.kernels import gather, graph_metric, measure_float32, owned_by
 from shards.modules.search.vectors.space import Distances, Integers, Space, Vectors
 
 PAGE_BYTES_MAX = 4 << 20
@@ -29,14 +28,12 @@ class Deadline(Protocol):
         """Raise an error if the time is up."""
 
 
-def are_allowed(owners: Integers, allowed: AbstractBitMap) -> NDArray[np.bool_]:
-    """Which of these owners are in a set. O(owners)."""
+def allowed_positions(owners: Integers, allowed: AbstractBitMap) -> Integers:
+    """The positions of the owners that are in a set. O(owners)."""
     if len(owners) * LOOKUP_COST < len(allowed):
-        return np.array([owner != DEAD and owner in allowed for owner in owners.tolist()], bool)
-    mask = np.zeros(max(owners.max(initial=0), allowed.max() if allowed else 0) + 2, bool)
-    mask[np.frombuffer(allowed.to_array(), np.uint32)] = True
-    found: NDArray[np.bool_] = mask[owners]  # DEAD reads the spare last element
-    return found
+        listed = enumerate(owners.tolist())
+        return np.array([at for at, one in listed if one != DEAD and one in allowed], np.int64)
+    return np.frombuffer(owned_by(owners, allowed.to_array()), np.int64)
 
 
 class Rows:
@@ -160,7 +157,7 @@ class Rows:
             find = self.documents.get
             rows = np.array([row for document in allowed for row in find(document, ())], np.int64)
         else:
-            rows = are_allowed(owners, allowed).nonzero()[0]
+            rows = allowed_positions(owners, allowed)
         if self._reads_in_place or len(rows) * GATHER_COST < self.count:
             return owners[rows], self.measure(rows, query, deadline)
         return owners[rows], self._measure_all(query, deadline)[rows]
