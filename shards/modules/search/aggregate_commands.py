@@ -8,6 +8,7 @@ from protocol.commands import F, Place, command
 from protocol.errors import CommandError
 from protocol.modules import NO_CURSOR
 from protocol.strategies import Exchange, FanOut, Request, Response, Rounds
+from shards.modules.search.aggregate import lazy
 from shards.modules.search.expressions.literals import shown
 from shards.modules.search.index.access import find_index
 from shards.modules.search.readiness import open_query
@@ -26,39 +27,31 @@ def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
     is_query = not isinstance(subject, bytes)
     find_index(ctx, subject[1] if is_query else subject)  # a shard without one imports nothing
 
-    from shards.modules.search.aggregate import operations, plan_cache, table
-
     if not is_query:
-        return table.pack(operations.ON_CURSORS[name](ctx, subject, *arguments))
+        return lazy.table.pack(lazy.operations.ON_CURSORS[name](ctx, subject, *arguments))
     args = list(subject)
-    view, plan = open_query(ctx, args), plan_cache.parse_plan(args)
-    return table.pack(operations.ON_QUERIES[name](view, plan, *arguments))
+    view, plan = open_query(ctx, args), lazy.plan_cache.parse_plan(args)
+    return lazy.table.pack(lazy.operations.ON_QUERIES[name](view, plan, *arguments))
 
 
 @command("SHARDIS.FT.ROUND", arity=2, flags=PARTIAL, place=Place.FANOUT)
 def round_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run this shard's part of one round: see aggregate/rounds."""
-    from shards.modules.search.aggregate.table import unpack
-
-    reply.bulk(operate(ctx, *unpack(args[1])))
+    reply.bulk(operate(ctx, *lazy.table.unpack(args[1])))
 
 
 def results(replies: list[bytes]) -> list[Any]:
     """What the shards have packed into bulk strings."""
-    from shards.modules.search.aggregate.table import unpack
-
-    return [unpack(memoryview(reply)[reply.index(b"\n") + 1 : -2]) for reply in replies]
+    return [lazy.table.unpack(memoryview(reply)[reply.index(b"\n") + 1 : -2]) for reply in replies]
 
 
 def on_shards(steps: Steps[bytes]) -> Exchange:
     """Run rounds from a worker."""
-    from shards.modules.search.aggregate import rounds, table
-
     try:
         request = next(steps)
         while True:
-            is_first_only = request[0] in rounds.CURSOR_OPERATIONS
-            replies = yield [b"SHARDIS.FT.ROUND", table.pack(request)], is_first_only
+            is_first_only = request[0] in lazy.rounds.CURSOR_OPERATIONS
+            replies = yield [b"SHARDIS.FT.ROUND", lazy.table.pack(request)], is_first_only
             request = steps.send(results(replies))
     except StopIteration as stop:
         return bytes(stop.value)
@@ -66,12 +59,10 @@ def on_shards(steps: Steps[bytes]) -> Exchange:
 
 def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
     """Run rounds on the only shard."""
-    from shards.modules.search.aggregate.table import unpack
-
     try:
         request = next(steps)
         while True:
-            request = steps.send([unpack(operate(ctx, *request))])
+            request = steps.send([lazy.table.unpack(operate(ctx, *request))])
     except StopIteration as stop:
         return bytes(stop.value)
 
@@ -83,12 +74,10 @@ def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
 
 def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
     """Finish an aggregation in one round."""
-    from shards.modules.search.aggregate import merge, plan_cache
-
     try:
-        plan, parts = plan_cache.parse_plan(args), results(replies)
-        result = merge.finish(plan, parts, may_be_partial=plan.may_be_partial())
-        return merge.encode(result, merge.Part(*parts[0]).resp)
+        plan, parts = lazy.plan_cache.parse_plan(args), results(replies)
+        result = lazy.merge.finish(plan, parts, may_be_partial=plan.may_be_partial())
+        return lazy.merge.encode(result, lazy.merge.Part(*parts[0]).resp)
     except CommandError as error:
         return b"-%b\r\n" % error.message
 
@@ -97,18 +86,14 @@ def needs_rounds(args: list[bytes]) -> bool:
     """Whether an aggregation has a cursor, or is cheaper in several rounds."""
     if ROUND_KEYWORDS.isdisjoint(map(bytes.upper, args)):
         return False
-    from shards.modules.search.aggregate import plan_cache, rounds
-
     try:
-        return rounds.needs_rounds(plan_cache.parse_plan(args))
+        return lazy.rounds.needs_rounds(lazy.plan_cache.parse_plan(args))
     except CommandError:  # the shards report it
         return False
 
 
 def aggregate_steps(args: list[bytes], resp: int) -> Steps[bytes]:
-    from shards.modules.search.aggregate import rounds
-
-    return rounds.aggregate(args, resp)
+    return lazy.rounds.aggregate(args, resp)
 
 
 @command(
@@ -154,9 +139,7 @@ def is_read(args: list[bytes]) -> bool:
 
 
 def read_steps(args: list[bytes], resp: int) -> Steps[bytes]:
-    from shards.modules.search.aggregate import rounds
-
-    return rounds.read(*cursor_arguments(args), resp)
+    return lazy.rounds.read(*cursor_arguments(args), resp)
 
 
 def delete_cursor(ctx: Context, args: list[bytes]) -> bool:
@@ -164,9 +147,7 @@ def delete_cursor(ctx: Context, args: list[bytes]) -> bool:
     name, cursor_id, _ = cursor_arguments(args)
     if find_index(ctx, name).cursors is None:
         return False
-    from shards.modules.search.aggregate import operations
-
-    return operations.delete(ctx, name, cursor_id)
+    return lazy.operations.delete(ctx, name, cursor_id)
 
 
 def merge_deletions(args: list[bytes], replies: list[bytes]) -> bytes:
@@ -201,9 +182,7 @@ def cursor_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def hybrid_steps(args: list[bytes], resp: int) -> Steps[bytes]:
-    from shards.modules.search.aggregate.hybrid import hybrid
-
-    return hybrid(args, resp)
+    return lazy.hybrid.hybrid(args, resp)
 
 
 @command(

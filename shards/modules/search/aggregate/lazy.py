@@ -1,0 +1,21 @@
+"""This package's modules, each imported on first use.
+
+A process that never aggregates does not load them, and a query runs no import statement.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+__all__ = ["hybrid", "merge", "operations", "plan_cache", "rounds", "table"]
+
+if TYPE_CHECKING:
+    from shards.modules.search.aggregate import hybrid, merge, operations, plan_cache, rounds, table
+else:
+
+    def __getattr__(name: str) -> object:
+        if name not in __all__:
+            raise AttributeError(name)
+        module = globals()[name] = import_module(f"{__package__}.{name}")
+        return module
