@@ -2,12 +2,16 @@
 
 Request: for each call a CallHeader, then its RESP.
 Reply:   a bulk string with, for each call, a ResultHeader, its reply and its keyspace events.
+         If the position is CALLS_WITH_LOCKS, a last byte is 1 if no call depended on the time.
          Instead, an integer is a CallsFailure.
 
 A request can reach the AOF as a dead shard's debt, so its layout is part of the data format.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+
+cdef enum:
+    CALLS_WITH_LOCKS = -1       # as the position: the transaction's time is not known yet
 
 cdef enum CallMode:
     CALL_QUIET = 1              # a read without side effects

@@ -13,6 +13,8 @@ STUB: Final = 4
 """Its value is not read, so its copy is an empty string with the same TTL."""
 OVER_BUDGET: Final = 8
 """With LARGE: it is not copied because of the other keys' sizes."""
+COST_SHIFT: Final = 4
+"""The remaining bits are the CPU time that its copy takes, counted in round trips."""
 
 # SHARDIS.SPECULATE takes one of these per command. A batch is never cut inside an EXEC.
 STANDALONE: Final = 0

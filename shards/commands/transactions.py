@@ -72,6 +72,6 @@ def anchor() -> None:
 def calls() -> None:
     """Execute calls of a script or EXEC (protocol/calls.pxd). O(these)
 
-    Arguments: the calls; a limit in bytes for their replies and growth, or 0; the reply to ANCHOR;
-    keys to lock first.
+    Arguments: the calls; a limit in bytes for their replies and growth, or 0; the reply to ANCHOR,
+    or CALLS_WITH_LOCKS; keys to lock first.
     """

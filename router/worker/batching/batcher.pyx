@@ -12,6 +12,7 @@ yet, or one of its shards is unavailable, it is split into independent groups.
 
 from protocol.commands import F, Place
 from protocol.errors import LOADING, CommandError
+from protocol.probes import COST_SHIFT
 from protocol.requests import encode
 from protocol.strategies import PerKey, Stepwise
 from protocol.value_use import value_rules
@@ -28,7 +29,7 @@ from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from router.worker.batching.batch cimport Batch, discard_speculation
 from router.worker.batching.members cimport (
-    BYTES_MAX, KEY_BYTES_MAX, Command, Member, command_count, independent_groups,
+    BYTES_MAX, KEY_BYTES_MAX, Command, Member, command_count, independent_groups, shard_of,
 )
 from router.worker.transactions.transaction cimport Caller, Pool
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
@@ -49,6 +50,7 @@ cdef enum:
     IN_FLIGHT_MAX = 2           # batches per queue
     READY_STREAK_MIN = 32
     COPIED_BYTES_MAX = 8 << 10  # per command; with more, pipelines join in shorter stretches
+    SHARED_BYTES_MAX = 128 << 10    # allowed anyway for scripts, whose next calls may share them
     REVIEW_EVERY = 17           # batches with undeclared keys
 
 cdef enum Handling:             # of a command that needs more than one shard
@@ -362,7 +364,24 @@ cdef class Batcher:
             return hash(member.name) in self.hints.ready or self.hints.streak > READY_STREAK_MIN
         if not session.tracking:    # invalidations must follow the reply that caused them
             member.take_pipeline(self.lookahead, skips)
-        return True
+        return not member.has_scripts or len(member.commands) > 1 or not self._avoids_copy(member)
+
+    cdef bint _avoids_copy(self, Member member) except -1:
+        """Whether a script should run in the worker. Concurrent ones share their copies instead."""
+        return (self.hints.costly and not self.host.barriers and self.hints.is_costly(member.name)
+                and self.host.scripts.beats_copies(self.host.table.by_id[member.id], member.args))
+
+    cdef int _weigh_copies(self, Batch batch, Member member) except -1:
+        """Note what a batch has copied for its only command."""
+        cdef int cost = 0
+        if member.has_scripts and not member.is_exec:
+            for key, flags in batch.flags.items():
+                if shard_of(self.dispatcher, key) != batch.home:
+                    cost += flags >> COST_SHIFT
+        if cost and self.host.scripts.note_copies(
+                self.host.table.by_id[member.id], member.args, cost):
+            self.hints.found_costly(member.name)
+        return 0
 
     def _unbatch(self, Member member):
         cdef Session session = member.session
@@ -553,6 +572,8 @@ cdef class Batcher:
         self.finds_keys = len(batch.undeclared) > 0
         if batch.undeclared and batch.replies:
             self._learn(batch)
+        if count == 1 and batch.flags:
+            self._weigh_copies(batch, batch.members[0])
         for member in batch.members:
             if done == len(batch.replies):
                 break
@@ -567,6 +588,8 @@ cdef class Batcher:
                     self.sampler.note([split_command(command.raw)])
         for copies in batch.copies.values():
             copied += len(copies)
+        if answered and (<Member>batch.members[0]).has_scripts:
+            copied -= <Py_ssize_t>SHARED_BYTES_MAX
         if 2 * done < count or copied > count * COPIED_BYTES_MAX:
             self.lookahead = max(self.lookahead // 2, 1)
         elif self.lookahead < PIPELINED_MAX:

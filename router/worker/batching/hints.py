@@ -22,11 +22,19 @@ def remember(notes: OrderedDict[int, V], name: bytes, value: V) -> None:
         notes.popitem(last=False)
 
 
+def count_down(runs: OrderedDict[int, int], name: bytes) -> bool:
+    left = runs.pop(hash(name), 0)
+    if left > 1:
+        runs[hash(name)] = left - 1
+    return left > 0
+
+
 class Hints:
     """Indexed by the hash of a request's name: its script, or else its first key."""
 
     def __init__(self) -> None:
         self.backoff: OrderedDict[int, int] = OrderedDict()  # runs left outside batches
+        self.costly: OrderedDict[int, int] = OrderedDict()  # the same, if they would be alone
         self.ready: OrderedDict[int, None] = OrderedDict()  # blocking commands that found data
         self.streak = 0  # of such commands, on any keys
         self.wanted: OrderedDict[int, Wanted] = OrderedDict()
@@ -46,10 +54,14 @@ class Hints:
 
     def skips(self, name: bytes) -> bool:
         """Whether to skip this attempt, which counts it."""
-        left = self.backoff.pop(hash(name), 0)
-        if left > 1:
-            self.backoff[hash(name)] = left - 1
-        return left > 0
+        return count_down(self.backoff, name)
+
+    def found_costly(self, script: bytes) -> None:
+        """A batch has copied more than is worthwhile for a single script."""
+        remember(self.costly, script, BACKOFF_RUNS)
+
+    def is_costly(self, script: bytes) -> bool:
+        return count_down(self.costly, script)
 
     def learn(self, args: list[bytes], undeclared: list[bytes], alone: bool) -> None:
         """A script's batch has used these undeclared keys."""

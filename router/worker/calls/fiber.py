@@ -22,13 +22,8 @@ def wait(awaitable: Awaitable[T]) -> T:
     return cast("T", getcurrent().parent.switch(awaitable))
 
 
-def wait_for_replies(transaction: Transaction) -> None:
-    """Suspend the fiber until all shards have answered. Their last reply resumes it directly."""
-    if not transaction.is_answered():
-        getcurrent().parent.switch(transaction)
-
-
 async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object) -> T:
+    """The fiber may also switch out with a Transaction, whose last reply resumes it directly."""
     fiber = greenlet(function)
     request = fiber.switch(*args)
     while not fiber.dead:

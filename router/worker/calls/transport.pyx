@@ -1,7 +1,9 @@
 """See transport.pxd."""
 
+from greenlet import getcurrent
+
 from protocol.knobs import knob
-from router.worker.calls.fiber import wait, wait_for_replies
+from router.worker.calls.fiber import wait
 from router.worker.transactions.async_transaction import REFUSED
 from router.worker.transactions.needs import LockConflict, NeedsMore
 from router.worker.transactions.shard_client import ShardLost
@@ -10,7 +12,9 @@ cimport cython
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
-from protocol.calls cimport CALLS_CONFLICT, CALLS_TOO_LARGE, CallHeader, ResultHeader
+from protocol.calls cimport (
+    CALLS_CONFLICT, CALLS_TOO_LARGE, CALLS_WITH_LOCKS, CallHeader, ResultHeader,
+)
 from protocol.envelope cimport RUN_LOCKS, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, CommandHeader
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
@@ -24,6 +28,7 @@ cdef enum:
 
 cdef bytes CALLS = b"SHARDIS.CALLS"
 cdef bytes CONFLICT = b":%d\r\n" % CALLS_CONFLICT, TOO_LARGE = b":%d\r\n" % CALLS_TOO_LARGE
+cdef bytes WITH_LOCKS = b"%d" % CALLS_WITH_LOCKS, TIMELESS = b"\1\r\n"
 cdef list JOIN = [b"SHARDIS.LOCK", b"try", b"keys"]
 
 
@@ -97,15 +102,18 @@ cdef CommandQueue request_of(Transport self, Outbox outbox, list options):
 
 
 cdef bint run_with_locks(Transport self) except -1:
-    """The first round trip. False: a shard ran its calls too early, and they were rolled back."""
+    """The first round trip. False: some shards ran their calls too early, and have rolled back."""
     cdef Outbox outbox
+    cdef list early = []
     replies = wait(self.transaction.lock(self._send))
-    if not self.transaction.granted_on_time(self.outboxes):
-        self.rollback()
-        return False
     for shard, outbox in self.outboxes.items():
-        outbox.reply = replies[shard].pop()
-    return True
+        reply = replies[shard].pop()
+        if self.transaction.granted_on_time(shard, is_timeless=reply.endswith(TIMELESS)):
+            outbox.reply = reply
+        else:
+            early.append(shard)
+    self.native.rollback(early)
+    return not early
 
 
 cdef int open_reply(Transport self, Outbox outbox) except -1:
@@ -186,15 +194,18 @@ cdef class Transport:
         cdef uint16_t flags = self.transaction.flags
         table = self.dispatcher.table
         limit = b"%d" % GUESSED_BYTES_MAX if self.has_guesses else b"0"
+        no_position = b"0" if self.transaction.is_granted else WITH_LOCKS
         self.native.act_for(self.shards)
         self.native.caller.tracks = self.shards.session.tracks
         for shard, outbox in self.outboxes.items():
+            if outbox.reply is not None:
+                continue
             if outbox.joins:
                 self.native.send(shard, RUN_LOCKS | RUN_QUIET | RUN_NO_TOUCH | RUN_REPLY_OFF,
                                  add_command(None, table, JOIN, 0))
             if not self.dispatcher.coordinator.logged:
                 self.native.participant(shard).redo = None
-            position = b"%d" % self.transaction.position if outbox.late_keys else b"0"
+            position = b"%d" % self.transaction.position if outbox.late_keys else no_position
             self.native.send(shard, flags, request_of(self, outbox, [limit, position]))
 
     cdef int round_trip(self) except -1:
@@ -202,9 +213,11 @@ cdef class Transport:
         cdef Py_ssize_t i
         if self.transaction.is_granted or not run_with_locks(self):
             self._send()
-            wait_for_replies(self.native)
+            self.transaction.round_trips += 1
+            if not self.native.is_answered():
+                getcurrent().parent.switch(self.native)     # see `run_in_fiber`
             for shard, outbox in self.outboxes.items():
-                outbox.reply = self.native.replies_of(shard)
+                outbox.reply = outbox.reply or self.native.replies_of(shard)
         for outbox in self.outboxes.values():
             open_reply(self, outbox)
         for i in range(0, len(self.parts), 2):
@@ -215,6 +228,6 @@ cdef class Transport:
         return 0
 
     cdef int rollback(self) except -1:
-        self.native.rollback()
+        self.native.rollback(self.native.participants)
         self.growth = 0
         return 0

@@ -43,6 +43,10 @@ GROUP_COST: Final = 1000, 512 << 10, 6 << 10
 """What a group should have at most; see `CallLog.cost`."""
 GROUP_ATTEMPTS_MAX: Final = 2
 GROUP_BACKOFF_RUNS: Final = 64
+TRIPS_MIN: Final = 2  # the calls and the commit
+TRIPS_DECAY: Final = 0.25  # per batch, so that a script with many gets another try eventually
+SETUP_COST: Final = 3
+"""The CPU time that a script takes here beyond its round trips and a batch's, in round trips."""
 # An interpreter with more forgets its scripts when it is done.
 IDLE_BYTES_MAX: Final = knob("idle-interpreter-bytes", 32 << 20, lowest=0)
 
@@ -58,6 +62,12 @@ class Profile:
     group_size: int = 1
     backoff: int = 0  # executions left without a group
     habits: dict[int, bytes | None] = field(default_factory=dict)  # see Guesser
+    round_trips: float = TRIPS_MIN  # of its last execution here
+    copy_cost: int = 0  # of the last batch that it had to itself, in round trips
+
+    @property
+    def beats_copies(self) -> bool:
+        return not self.needs_server and SETUP_COST + self.round_trips < self.copy_cost
 
 
 class StaleSource(Exception):
@@ -83,6 +93,17 @@ class ScriptHost:
     def lua_bytes(self) -> int:
         """What all interpreters have."""
         return sum(one.used for one in self.interpreters)
+
+    def beats_copies(self, command: Command, args: list[bytes]) -> bool:
+        """Whether a script is probably cheaper here than alone in a batch."""
+        return self._profile(name_of(command, args)).beats_copies
+
+    def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
+        """Record the cost of a batch's copies, and return `beats_copies`."""
+        profile = self._profile(name_of(command, args))
+        profile.copy_cost = cost
+        profile.round_trips = max(profile.round_trips - TRIPS_DECAY, TRIPS_MIN)
+        return profile.beats_copies
 
     async def run(self, shards: Shards, command: Command, args: list[bytes]) -> bytes:
         """The raw reply of EVAL or one of its relatives. Raises CommandError, ShardLost."""
@@ -168,6 +189,7 @@ class ScriptHost:
             load = max(map(truediv, log.cost, GROUP_COST)) / len(group)
             profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))
             profile.needs_server = log.needs_server
+            profile.round_trips = shards.transaction.round_trips
             log.report()
             return replies
 

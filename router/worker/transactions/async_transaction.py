@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property, partial
+from itertools import chain
 from typing import Final, Self
 
 from protocol.commands import Command as Declaration
@@ -54,6 +55,7 @@ KEY_BYTES_MAX: Final = knob("lock-key-bytes", 16 << 10, lowest=16)
 STAGED_BYTES_MIN: Final = 256 << 10
 """A smaller value goes to the AOF in one step."""
 PIECES_AT_ONCE: Final = 2
+LRU_TICK_MS: Final = 1000
 
 
 class ClientGone(Unanswerable):
@@ -90,6 +92,7 @@ class Transaction:
         # A read that goes to the publisher with the locks, and a function that gets its reply.
         self.precheck: tuple[Command, Callable[[bytes], None]] | None = None
         self.on_granted: Callable[[], None] | None = None
+        self.round_trips = 0
         self._has_large_copy = False
         self._borrowers: set[int] = set()
         self._granted_ms: dict[int, int] = {}  # by shard
@@ -220,6 +223,7 @@ class Transaction:
 
     async def _all_answered(self) -> None:
         if not self._native.is_answered():
+            self.round_trips += 1
             self._answered = self.context.host.loop.create_future()
             self._native.on_answered = self._wake
             self.context.host.schedule_flush()
@@ -276,8 +280,10 @@ class Transaction:
         """Take the locks, and run the commands of `send` at the time of each shard's grant."""
         return await self._round_trip((), send)
 
-    def granted_on_time(self, shards: Iterable[int]) -> bool:
-        return all(self._granted_ms[shard] == self._native.time_ms for shard in shards)
+    def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
+        """Whether what ran with a shard's grant would have done the same at `time_ms`."""
+        tick_ms = LRU_TICK_MS if is_timeless else 1
+        return self._granted_ms[shard] // tick_ms == self._native.time_ms // tick_ms
 
     async def _acquire(self, send: Callable[[], object]) -> Replies:
         """Request all locks, with the commands of `send` right behind them.
@@ -295,7 +301,7 @@ class Transaction:
             self._send(requests, LOCKS | QUIET | NO_TOUCH)
             send()
             replies = await self._replies(self._native.participants)
-        self._take_clocks({shard: [replies[shard].pop(0)] for shard in self.locks})
+        self._take_clocks(replies)
         self.is_granted = True
         if self.locks_late:
             self.position = integer(replies[first].pop(0))
@@ -308,7 +314,7 @@ class Transaction:
 
     def _lock_requests(self) -> dict[int, Commands]:
         locks, mode = self.locks, self.mode
-        if sum(sum(map(len, keys)) for keys in locks.values()) > KEY_BYTES_MAX:
+        if sum(map(len, chain(*locks.values()))) > KEY_BYTES_MAX:
             writes = any(any(keys.values()) for keys in locks.values())
             locks = {shard: {} for shard in locks}
             mode = EXCLUSIVE if writes or mode == EXCLUSIVE else SHARED
@@ -320,12 +326,13 @@ class Transaction:
             requests[shard] = [lock]
         return requests
 
-    def _take_clocks(self, grants: Replies) -> None:
-        for shard, (clock, *_) in grants.items():
+    def _take_clocks(self, replies: Replies) -> None:
+        for shard in self.locks:
+            clock = replies[shard].pop(0)
             if is_error(clock):
                 raise ShardAbsent(LOADING)
-            self._granted_ms[shard] = integer(clock)
-            self._native.time_ms = max(self._native.time_ms, integer(clock))
+            self._granted_ms[shard] = time_ms = integer(clock)
+            self._native.time_ms = max(self._native.time_ms, time_ms)
 
     @contextmanager
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:

@@ -313,10 +313,11 @@ cdef class Transaction:
         self.require_all()
         return decode(raw, <const char *>raw + len(raw))
 
-    def rollback(self):
-        """Discard what has run in undo mode, but keep the locks."""
+    def rollback(self, shards):
+        """Discard what these shards have run in undo mode, but keep the locks."""
         cdef Participant participant
-        for shard, participant in self.participants.items():
+        for shard in shards:
+            participant = self.participants[shard]
             if participant.has_undo:
                 self.send(shard, RUN_RELEASE | RUN_UNDO | RUN_NO_TOUCH | RUN_REPLY_OFF,
                           add_command(None, self.dispatcher.table, RELEASE, 0))

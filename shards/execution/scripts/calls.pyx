@@ -9,25 +9,29 @@ from libc.string cimport memcpy, memset
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.calls cimport (
     CALL_CAPTURES, CALL_FOR_CLIENT, CALL_QUIET, CALL_REPLICATES_ONLY, CALLS_CONFLICT,
-    CALLS_TOO_LARGE, CallHeader, ResultHeader,
+    CALLS_TOO_LARGE, CALLS_WITH_LOCKS, CallHeader, ResultHeader,
 )
+from protocol.cross cimport CROSS_STEPWISE, TRAIT_MAY_LEAVE_DATABASE
 from protocol.envelope cimport RUN_INTERNAL, RUN_NO_TOUCH, RUN_QUIET
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.oversize cimport OVERSIZE_BYTES_MIN, REPLY_FOR_CLIENT
 from protocol.reply cimport reply_bulk, reply_header, reply_integer
 from protocol.resp cimport Span
+from protocol.table cimport CommandSpec
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving, has_notes
 from shards.execution.state.locks cimport MODE_ALONE, MODE_CHANGES, Locks, Ticket
 from shards.execution.state.waiting cimport Transaction
-from shards.keyspace.keyspace cimport Key, Store
+from shards.keyspace.entry cimport EXPIRE_NONE, entry_expire_ms, entry_type
+from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_list
 from shards.lane.effects cimport AUDIENCE_ALL, EffectsState
-from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_logs
+from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_logs
 from shards.lane.keyspace_events cimport KeyspaceEvents
 from shards.lane.marks cimport log_mark
 from shards.lane.records cimport read_length
+from shards.types.kinds cimport TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STRING, TYPE_ZSET
 
 cdef enum:
     FIRST_BYTES = 512
@@ -70,6 +74,35 @@ cdef int run_quietly(Runner runner, Call call, Buffer *out) except -1:
         store.hits, store.misses = hits, misses
 
 
+cdef bint has_timeless_keys(Runner runner, const Call *call) noexcept:
+    """Whether a call names all its keys, and none of them holds a deadline or a timestamp.
+
+    If that is true before and after the call, it would have done the same at any later time.
+    """
+    cdef const CommandSpec *spec = &runner.table.specs[call.id]
+    cdef Store *store = runner.shard.store
+    cdef Entry *entry
+    cdef Key key
+    cdef uint32_t i
+    if (not call.keyed or spec.incomplete or spec.strategy == CROSS_STEPWISE
+            or spec.traits & TRAIT_MAY_LEAVE_DATABASE):
+        return False
+    for i in range(runner.find_keys(call.id, &call.argv)):
+        key_at(&runner.shard, &call.argv.args[runner.key_indexes[i]], &key)
+        key.database = store.physical[call.database]
+        entry = store_find(store, &key)
+        if entry == NULL:
+            continue
+        if entry_expire_ms(entry) != EXPIRE_NONE:
+            return False
+        if entry_type(entry) == TYPE_HASH:
+            if store.databases[key.database].field_index != NULL:
+                return False
+        elif entry_type(entry) not in (TYPE_STRING, TYPE_LIST, TYPE_SET, TYPE_ZSET):
+            return False
+    return True
+
+
 cdef int anchor(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef Runner runner = ctx.runner
     cdef int64_t position = (<Transaction>ctx.transaction).ticket.position
@@ -92,11 +125,14 @@ cdef int run_calls(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exc
         if argv.argc > 4 and not calls._lock(ticket, position, arg_list(argv, 4)):
             reply_integer(out, CALLS_CONFLICT)
             return NATIVE_DONE
+    calls.is_timeless = position == CALLS_WITH_LOCKS
     runner.depth += 1
     shard.adopt = NULL
     try:
         buffer_reserve(&calls.results, FIRST_BYTES)
         if calls._run_all(argv.args[1], bytes_max):
+            if position == CALLS_WITH_LOCKS:
+                buffer_append(&calls.results, &calls.is_timeless, 1)
             reply_bulk(out, calls.results.data, calls.results.used)
         else:
             reply_integer(out, CALLS_TOO_LARGE)
@@ -121,6 +157,7 @@ cdef class Calls:
     cdef Runner runner
     cdef Buffer args, results
     cdef size_t client_bytes    # of the replies to calls with CALL_FOR_CLIENT
+    cdef uint8_t is_timeless    # no call so far has depended on the time
 
     def __dealloc__(self):
         buffer_free(&self.args)
@@ -193,6 +230,7 @@ cdef class Calls:
         call.database = header.database
         call.resp = header.resp
         runner.load(call, &self.args, raw, header.length)
+        self.is_timeless = self.is_timeless and has_timeless_keys(runner, call)
         effects.excluded |= AUDIENCE_ALL & ~header.audience
         events.captured = captured
         try:
@@ -205,6 +243,7 @@ cdef class Calls:
         finally:
             effects.excluded = excluded
             events.captured = None
+        self.is_timeless = self.is_timeless and has_timeless_keys(runner, call)
         result.reply_length = out.used - start
         if captured:
             reply_header(out, c"*", 1 + len(captured))

@@ -1,6 +1,6 @@
 """Answers a transaction's questions about the keys that it has locked in this shard."""
 
-from protocol.probes import AWAITED, LARGE, OVER_BUDGET, STUB
+from protocol.probes import AWAITED, COST_SHIFT, LARGE, OVER_BUDGET, STUB
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t
@@ -15,12 +15,15 @@ from shards.execution.call.serving cimport Serving
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.execution.state.locks cimport MODE_READS_ALL, Locks, Ticket, Want
 from shards.execution.state.waiting cimport ParkedRun, Transaction, headers_of, run_of
+from shards.keyspace.entry cimport entry_encoding, entry_pointer, entry_type
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_hash
 from shards.keyspace.store cimport store_entry_footprint, store_prefetch_all
+from shards.types.kinds cimport ENCODING_HT, TYPE_STRING, TypeHooks
 
 cdef enum:
     PREFETCHED_KEYS = 32
     FREE_COPY_BYTES = 1 << 10       # copying this costs about as much as locking the key
+    ROUND_TRIP_ELEMENTS = 512       # and copying so many as much as a round trip
 
 # Per shard and lock request, whatever its budget.
 cdef Knob COPIED_BYTES_MAX = knob("speculation-copy-bytes", 4 << 20, lowest=1)
@@ -28,6 +31,7 @@ cdef Knob COPIED_BYTES_MAX = knob("speculation-copy-bytes", 4 << 20, lowest=1)
 cdef Knob UNREAD_BYTES_MAX = knob("speculation-unread-bytes", 128, lowest=16)
 
 cdef uint8_t IS_LARGE = LARGE, IS_AWAITED = AWAITED, IS_STUB = STUB, IS_OVER_BUDGET = OVER_BUDGET
+cdef size_t COST_AT = COST_SHIFT, COST_MAX = 0xFF >> COST_SHIFT
 
 
 @cython.final
@@ -62,7 +66,7 @@ cdef class LockQueries:
         """See SHARDIS.COPIES. An expired key is copied too, and expires when it is used."""
         cdef Runner runner = self.runner
         cdef Store *store = runner.shard.store
-        cdef size_t i, start, count = len(keys)
+        cdef size_t i, start, count = len(keys), elements = 0
         cdef Buffer out = Buffer(NULL, 0, 0)
         cdef Key window[PREFETCHED_KEYS]
         cdef const Key *key
@@ -89,6 +93,9 @@ cdef class LockQueries:
                     parcel_add(&out, key, entry, flags & IS_STUB)
                 if out.used - start > FREE_COPY_BYTES:
                     budget -= <int64_t>(out.used - start)
+                    elements += 0 if flags & IS_STUB else rebuilt_elements(store, entry)
+                    flags |= min(elements // ROUND_TRIP_ELEMENTS, COST_MAX) << COST_AT
+                    elements %= ROUND_TRIP_ELEMENTS
                 out.data[i] = flags
             return out.data[:out.used]
         finally:
@@ -134,6 +141,16 @@ cdef class LockQueries:
         held.position = self.runner.shard.store.position
         return (min(positions, default=0), last_use_of(self.runner, keys),
                 fixed_time_of(self.runner, first) if positions else 0)
+
+
+cdef size_t rebuilt_elements(const Store *store, const Entry *entry) noexcept:
+    """The parts of a value that are copied one by one. Compact encodings have few."""
+    if entry == NULL or entry_type(entry) == TYPE_STRING:
+        return 0
+    cdef const TypeHooks *hooks = &store.types[<int>entry_type(entry)]
+    if entry_encoding(entry) == ENCODING_HT:
+        return hooks.length(entry_encoding(entry), entry_pointer(entry))
+    return hooks.effort(entry_encoding(entry), entry_pointer(entry))
 
 
 cdef int prefetch_keys(Runner runner, list names, Key *keys) except -1:
