@@ -10,11 +10,13 @@ from protocol.scan_pages import discard_last_merge
 from protocol.strategies import PerKey
 from router.worker.calls.fiber import wait
 from router.worker.transactions.async_transaction import ABSENT
-from router.worker.transactions.merge import array, bulk, is_null, items
+from router.worker.transactions.merge import bulk, is_null, items
 from router.worker.transactions.needs import NeedsMore
 
 cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
+from libc.string cimport memcpy
 
 from lua.machine cimport REPL_AOF, REPL_REPLICA
 from protocol.buffer cimport buffer_free, buffer_reserve
@@ -25,6 +27,7 @@ from protocol.cross cimport (
 from protocol.merges cimport first_error, merge, merge_fan_out
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.oversize cimport OVERSIZE_BYTES_MIN
+from protocol.replies cimport skip
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, CommandSpec
@@ -390,8 +393,28 @@ cdef bytes merge_split(Pipeline self, Call call):
                        args[spec.key_first:len(args) + spec.key_last + 1:spec.key_step]]
     if spec.flags & FLAG_WRITE and (self.is_ordered or self.dispatcher.coordinator.replicated):
         return merge(policy, call.results)      # its parts are in key order
-    values = {shard: iter(items(reply)) for shard, reply in zip(dict.fromkeys(homes), call.results)}
-    return array([next(values[shard]) for shard in homes])
+    return interleave(dict(zip(dict.fromkeys(homes), call.results)), homes)
+
+
+cdef bytes interleave(dict arrays, list order):
+    """One array with the next element of `arrays[shard]` for each shard, which is copied once."""
+    cdef dict offsets = {shard: raw.index(b"\n") + 1 for shard, raw in arrays.items()}
+    cdef bytes source, header = b"*%d\r\n" % len(order)
+    cdef Py_ssize_t start, end, used = len(header)
+    cdef bytes merged = PyBytes_FromStringAndSize(
+        NULL, used + sum(map(len, arrays.values())) - sum(offsets.values()))
+    memcpy(<char *>merged, <const char *>header, used)
+    for shard in order:
+        source, start = arrays[shard], offsets[shard]
+        end = skip(source, len(source), start) if start < len(source) else -1
+        if end < 0:
+            raise ValueError("too few elements from a shard")
+        memcpy(<char *>merged + used, <const char *>source + start, end - start)
+        used += end - start
+        offsets[shard] = end
+    if used != len(merged):
+        raise ValueError("too many elements from a shard")
+    return merged
 
 
 cdef int64_t scan_count(list args) except? -1:
