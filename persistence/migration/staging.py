@@ -1,7 +1,7 @@
 """Writes a large value to the AOF while it arrives, so that its commit only has to log a RENAME.
 
-The pieces build a *staging key*, which exists only in one incr file. If no commit follows, replay
-deletes it at the end of that file.
+The pieces build a *staging key*, which exists only in one incr file. A rollback or the end of the
+transaction logs a DEL for it. After a crash, replay deletes it at the end of that file.
 """
 
 from __future__ import annotations
@@ -19,15 +19,31 @@ if TYPE_CHECKING:
 STAGING_PREFIX: Final = b"\0shardis-staging:"
 
 
+class StagingKey:
+    def __init__(self, ctx: Context) -> None:
+        self.name = STAGING_PREFIX + os.urandom(8).hex().encode()
+        self._database = ctx.database
+        self._file = ctx.settings.aof_file
+
+    def is_in_aof(self, ctx: Context) -> bool:
+        """False once a rewrite has dropped the pieces so far."""
+        return ctx.settings.aof_file is self._file
+
+    def delete(self, ctx: Context) -> None:
+        if self.is_in_aof(ctx):
+            with ctx.effects.only(TO_AOF):
+                ctx.propagate([b"DEL", self.name], self._database)
+
+
 class StagedParcel:
     """A Parcel whose database is neither flushed nor swapped before the commit."""
 
     def __init__(self, ctx: Context) -> None:
-        self.name = STAGING_PREFIX + os.urandom(8).hex().encode()
         self.is_logged = False  # set by `put`: the staging key has the whole value
-        self._file = ctx.settings.aof_file
+        self._key = StagingKey(ctx)
+        ctx.transaction.staging_keys.append(self._key)
         with ctx.effects.only(TO_AOF):
-            self._parcel = Parcel(PieceLog(ctx.keyspace, ctx.database, self.name))
+            self._parcel = Parcel(PieceLog(ctx.keyspace, ctx.database, self._key.name))
 
     def add(self, ctx: Context, piece: bytes) -> None:
         self._check_file(ctx)
@@ -40,8 +56,8 @@ class StagedParcel:
         with ctx.effects.only(TO_AOF):
             self._parcel.put(ctx, key)
             if self.is_logged:
-                ctx.propagate([b"RENAME", self.name, key])
+                ctx.propagate([b"RENAME", self._key.name, key])
 
     def _check_file(self, ctx: Context) -> None:
-        if ctx.settings.aof_file is not self._file:  # a rewrite drops the pieces so far
+        if not self._key.is_in_aof(ctx):
             self._parcel.log = None

@@ -516,6 +516,7 @@ cdef int rollback(ParkedRuns parks, Transaction transaction) except -1:
         transaction.undo.put_back()
     transaction.undo = None
     transaction.published = None
+    transaction.delete_staging_keys(parks.runner.context)
     transaction.from_others = transaction.for_others = None
     parks.runner.memory_limit.set_transit(&transaction.transit, 0)
     return 0

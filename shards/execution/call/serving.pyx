@@ -708,6 +708,8 @@ cdef class Serving:
         cdef Key key
         if transaction.undo is not None:
             transaction.undo.put_back()
+        if transaction.for_others:
+            transaction.delete_staging_keys(self.runner.context)
         if transaction.notes or transaction.claimed is not None:
             self.runner.move_to(transaction.ticket.position, False)
         if transaction.transit:

@@ -1,7 +1,7 @@
 from typing import Any, final
 
 from persistence.migration.parcel import Parcel
-from persistence.migration.staging import StagedParcel
+from persistence.migration.staging import StagedParcel, StagingKey
 from shards.lane.context import Context
 
 @final
@@ -25,4 +25,7 @@ class Transaction:
     def lent(self) -> dict[bytes, Any]: ...
     @property
     def given(self) -> list[bytes]: ...
+    @property
+    def staging_keys(self) -> list[StagingKey]: ...
+    def delete_staging_keys(self, ctx: Context) -> None: ...
     def borrow(self, ctx: Context, key: bytes, piece: bytes) -> None: ...

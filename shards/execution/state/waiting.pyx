@@ -49,6 +49,16 @@ cdef class Transaction:
         """Replies of SHARDIS.GIVE for its next SHARDIS.WITH. A rollback drops them with `lent`."""
         return self.lent.setdefault(None, [])
 
+    @property
+    def staging_keys(self):
+        """See persistence/migration/staging."""
+        return self.lent.setdefault("staging", [])
+
+    def delete_staging_keys(self, ctx):
+        """Also after a commit, since `redis.set_repl` may have suppressed their RENAME."""
+        for key in self.lent.pop("staging", ()):
+            key.delete(ctx)
+
     def borrow(self, ctx, bytes key, bytes piece):
         """Keep a piece of another shard's key; an empty parcel stands for a key that does not exist."""
         parcel = self.borrowed.get(key)
