@@ -312,8 +312,8 @@ class Host(Barriers):
             with contextlib.suppress(ControlClosed, ControlFailure):
                 await self.control.request({"op": "save-flushed"})
         is_awaited = not (session.closed or session.run_flags & REPLY_OFF)
-        if is_awaited and reply == OVERSIZE_REPLY:  # see protocol/oversize
-            close_for_output(session)
+        if is_awaited and reply == OVERSIZE_REPLY and F.NO_MANDATORY_KEYS not in command.flags:
+            close_for_output(session)  # see protocol/oversize; a script may return any error
         return reply
 
     async def _ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:

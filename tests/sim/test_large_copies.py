@@ -6,6 +6,7 @@ import pytest
 
 from persistence.migration.staging import STAGING_PREFIX
 from protocol.datatypes import DATA_TYPES
+from protocol.errors import OVERSIZE_REPLY
 from protocol.reply import Reply
 from shards.execution.batch.replay import Replay
 from shards.inspect.digest import of_value
@@ -107,6 +108,49 @@ def test_replay_drops_a_copy_that_was_never_committed():
     aof.text += b"*3\r\n$6\r\nSWAPDB\r\n$1\r\n0\r\n$1\r\n5\r\n"
     assert aof.replayed().keyspace.size(5) == 1
     rest(world)
+
+
+def keys_left_in_redis(aof):
+    """Redis gives staging keys no special treatment."""
+    aof.text = aof.text.replace(STAGING_PREFIX, b"x" * len(STAGING_PREFIX))
+    return aof.replayed().keyspace.size(0)
+
+
+def test_an_aborted_copy_is_deleted_in_the_aof():
+    world = MeteredWorld()
+    aof = Aof(world)
+    start_renaming(world, aof)
+    world.kill_worker()
+    rest(world)
+    assert keys_left_in_redis(aof) == 0
+
+
+@pytest.mark.parametrize(
+    ("script", "left"),
+    [
+        ("COPY redis.call('DBSIZE')", 1),  # retried with the whole server locked
+        ("redis.set_repl(redis.REPL_NONE) COPY", 0),
+    ],
+)
+def test_a_script_leaves_no_staging_key(script, left):
+    world = MeteredWorld()
+    aof = Aof(world)
+    direct(world, "SET", A, VALUE)
+    copy = "assert(redis.call('COPY', KEYS[1], KEYS[2]) == 1)"
+    world.ask(("EVAL", script.replace("COPY", copy), 2, A, B))
+    rest(world)
+    assert STAGING_PREFIX in aof.text
+    assert keys_left_in_redis(aof) == left
+
+
+def test_a_script_may_return_the_error_of_an_oversize_reply():
+    world = MeteredWorld()
+    direct(world, "SET", A, VALUE)
+    direct(world, "SET", B, VALUE)
+    script = "redis.call('MGET', unpack(KEYS)) redis.call('DBSIZE') return {err = ARGV[1]}"
+    call = ("EVAL", script, 2, A, B, OVERSIZE_REPLY[1:-2])
+    assert world.ask(call) == OVERSIZE_REPLY
+    assert world.ask(("MULTI",), call, ("EXEC",)).endswith(b"*1\r\n" + OVERSIZE_REPLY)
 
 
 def test_a_rewrite_during_a_copy_gets_the_whole_value():

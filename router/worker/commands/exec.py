@@ -103,7 +103,11 @@ class Block:
             raise ShardAbsent(LOADING) from None
         await transaction.commit()
         log.report()
-        return OVERSIZE_REPLY if OVERSIZE_REPLY in replies else array(replies)
+        is_oversize = OVERSIZE_REPLY in replies and any(
+            reply == OVERSIZE_REPLY and not is_script(session.table.by_id[id])
+            for (id, _), reply in zip(self._queued, replies, strict=True)
+        )
+        return OVERSIZE_REPLY if is_oversize else array(replies)
 
     def _check_memory(self) -> None:
         """Check maxmemory again: other writes may have committed while it waited for its locks."""
