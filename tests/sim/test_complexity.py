@@ -185,6 +185,21 @@ def test_a_long_exec_of_dependent_commands_takes_a_few_messages(watch):
     assert world.network.messages < 40
 
 
+@pytest.mark.parametrize(
+    ("count", "declared", "leaves"), [(1024, 0, False), (1025, 0, True), (1025, 1025, False)]
+)
+def test_a_call_with_very_many_undeclared_keys_leaves_its_batch(count, declared, leaves):
+    world = MeteredWorld()
+    keys = [b"key:%d" % number for number in range(count)]
+    for key in keys:
+        direct(world, "SET", key, "v")
+    script = "return {redis.call('INCR', 'runs'), redis.pcall('DEL', unpack(ARGV))}"
+    reply = world.ask(("EVAL", script, declared, *keys[:declared], *keys))
+    assert reply == b"*2\r\n:1\r\n:%d\r\n" % count
+    assert sum(shard.keyspace.size(0) for shard in world.shards) == 1
+    assert bool(world.workers[0].host.batcher.hints.backoff) == leaves
+
+
 def test_a_script_with_thousands_of_undeclared_keys_takes_a_few_messages():
     world = MeteredWorld()
     script = "local n = 0 for i = 1, 4000 do n = n + redis.call('INCR', 'key:' .. i) end return n"

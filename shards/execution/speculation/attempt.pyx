@@ -31,6 +31,7 @@ cdef enum:
     SCRIPT_NS_MAX = 1_000_000_000   # up to this
     LACKING_MAX = 8192              # more than batch.FOUND_KEYS_MAX
     FOUND_MAX = 512
+    CALL_KEYS_MAX = 1024            # a call with more is cheaper to split than to fetch keys for
 
 # For more, locking whole shards is cheaper.
 cdef Knob PATTERN_KEYS_MAX = knob("speculation-pattern-keys", 2048, lowest=1)
@@ -122,14 +123,31 @@ cdef inline bint reads(Attempt attempt, const Call *call, uint32_t position) noe
                        call.argv.args[3].data if call.argv.argc > 3 else end, end)
 
 
+cdef int keys_to_fetch(Attempt attempt, const Call *call, uint32_t count) except -1:
+    """How many of the keys that `find_keys` has found are undeclared and on other shards."""
+    cdef Runner runner = attempt.runner
+    cdef set names = set()
+    cdef Key key
+    cdef uint32_t i
+    for i in range(count):
+        key_at(&runner.shard, &call.argv.args[runner.key_indexes[i]], &key)
+        if not owns_slot(runner, key.slot):
+            name = PyBytes_FromStringAndSize(key.data, key.length)
+            if name not in runner.lent and name not in attempt.large:
+                names.add(name)
+    return len(names)
+
+
 cdef bint reach_all(Attempt attempt, const Call *call, bint sends_values) except -1:
     """`reach` for each key of a command; sets `local`. Large values cannot be sent."""
     cdef Runner runner = attempt.runner
     cdef bint ours = True, alike = True, has_large = False
     cdef Entry *entry
     cdef Key key
-    cdef uint32_t i
-    for i in range(runner.find_keys(call.id, &call.argv)):
+    cdef uint32_t i, count = runner.find_keys(call.id, &call.argv)
+    if count > CALL_KEYS_MAX and keys_to_fetch(attempt, call, count) > CALL_KEYS_MAX // 2:
+        return False
+    for i in range(count):
         key_at(&runner.shard, &call.argv.args[runner.key_indexes[i]], &key)
         if not reach(attempt, &key, reads(attempt, call, runner.key_indexes[i])):
             return False
