@@ -1,8 +1,8 @@
-"""Reduces the .pxd files that an extension cimports to the functions that it can reach.
+"""Reduces the .pxd files that an extension cimports to the declarations that it can reach.
 
-Cython analyses and emits every inline function of every cimported file, which is most of the work
-for a typical extension. Reachability is decided by name, so it errs towards keeping a function, and
-a mistake is a compile error. Line numbers are preserved.
+Cython analyses and emits every inline function and type of every cimported file, which is most of
+the work for a typical extension. Reachability is decided by name, so it errs towards keeping a
+declaration, and a mistake is a compile error. Line numbers are preserved.
 """
 
 from __future__ import annotations
@@ -14,15 +14,18 @@ from typing import Final, NamedTuple
 WORD: Final = re.compile(r"\w+|\*")
 CIMPORT: Final = re.compile(r"^from ([\w.]+) cimport (\([^)]*\)|.*)", re.MULTILINE)
 FUNCTION: Final = re.compile(r'cdef (?!(?:class|extern|enum|struct)\b)[^(\n"#:]*?(\w+)\((?!\*)')
+TYPE: Final = re.compile(
+    r"(?:@.*\n)*c(?:type)?def (?:(?:class|(?:packed )?struct|union) |[^(\n]*\(\*)(\w+)"
+)
 STATEMENT_START: Final = re.compile(
-    r'"""(?s:.*?)"""|^(?=cdef |cpdef |ctypedef |cimport |from |@)', re.M
+    r'"""(?s:.*?)"""|^(?P<start>(?:@.*\n)*(?:cdef|cpdef|ctypedef|cimport|from) )', re.M
 )
 PROSE: Final = re.compile(r'"""(?s:.*?)"""|"(?:\\.|[^"\\\n])*"|\'(?:\\.|[^\'\\\n])*\'|#.*')
 
 
 class Statement(NamedTuple):
     text: str
-    function: str  # the name that it declares; "" if it is not a function
+    name: str  # of the function or type that it declares; "" for what is always kept
     uses: frozenset[str]
     module: str  # of a cimport; "" for other statements
     imports: dict[str, str]  # local name -> name in that module
@@ -49,7 +52,7 @@ class Pruner:
                     if names := statement.imports.keys() & used:
                         used.update(statement.imports[name] for name in names)
                         paths.add(_path(statement.module))
-                elif not statement.function or statement.function in used:
+                elif not statement.name or statement.name in used:
                     used |= statement.uses
         return own | {
             path: "".join(_pruned(statement, used) for statement in self._parse(path))
@@ -66,7 +69,7 @@ class Pruner:
     def _parse(self, path: str) -> list[Statement]:
         if path not in self._statements:
             text = self._read(path)
-            cuts = [match.start() for match in STATEMENT_START.finditer(text) if not match[0]]
+            cuts = [match.start() for match in STATEMENT_START.finditer(text) if match["start"]]
             self._statements[path] = [
                 _statement(text[start:end])
                 for start, end in zip([0, *cuts], [*cuts, len(text)], strict=True)
@@ -83,8 +86,8 @@ def _statement(text: str) -> Statement:
     if cimport := CIMPORT.match(code):
         items = filter(None, map(WORD.findall, cimport[2].split(",")))
         return Statement(text, "", frozenset(), cimport[1], {item[-1]: item[0] for item in items})
-    function = FUNCTION.match(text)
-    return Statement(text, function[1] if function else "", frozenset(WORD.findall(code)), "", {})
+    declared = FUNCTION.match(text) or TYPE.match(text)
+    return Statement(text, declared[1] if declared else "", frozenset(WORD.findall(code)), "", {})
 
 
 def _pruned(statement: Statement, used: set[str]) -> str:
@@ -96,4 +99,4 @@ def _pruned(statement: Statement, used: set[str]) -> str:
             if local in used
         )
         return f"from {statement.module} cimport {names}{blank}" if names else blank
-    return blank if statement.function and statement.function not in used else statement.text
+    return blank if statement.name and statement.name not in used else statement.text

@@ -1,4 +1,4 @@
-"""An extension is translated with only the cimported functions that it can reach."""
+"""An extension is translated with only the cimported declarations that it can reach."""
 
 from scripts.pruning import Pruner
 
@@ -20,13 +20,19 @@ cdef inline int unused():
     return only_for_unused()
 
 cdef inline int wanted(
-    int n,
+    Pair n,
 ):
     return len("#") + renamed(n)  # not unused()
+
+@cython.final
+cdef class Unused:
+    cdef Callback callback
+
+ctypedef int (*Callback)(int)
 '''
 
 
-def test_unreachable_functions_go_and_line_numbers_stay(tmp_path):
+def test_unreachable_functions_and_types_go_and_line_numbers_stay(tmp_path):
     files = {
         "one.pyx": "from shared cimport wanted\n",
         "one.pxd": "cdef int exported()\n",
@@ -38,7 +44,8 @@ def test_unreachable_functions_go_and_line_numbers_stay(tmp_path):
         (tmp_path / name).write_text(text)
     expected = SHARED.splitlines()
     expected[3:8] = ["from deep cimport helper as renamed", "", "", "", ""]
-    expected[14:16] = ["", ""]
+    expected[12:16] = [""] * 4
+    expected[22:] = [""] * 5
     assert Pruner(tmp_path).sources("one") == {
         "one.pyx": files["one.pyx"],
         "one.pxd": files["one.pxd"],
