@@ -176,7 +176,9 @@ def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     for name in TOOLS:
         (folder / "src" / name).symlink_to(str(oracles.tool(name)))
     server = folder / "src/redis-server"
-    command = shlex.join(["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "router.main"])
+    # Without a bytecode cache, each of a thousand servers would compile every module.
+    variables = "PYTHONDONTWRITEBYTECODE=", f"PYTHONPATH={ROOT}"
+    command = shlex.join(["env", *variables, sys.executable, "-m", "router.main"])
     server.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
     server.chmod(0o755)
     (folder / "skipfile").write_text("".join(f"/{pattern}\n" for pattern in skip_patterns(tests)))
