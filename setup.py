@@ -1,7 +1,7 @@
 """Build the Cython kernels. Every .pyx below a package folder is an extension of its own.
 
 SHARDIS_BUILD selects the mode:
-  release  -O2, no bounds checks (the default)
+  release  -O2 except as scripts/optimization.py decides, no bounds checks (the default)
   debug    bounds checks, assertions and live-node counters
   asan     debug under AddressSanitizer and UBSan; run with LD_PRELOAD=libasan
   trace    debug with line tracing, for coverage
@@ -35,8 +35,6 @@ FLAGS = {
         "-ftree-vectorize",  # for bitmaps and HyperLogLog registers
         "-g0",
         "-w",  # the other modes warn
-        # CYTHON_SMALL_CODE marks module initialization, a fifth of the code, which runs once.
-        '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))',
     ],
     "debug": ["-O1", "-g", "-UNDEBUG", "-DSHARDIS_DEBUG=1"],
     "asan": [
@@ -108,6 +106,7 @@ def kernels() -> list[Extension]:
             extra_compile_args=[
                 *FLAGS,
                 *MODULE_FLAGS.get(name, ()),
+                "-DCYTHON_COMPRESS_STRINGS=0",  # or each extension compiles a decompressor
                 "-fno-strict-aliasing",
                 "-Wno-unreachable-code",
             ],

@@ -13,6 +13,7 @@ import contextlib
 import filecmp
 import gc
 import hashlib
+import math
 import multiprocessing
 import os
 import platform
@@ -28,6 +29,7 @@ from setuptools import Extension
 from setuptools.command.build_ext import build_ext
 from setuptools.errors import CompileError
 
+from scripts import optimization
 from scripts.pruning import Pruner
 
 SHARED_UTILITY: Final = "protocol._cython"
@@ -96,7 +98,7 @@ class CachedBuild(build_ext):
             if not cache.restore(keys[extension.name], self._target(extension))
         ]
         # Largest first, so that no core idles at the end.
-        missing.sort(key=lambda extension: -sum(map(os.path.getsize, extension.sources)))
+        missing.sort(key=_size, reverse=True)
         if len(missing) >= PRECOMPILE_EXTENSIONS_MIN:
             self._precompile_python_h(missing)
 
@@ -105,6 +107,7 @@ class CachedBuild(build_ext):
             c_file, c_key = Path(f"{name.replace('.', '/')}.c"), c_keys[name]
             if not cache.restore(c_key, c_file):
                 translators.submit(translate, name, sources[name], self.directives).result()
+                c_file.write_text(optimization.annotate(c_file.read_text("utf-8")), "utf-8")
                 cache.store(c_key, c_file)
             extension.sources = [str(c_file)]
             self._target(extension).unlink(missing_ok=True)
@@ -144,7 +147,7 @@ class CachedBuild(build_ext):
     def _c_key(self, module: str, sources: dict[str, str]) -> str:
         import Cython
 
-        texts = sorted(sources.items())
+        texts = [*sorted(sources.items()), Path(optimization.__file__).read_bytes()]
         return _digest(Cython.__version__, self.directives, SHARED_UTILITY, module, texts)
 
     def _keys(self, c_keys: dict[str, str]) -> dict[str, str]:
@@ -157,6 +160,11 @@ class CachedBuild(build_ext):
             file = self.get_ext_filename(extension.name)  # type: ignore[no-untyped-call]
             keys[extension.name] = _digest(tools, flags, file, c_keys[extension.name])
         return keys
+
+
+def _size(extension: Extension) -> float:
+    """Bytes of source. The shared utility module has none, but is among the largest."""
+    return sum(map(os.path.getsize, extension.sources)) or math.inf
 
 
 def _digest(*inputs: object) -> str:

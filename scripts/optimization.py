@@ -1,0 +1,59 @@
+"""Lowers the optimization level of the generated functions that gain nothing from a high one.
+
+Most of Cython's output calls the Python C API and handles its errors. That code spends its run time
+inside the interpreter, but takes most of the compiler's. Functions that work on C values keep the
+level of the command line. A pattern that stops matching costs only build time.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+PREAMBLE: Final = """\
+#if defined(__OPTIMIZE__) && !defined(__clang__)
+#define SHARDIS_COLD __attribute__((cold, optimize("O0")))
+#define SHARDIS_GLUE __attribute__((optimize("O1", "no-thread-jumps", "no-tree-dominator-opts", \
+"no-tree-pta", "no-tree-dse", "no-dse", "no-tree-sink", "no-cprop-registers")))
+#define CYTHON_SMALL_CODE SHARDIS_COLD /* module initialization */
+#else
+#define SHARDIS_COLD
+#define SHARDIS_GLUE
+#endif
+"""
+DEFINITION: Final = re.compile(
+    r"^static (?!CYTHON_(?:INLINE|SMALL_CODE))[\w *]*?\b(?P<name>__[pP]yx_\w+)\([^;{]*\{\n"
+    r"(?P<body>(?:(?!\}\n).*\n)*)\}\n",
+    re.MULTILINE,
+)
+COLD: Final = re.compile(
+    r"(?i)__pyx_+(?:import|export|apiexport|check_binary|get_runtime|\w*vtable|pycode_new|init_"
+    r"|\w*code_?object|addtraceback|writeunraisable|nonpylong|pynumber_longwrong|raise\w)"
+)
+"""Cython's helpers that run during an import or after an error."""
+INITIALIZATION: Final = re.compile(r"__Pyx_(?:Init[A-Z]|modinit_|CreateCodeObjects)")
+"""Their prototypes have CYTHON_SMALL_CODE."""
+OURS: Final = re.compile(r"__pyx_(?:fuse_\w+?)?(?P<kind>f|pf|gb)_")
+ERROR_CLEANUP: Final = re.compile(r"_error:;\n(?: *__Pyx_XDECREF\(.*\n)+")
+GLUE_STATEMENTS_PER_OBJECT_MAX: Final = {"f": 15, "pf": 60, "gb": 60}
+"""For cdef functions, def functions and generators. The request loops are cdef, and above 15."""
+
+
+def annotate(source: str) -> str:
+    """Return a C file of Cython's with an optimization level for each function."""
+    source = ERROR_CLEANUP.sub(
+        lambda match: match[0].replace("__Pyx_XDECREF(", "Py_DecRef((PyObject *)"), source
+    )
+    return PREAMBLE + DEFINITION.sub(
+        lambda match: _attribute(match["name"], match["body"]) + match[0], source
+    )
+
+
+def _attribute(name: str, body: str) -> str:
+    if ours := OURS.match(name):
+        objects = body.count("__Pyx_GOTREF(")  # one for each result of the C API
+        is_glue = body.count(";\n") < objects * GLUE_STATEMENTS_PER_OBJECT_MAX[ours["kind"]]
+        return "SHARDIS_GLUE " if is_glue else ""
+    if INITIALIZATION.match(name):
+        return ""
+    return "SHARDIS_COLD " if COLD.match(name) else "SHARDIS_GLUE "

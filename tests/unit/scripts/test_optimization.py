@@ -1,0 +1,39 @@
+"""Which of the functions that Cython really generates get a lower optimization level."""
+
+import re
+
+from scripts import extensions, optimization
+
+SOURCE = """
+cdef int total(const int *numbers, int count) noexcept:
+    cdef int i, result = 0
+    for i in range(count):
+        result += numbers[i]
+    return result
+
+cdef object chained(value):
+    return value.first.second.third.fourth.fifth + value.other
+
+def called(value):
+    cdef int number = chained(value)
+    return total(&number, 1) + value.first.second
+"""
+
+
+def test_only_functions_that_work_on_c_values_keep_the_full_level(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(extensions.gc, "set_threshold", lambda threshold: None)
+    extensions.translate("one", {"one.pyx": SOURCE}, {"language_level": 3})
+    annotated = optimization.annotate((tmp_path / "one.c").read_text())
+
+    def levels(name):
+        return re.findall(
+            rf"^(?:SHARDIS_(\w+) )?static [\w *]*\b{name}\([^;{{]*\{{", annotated, re.M
+        )
+
+    assert levels("__pyx_f_3one_total") == [""]
+    assert levels("__pyx_f_3one_chained") == ["GLUE"]
+    assert levels("__pyx_pf_3one_called") == ["GLUE"]
+    assert levels("__pyx_pw_3one_1called") == ["GLUE"]
+    assert set(levels("__Pyx_AddTraceback")) == {"COLD"}
+    assert re.search(r"_error:;\n +Py_DecRef\(", annotated)
