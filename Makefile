@@ -36,10 +36,10 @@ PROBES := $(BUILT)-probes
 BUILD_PROBES = SHARDIS_PROBES=1 SHARDIS_JOBS=$(JOBS) $(ABSOLUTE_PY) setup.py -q build_ext --inplace --build-lib build/probes
 PY = $(shell cat .stamps/python)
 ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
-INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
+INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help build probes serve man docs release oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
-.PHONY: quick test-extended check-static test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
+.PHONY: extensions quick test-extended check-static test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 help:
 	@echo "make build | serve | man | docs | release | oracles | quick | test | test-extended | test-distributed | check | bench | limits | asan | debug | soak | clean"
@@ -200,8 +200,12 @@ clean:
 	then rm -rf $(VENV) && $(PYTHON) -m venv $(VENV) && echo $(VENV)/bin/python > $@; \
 	else echo $(PYTHON) > $@; fi
 
-.stamps/run: .stamps/python pyproject.toml
-	@$(INSTALL) $$($(PY) scripts/dependencies.py build)
+.stamps/cython: .stamps/python pyproject.toml
+	@$(INSTALL) $$($(PY) scripts/dependencies.py --only build)
+	@touch $@
+
+.stamps/run: .stamps/cython
+	@$(INSTALL) $$($(PY) scripts/dependencies.py)
 	@touch $@
 
 .stamps/test: .stamps/run
@@ -220,10 +224,14 @@ clean:
 	@$(INSTALL) $$($(PY) scripts/dependencies.py check)
 	@touch $@
 
-$(BUILT): .stamps/run setup.py scripts/extensions.py scripts/pruning.py $(KERNELS)
+# Compiling needs only Cython, so the server's dependencies are installed meanwhile.
+$(BUILT): .stamps/cython setup.py $(addprefix scripts/,extensions.py optimization.py pruning.py) $(KERNELS)
 	@rm -f .stamps/built-*
-	@SHARDIS_BUILD=$(SHARDIS_BUILD) SHARDIS_JOBS=$(JOBS) $(PY) setup.py -q build_ext --inplace
+	@$(MAKE) --silent $(if $(findstring -j,$(MAKEFLAGS)),,-j2) .stamps/run extensions
 	@touch $@
+
+extensions:
+	@SHARDIS_BUILD=$(SHARDIS_BUILD) SHARDIS_JOBS=$(JOBS) $(PY) setup.py -q build_ext --inplace
 
 $(PROBES): $(BUILT) $(wildcard tests/probes/*.pyx)
 	@SHARDIS_BUILD=$(SHARDIS_BUILD) $(BUILD_PROBES)
