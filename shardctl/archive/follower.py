@@ -45,6 +45,7 @@ from shardctl.common.replication import replication_from
 RETRY_SECONDS: Final = 0.5
 ACK_SECONDS: Final = 0.5
 SLOW_RETRY_SECONDS: Final = 60.0
+SYNC_BACKOFF_SECONDS_MAX: Final = 300.0
 PRUNE_SECONDS: Final = 3600.0
 FALLBACK_SECONDS: Final = 30.0
 """How long a replica stands in before the given address is tried again."""
@@ -84,6 +85,7 @@ class Follower:
         self._observed = 0.0, Mark(0, "", 0)  # the last mark, and when it was requested
         self._answered = 0.0  # when the server last replied to INFO
         self._streaming = ""  # the replication ID
+        self._backoff_seconds = 0.0  # nonzero from the start of a full sync until one succeeds
         self._failure: Exception | None = None
 
     def run(self) -> None:
@@ -145,6 +147,8 @@ class Follower:
     # The stream
 
     def _follow(self) -> None:
+        if self.stopping.wait(self._backoff_seconds):
+            return
         if self._groups is None:
             self._list_store()
         with self._connect() as client:
@@ -166,6 +170,8 @@ class Follower:
                     self._stream(link, now._replace(offset=offset or 0))
         except SpoolFull as error:
             if not len(self._spool):
+                if error.errno:  # another process may free space, and a restart resets the backoff
+                    raise
                 raise ArchiveError(f"{error}, although nothing awaits upload") from None
             _log.warning("Disconnected until the uploads catch up: %s", error)
             while len(self._spool) and not self.stopping.wait(POLL_SECONDS):
@@ -218,6 +224,7 @@ class Follower:
 
     def _full_sync(self, first: Link, start: Mark) -> None:
         """Read the stream on a second link meanwhile, or a busy server would have to buffer it."""
+        self._backoff_seconds = min(2 * self._backoff_seconds or 1, SYNC_BACKOFF_SECONDS_MAX)
         if (last := self._received.latest) is not None:
             _log.warning(
                 "Gap after %s: the server's backlog no longer has the writes since then. Taking "
@@ -291,6 +298,7 @@ class Follower:
         entry = self._spool.stage(stem, link.snapshot(), SNAPSHOT_SHARE)
         link.interrupt()  # the server may still count it as a second follower
         self._commit(entry)
+        self._backoff_seconds = 0
         _log.info("Received the snapshot")
 
     # The other jobs

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import itertools
 import os
@@ -25,7 +26,7 @@ SNAPSHOT_SHARE: Final = 0.9
 
 
 class SpoolFull(OSError):
-    pass
+    """`errno` is set if the disk is full, and None if the spool has reached its own limit."""
 
 
 class Spool:
@@ -84,6 +85,10 @@ class Spool:
             require_room()
             sync_file(partial)
             self._add_bytes(partial.rename(self._staged(entry)).stat().st_size)
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                raise SpoolFull(error.errno, error.strerror, str(self.path)) from None
+            raise
         finally:
             partial.unlink(missing_ok=True)
         return entry

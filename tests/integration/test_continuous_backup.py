@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 import threading
 
 import pytest
 
+from shardctl.archive import spool
 from shardctl.archive.link import Link
 from shardctl.archive.reader import Archive
 from shardctl.archive.stores import ArchiveError, open_store
@@ -154,6 +156,30 @@ def test_the_server_need_not_buffer_the_writes_made_during_a_snapshot(
         resume.set()
         assert keys_at(covered_second(archive)) == {"large", "1", "2"}
     assert full_syncs(server) == 1
+
+
+def test_full_syncs_back_off_while_the_spool_disk_is_full(
+    start, archive, tmp_path, monkeypatch, caplog
+):
+    server, pauses, wait, pack = start(), [], threading.Event.wait, spool.pack
+
+    def skip_pauses(event, timeout=None):
+        if timeout and threading.current_thread().name == "Replication":
+            pauses.append(timeout)
+            timeout = 0
+        return wait(event, timeout)
+
+    def fail_three_syncs(*args):
+        if full_syncs(server) <= 3:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return pack(*args)
+
+    monkeypatch.setattr(threading.Event, "wait", skip_pauses)
+    monkeypatch.setattr(spool, "pack", fail_three_syncs)
+    with following(server.port, archive, tmp_path):
+        until(lambda: list(archive.glob("snapshot-*")))
+    assert [pause for pause in pauses if pause >= 1] == [1, 2, 4]
+    assert f"No space left on device: '{tmp_path}" in caplog.text
 
 
 def test_a_follower_ahead_of_the_new_primary_branches(start, archive, keys_at, tmp_path):
