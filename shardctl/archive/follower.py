@@ -105,7 +105,7 @@ class Follower:
         stopping.set()
         deadline = time.monotonic() + STOP_SECONDS_MAX
         stream.join(STOP_SECONDS_MAX)
-        while len(spool) and self._source and time.monotonic() < deadline:
+        while len(spool) and self._groups and time.monotonic() < deadline:
             time.sleep(POLL_SECONDS)
         done.set()
         for thread in threads:
@@ -178,13 +178,19 @@ class Follower:
                 pass
 
     def _list_store(self) -> None:
+        groups, spool = set(self._store.names(GROUP)), self._spool
+        if groups and spool.group and spool.group not in groups:
+            raise ArchiveError(
+                f"{self._store} holds the backup of another group than the spool {spool.path}. "
+                "Move the spool away, or choose another destination"
+            )
         for entry in parse(self._store.names()):
             self._stored.add(entry)
             self._received.add(entry)
         for entry in (*self._spool.snapshots, *self._spool.stream):
             self._received.add(entry)
         self._advance()
-        self._groups = set(self._store.names(GROUP))
+        self._groups = groups
 
     def _connect(self) -> Client:
         """While the server is unreachable, one of its replicas passes on the successor's stream."""
@@ -209,6 +215,7 @@ class Follower:
         group = self._options.group or _default_group(client, self._target)
         name = GROUP + xxhash.xxh3_64_hexdigest(os.fsencode(group))
         if name in self._groups:
+            self._spool.set_group(name)
             return
         if self._groups and not self._is_related(info):
             other = b"".join(self._store.read(min(self._groups))).decode(errors="replace")
@@ -221,6 +228,7 @@ class Follower:
         self._store.put(name, file)
         file.unlink()
         self._groups.add(name)
+        self._spool.set_group(name)
 
     def _full_sync(self, first: Link, start: Mark) -> None:
         """Read the stream on a second link meanwhile, or a busy server would have to buffer it."""
@@ -341,7 +349,8 @@ class Follower:
             self.stopping.wait(every / 10)
 
     def _upload(self, queue: deque[Entry]) -> None:
-        while queue and self._source is not None and not self._awaits_snapshot(queue[0]):
+        """Needs no server. A store without a group may be an unmounted volume, so it waits."""
+        while queue and self._groups and not self._awaits_snapshot(queue[0]):
             path = self._spool.path / queue[0].name
             if not path.exists():
                 raise ArchiveError(f"{path} was deleted before its upload")

@@ -17,7 +17,7 @@ from typing import Final
 import xxhash
 
 from persistence.files.durable import put_in_place, sync_file
-from shardctl.archive.objects import Branch, Entry, Snapshot, pack, parse
+from shardctl.archive.objects import GROUP, Branch, Entry, Snapshot, pack, parse
 from shardctl.archive.stores import PARTIAL, ArchiveError
 
 OBJECTS_MAX: Final = 50_000
@@ -54,14 +54,27 @@ class Spool:
         for entry in parse(sorted(os.listdir(self.path))):
             self._add_bytes((self.path / entry.name).stat().st_size)
             self._enqueue(entry)
+        self.group = next((path.name for path in self.path.glob(f"{GROUP}*")), "")
+        if not len(self):
+            self.set_group("")
 
     def __len__(self) -> int:
         return len(self.snapshots) + len(self.stream)
 
     def close(self) -> None:
-        with contextlib.suppress(OSError):  # not empty
-            self.path.rmdir()
+        if not len(self):
+            with contextlib.suppress(OSError):  # not empty
+                self.set_group("")
+                self.path.rmdir()
         os.close(self._descriptor)
+
+    def set_group(self, name: str) -> None:
+        """Record the store's group object that the contents belong to, for the next follower."""
+        if name:
+            (self.path / name).touch()
+        if self.group not in ("", name):
+            (self.path / self.group).unlink()
+        self.group = name
 
     def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
         """Compress an object. Until `commit`, it is not uploaded, and a crash discards it.

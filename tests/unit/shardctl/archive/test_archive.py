@@ -17,8 +17,10 @@ from shardctl.archive.rebuild import write_commands
 from shardctl.archive.retention import prune
 from shardctl.archive.segmenter import Segmenter
 from shardctl.archive.spool import Spool, SpoolFull
-from shardctl.archive.stores import DirectoryStore
-from tests.support.backups import run
+from shardctl.archive.stores import ArchiveError, DirectoryStore
+from tests.support.backups import following, run
+from tests.support.replicas import until
+from tests.support.servers import free_port
 from tests.support.soak import scaled
 
 A = "a" * 40
@@ -161,6 +163,34 @@ def test_a_spool_is_bounded_private_and_inherited(tmp_path):
     assert list(heir.snapshots) == [kept]
     assert os.listdir(heir.path) == [kept.name]
     heir.close()
+
+
+@pytest.fixture
+def inherited(tmp_path, pieces):
+    """A dead follower's spool with the last segment, as version 0.3.0 leaves it."""
+    (tmp_path / "group-1").touch()
+    spool = Spool(tmp_path / "spool", str(tmp_path), 1000)
+    pieces[-1].rename(spool.path / pieces[-1].name)
+    spool.close()
+    return spool.path
+
+
+def test_an_inherited_spool_is_uploaded_without_the_server(tmp_path, pieces, inherited):
+    with following(free_port(), tmp_path, inherited.parent):
+        until(pieces[-1].exists)
+    assert not inherited.exists()
+    assert Archive(DirectoryStore(tmp_path)).mark_at(None).second == 110
+
+
+def test_an_inherited_spool_is_kept_out_of_another_groups_backup(tmp_path, pieces, inherited):
+    (inherited / "group-2").touch()
+    with (
+        pytest.raises(ArchiveError, match="another group than the spool"),
+        following(free_port(), tmp_path, inherited.parent) as running,
+    ):
+        running.result(60)
+    assert (inherited / pieces[-1].name).exists()
+    assert not pieces[-1].exists()
 
 
 def test_a_slow_server_gets_more_time_than_a_silent_one():
