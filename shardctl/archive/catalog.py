@@ -75,9 +75,15 @@ class Catalog:
         bases = self.bases(mark.replid, mark.offset)
         return bool(bases) and self.reach(mark.replid, bases[0].offset) >= mark.offset
 
-    def resume_offset(self, replid: str, backlog_start: int) -> int | None:
-        """The first missing offset that the backlog can still supply. O(snapshots * gaps)"""
-        ends = (self.reach(replid, base.offset) for base in self.bases(replid))
+    def resume_offset(self, replid: str, backlog_start: int, *, partial: bool = False) -> int | None:
+        """The first missing offset that the backlog can still supply. O(snapshots * gaps)
+
+        A `partial` catalog lacks older objects, so each segment is assumed to have a snapshot.
+        """
+        starts = [base.offset for base in self.bases(replid)]
+        for history, limit in self.lineage(replid).items() if partial else ():
+            starts += (start for start, _ in self._ranges.get(history, ()) if start <= limit)
+        ends = (self.reach(replid, start) for start in starts)
         return min((end for end in ends if end >= backlog_start), default=None)
 
     def is_abandoned(self, mark: Mark) -> bool:

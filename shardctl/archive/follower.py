@@ -1,7 +1,7 @@
 """The backup follower: copies a server's snapshots and replication stream to a store.
 
-Each job has a thread, and retries on its own: the stream, time marks, later snapshots, the two
-upload queues and retention. All durable state is in the names of the stored and spooled objects.
+Each job has a thread, and retries on its own: the listing, the stream, time marks, later snapshots,
+two upload queues and retention. All durable state is in the names of stored and spooled objects.
 """
 
 from __future__ import annotations
@@ -76,9 +76,11 @@ class Follower:
         self._spool = Spool(options.spool, str(store), options.spool_size)
         self._lock = threading.Lock()  # for both catalogs
         self._stored = Catalog()
-        self._received = Catalog()  # stored or spooled
+        self._received = Catalog((*self._spool.snapshots, *self._spool.stream))  # and stored
         self._stored_ms = 0
         self._groups: set[str] | None = None  # None until the store has been listed
+        self._listing_tried = threading.Event()
+        self._is_provisional = False  # the stream began before the store was listed
         self._source: Target | None = None  # the server that has last been admitted
         self._replicas: list[Target] = []
         self._marks: deque[Mark] = deque()
@@ -94,6 +96,7 @@ class Follower:
         every = self._options.snapshot_every
         stream = self._spawn("Replication", self._follow, RETRY_SECONDS, stopping)
         threads = [
+            self._spawn("Listing the store", self._list_store, RETRY_SECONDS, stopping),
             self._spawn("Reading the time", self._take_marks, POLL_SECONDS, stopping),
             self._spawn("Snapshot", self._snapshot_if_due, min(every, 1), stopping),
             self._spawn("Retention", self._prune, min(every, SLOW_RETRY_SECONDS), stopping),
@@ -147,10 +150,12 @@ class Follower:
     # The stream
 
     def _follow(self) -> None:
+        self._listing_tried.wait()
         if self.stopping.wait(self._backoff_seconds):
             return
-        if self._groups is None:
-            self._list_store()
+        self._is_provisional = partial = self._groups is None
+        if partial and not len(self._spool):
+            return
         with self._connect() as client:
             now, info = read_mark(client)
             self._admit(client, info)
@@ -161,7 +166,7 @@ class Follower:
                 self._spool.write_branch(branch)
                 self._received.add(branch)
             backlog_start = int(info["repl_backlog_first_byte_offset"]) - 1
-            offset = self._received.resume_offset(now.replid, backlog_start)
+            offset = self._received.resume_offset(now.replid, backlog_start, partial=partial)
         try:
             with contextlib.closing(Link(source)) as link:
                 if position := link.sync(now.replid, offset):
@@ -178,6 +183,14 @@ class Follower:
                 pass
 
     def _list_store(self) -> None:
+        try:
+            if self._groups is None:
+                self._groups = self._load_catalog()
+        finally:
+            self._listing_tried.set()
+
+    def _load_catalog(self) -> set[str]:
+        """Returns the store's groups."""
         groups, spool = set(self._store.names(GROUP)), self._spool
         if groups and spool.group and spool.group not in groups:
             raise ArchiveError(
@@ -185,12 +198,11 @@ class Follower:
                 "Move the spool away, or choose another destination"
             )
         for entry in parse(self._store.names()):
-            self._stored.add(entry)
-            self._received.add(entry)
-        for entry in (*self._spool.snapshots, *self._spool.stream):
-            self._received.add(entry)
+            with self._lock:
+                self._stored.add(entry)
+                self._received.add(entry)
         self._advance()
-        self._groups = groups
+        return groups
 
     def _connect(self) -> Client:
         """While the server is unreachable, one of its replicas passes on the successor's stream."""
@@ -211,9 +223,12 @@ class Follower:
 
     def _admit(self, client: Client, info: dict[str, str]) -> None:
         """Refuse to mix two datasets, where the retention of one would delete the other."""
-        assert self._groups is not None
         group = self._options.group or _default_group(client, self._target)
         name = GROUP + xxhash.xxh3_64_hexdigest(os.fsencode(group))
+        if self._groups is None:  # the store has admitted what the spool holds
+            if name == self._spool.group or self._is_related(info):
+                return
+            raise StoreError(f"{self._store} is needed to check the group of {client.target}")
         if name in self._groups:
             self._spool.set_group(name)
             return
@@ -284,6 +299,8 @@ class Follower:
                     self._streaming = start.replid
                     if link.target != self._target and now - began > FALLBACK_SECONDS:
                         return
+                    if self._is_provisional and self._groups is not None:
+                        return  # check the group and the position against the store
                 elif snapshot is not None and snapshot.done():
                     snapshot.result()  # raises its error
         finally:

@@ -113,8 +113,9 @@ def test_a_follower_is_no_replica_and_survives_kills_and_outages(
     await_info(server, backup_followers=0)
     assert info(server).keys() & {"lost_replicas", "backup_age_seconds"} == {"backup_age_seconds"}
     send(server, "SET missed 1")
-    away.rename(archive)
     with following(server.port, archive, tmp_path, spool_size=100_000):
+        await_info(server, backup_followers=1)  # while the store is still down
+        away.rename(archive)
         assert keys_at(covered_second(archive)) == {"first", "spooled", "missed"}
         assert full_syncs(server) == 1
         archive.rename(away)

@@ -11,7 +11,16 @@ import pytest
 from protocol.requests import encode
 from shardctl.archive.catalog import Catalog
 from shardctl.archive.follower import has_stalled
-from shardctl.archive.objects import Branch, Mark, pack, parse, segment_stem, snapshot_stem, unpack
+from shardctl.archive.objects import (
+    Branch,
+    Mark,
+    Segment,
+    pack,
+    parse,
+    segment_stem,
+    snapshot_stem,
+    unpack,
+)
 from shardctl.archive.reader import Archive
 from shardctl.archive.rebuild import write_commands
 from shardctl.archive.retention import prune
@@ -23,7 +32,7 @@ from tests.support.replicas import until
 from tests.support.servers import free_port
 from tests.support.soak import scaled
 
-A = "a" * 40
+A, B, C = "a" * 40, "b" * 40, "c" * 40
 EMPTY_RDB = b"REDIS0011\xff" + bytes(8)
 
 
@@ -191,6 +200,14 @@ def test_an_inherited_spool_is_kept_out_of_another_groups_backup(tmp_path, piece
         running.result(60)
     assert (inherited / pieces[-1].name).exists()
     assert not pieces[-1].exists()
+
+
+def test_a_spool_alone_resumes_only_a_history_that_it_shares():
+    catalog = Catalog([Segment(50, 80, 0, A, (), ""), Branch(60, B, A), Branch(40, C, A)])
+    offsets = [catalog.resume_offset(replid, 0, partial=True) for replid in (A, B, C)]
+    assert offsets == [80, 60, None]
+    assert catalog.resume_offset(A, 81, partial=True) is None
+    assert catalog.resume_offset(A, 0) is None
 
 
 def test_a_slow_server_gets_more_time_than_a_silent_one():
