@@ -18,20 +18,21 @@ class Catalog:
     def __init__(self, entries: Iterable[Entry] = ()) -> None:
         self.snapshots: set[Snapshot] = set()
         self.branches: dict[str, Branch] = {}
-        self.latest: Mark | None = None
+        self._tips: dict[str, Mark] = {}  # the last mark, by replication ID
+        self._latest: Mark | None = None  # a cache
         self._ranges: dict[str, SortedList] = {}  # disjoint (start, end), by replication ID
         for entry in entries:
             self.add(entry)
 
     def add(self, entry: Entry) -> None:
         """O(log gaps), amortized"""
+        self._latest = None
         if isinstance(entry, Snapshot):
             self.snapshots.add(entry)
         elif isinstance(entry, Branch):
             self.branches[entry.replid] = max(entry, self.branches.get(entry.replid, entry))
         else:
-            for mark in entry.marks:
-                self.latest = max(mark, self.latest or mark)
+            _advance_tips(self._tips, entry.marks)
             start, end = entry.start, entry.end
             ranges = self._ranges.setdefault(entry.replid, SortedList())
             at = ranges.bisect_right((end, sys.maxsize))
@@ -40,6 +41,30 @@ class Catalog:
                 other = ranges.pop(at)
                 start, end = min(start, other[0]), max(end, other[1])
             ranges.add((start, end))
+
+    @property
+    def latest(self) -> Mark | None:
+        self._latest = self._latest or self.last_of(self._tips.values())
+        return self._latest
+
+    def last_of(self, marks: Iterable[Mark]) -> Mark | None:
+        """By stream position, since a clock can step back. O(marks + histories * depth)
+
+        The clock decides only between histories that have diverged or are unrelated.
+        """
+        tips: dict[str, Mark] = {}
+        _advance_tips(tips, marks)
+        superseded = {
+            tips[replid]
+            for tip in tips.values()
+            for replid, limit in self.lineage(tip.replid, tip.offset).items()
+            if replid != tip.replid and replid in tips and tips[replid].offset <= limit
+        }
+        return max(tips.values(), key=lambda tip: (tip not in superseded, tip), default=None)
+
+    def includes(self, later: Mark | Snapshot, earlier: Mark | Snapshot) -> bool:
+        """Whether one position has all the writes of another. O(depth)"""
+        return earlier.offset <= self.lineage(later.replid, later.offset).get(earlier.replid, -1)
 
     def knows(self, replid: str) -> bool:
         """O(snapshots)"""
@@ -93,3 +118,10 @@ class Catalog:
             if replid in current:
                 return mark.offset > min(offset, current[replid])
         return False
+
+
+def _advance_tips(tips: dict[str, Mark], marks: Iterable[Mark]) -> None:
+    for mark in marks:
+        tip = tips.get(mark.replid, mark)
+        if (mark.offset, mark.time_ms) >= (tip.offset, tip.time_ms):
+            tips[mark.replid] = mark

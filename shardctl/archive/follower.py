@@ -248,7 +248,9 @@ class Follower:
     def _full_sync(self, first: Link, start: Mark) -> None:
         """Read the stream on a second link meanwhile, or a busy server would have to buffer it."""
         self._backoff_seconds = min(2 * self._backoff_seconds or 1, SYNC_BACKOFF_SECONDS_MAX)
-        if (last := self._received.latest) is not None:
+        with self._lock:
+            last = self._received.latest
+        if last is not None:
             _log.warning(
                 "Gap after %s: the server's backlog no longer has the writes since then. Taking "
                 "a new snapshot. If this recurs, raise repl-backlog-size",

@@ -45,8 +45,9 @@ class Archive:
         self.segments = sorted(one for one in entries if isinstance(one, Segment))
         marks = sorted(mark for segment in self.segments for mark in segment.marks)
         self.marks = [one for one in marks if one.time_ms >= cutoff_ms or self.catalog.covers(one)]
-        if not self.marks:
+        if not self.marks or (latest := self.catalog.latest) is None:
             raise ArchiveError(f"{store} has no continuous backup, or it covers no time yet")
+        self.latest = latest  # `marks` is in clock order, which may differ
 
     def problem(self, mark: Mark) -> str:
         """Name the piece that a mark lacks, if any."""
@@ -84,7 +85,7 @@ class Archive:
     def mark_at(self, second: int | None) -> Mark:
         """The last mark up to a covered second; by default the latest."""
         if second is None:
-            return self.marks[-1]
+            return self.latest
         before = next((one for one in reversed(self.marks) if one.second <= second), None)
         after = next((one for one in self.marks if one.second >= second), None)
         problem = ""

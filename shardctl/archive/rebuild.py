@@ -40,7 +40,7 @@ class Point(NamedTuple):
 
 def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
     """Stop at the mark, or before the last flush up to it. Raises ArchiveError, OSError."""
-    catalog, warnings = archive.catalog, []
+    catalog, earlier, warnings = archive.catalog, archive.marks, []
     snapshot = archive.base_of(mark)
     flush = _write_files(archive, snapshot, mark, base, incr)
     while before_flush and flush is None:
@@ -52,10 +52,15 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
             until = min(mark.time_ms, snapshot.time_ms)
             if older and (lost := next(archive.lost_segments(older[0].time_ms, until), "")):
                 raise ArchiveError(lost)
-            earlier = [one for one in archive.marks if one.time_ms < until]
-            if not earlier:
+            earlier = [
+                one
+                for one in earlier
+                if not catalog.includes(one, snapshot)
+                and (catalog.includes(snapshot, one) or one.time_ms < until)
+            ]
+            if (last := catalog.last_of(earlier)) is None:
                 raise ArchiveError("the backup contains no FLUSHALL or FLUSHDB")
-            mark = earlier[-1]
+            mark = last
             warnings.append(f"The gap after {format_time(mark.second)} may hide a later flush.")
             snapshot = archive.base_of(mark)
         flush = _write_files(archive, snapshot, mark, base, incr)
@@ -68,7 +73,7 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
     later = (
         one for one in archive.marks if flush.offset <= one.offset <= limits.get(one.replid, 0)
     )
-    when = format_time(next(later, mark).time_ms // 1000)
+    when = format_time(min(later, key=lambda one: one.offset, default=mark).time_ms // 1000)
     return Point(f"just before the {flush} at about {when}", warnings, flush.database)
 
 

@@ -53,7 +53,7 @@ def recent_archive(source: Path | str, second: int | None) -> Archive:
     wanted = now if second is None else min(now, second - 1)
 
     def is_ready(archive: Archive) -> bool:
-        return not now - LAG_SECONDS_MAX < archive.marks[-1].time_ms / 1000 <= wanted
+        return not now - LAG_SECONDS_MAX < archive.latest.time_ms / 1000 <= wanted
 
     return await_archive(source, is_ready, LAG_SECONDS_MAX)
 

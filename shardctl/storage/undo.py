@@ -109,16 +109,15 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
     from shardctl.storage.point_in_time import await_archive
 
     def is_ready(archive: Archive) -> bool:
-        last = archive.marks[-1]
+        last = archive.latest
         if second is not None:
             return last.second >= second or second > now.second
-        reached = archive.catalog.lineage(last.replid, last.offset).get(now.replid, -1)
-        return reached >= now.offset and archive.catalog.covers(last)
+        return archive.catalog.includes(last, now) and archive.catalog.covers(last)
 
     archive = await_archive(source, is_ready, wait)
     if wait and not is_ready(archive):
         refuse(
-            archive.problem(archive.marks[-1])
+            archive.problem(archive.latest)
             or f"{source} has not caught up with this server. Check that its follower is running, "
             "or pass --wait 0 to use the backup as it is."
         )

@@ -15,6 +15,7 @@ from shardctl.archive.objects import (
     Branch,
     Mark,
     Segment,
+    format_time,
     pack,
     parse,
     segment_stem,
@@ -27,6 +28,7 @@ from shardctl.archive.retention import prune
 from shardctl.archive.segmenter import Segmenter
 from shardctl.archive.spool import Spool, SpoolFull
 from shardctl.archive.stores import ArchiveError, DirectoryStore
+from shardctl.storage.undo import _catch_up
 from tests.support.backups import following, run
 from tests.support.replicas import until
 from tests.support.servers import free_port
@@ -139,6 +141,29 @@ def test_retention_does_not_rely_on_a_corrupt_snapshot(tmp_path, pieces):
     assert all(path.exists() for path in pieces)
     output = run("restore", tmp_path, tmp_path / "out", code=1)
     assert pieces[4].name in output
+
+
+def test_the_latest_state_is_found_after_the_clock_steps_back(tmp_path):
+    offset, restore = 0, ("restore", tmp_path, tmp_path / "out", "--force")
+    for second, script in {3700: "SET a 1; FLUSHALL", 101: "SET b 1", 110: "MSET c 1 d 1"}.items():
+        if second != 101:  # the first snapshot, and one after a gap
+            offset += 1000
+            put(tmp_path, snapshot_stem(A, offset, second * 1000), [EMPTY_RDB])
+        mark = Mark(second * 1000, A, offset + len(data := commands(script)))
+        put(tmp_path, segment_stem(A, offset, mark.offset, mark.time_ms, [mark]), [data])
+        offset = mark.offset
+    assert run(*restore).startswith("2 keys")
+    assert _catch_up(tmp_path, mark, None, 0.01).mark_at(None) == mark
+    output = run(*restore, "--before-flush")
+    assert f"The gap after {format_time(101)}" in output
+    assert f"1 keys just before the FLUSHALL at about {format_time(3700)}" in output
+
+
+@pytest.mark.parametrize(("old_offset", "expected"), [(10, B), (11, A)])
+def test_the_clock_decides_only_between_diverged_histories(old_offset, expected):
+    marks = Mark(9000, A, old_offset), Mark(1000, B, 20)
+    segments = (Segment(0, one.offset, one.time_ms, one.replid, (one,), "") for one in marks)
+    assert Catalog([*segments, Branch(10, B, A)]).latest.replid == expected
 
 
 def test_an_incomplete_transaction_is_left_out(tmp_path):

@@ -55,10 +55,10 @@ def test_a_slow_listing_is_not_taken_for_a_stopped_follower(
     def list_slowly(store):
         listed.append(Mark((clock.now - 2) * 1000 if is_running else 0, "a", 0))
         clock.advance(60)
-        return SimpleNamespace(marks=listed[-1:])
+        return SimpleNamespace(latest=listed[-1])
 
     monkeypatch.setattr(point_in_time, "Archive", list_slowly)
-    assert point_in_time.recent_archive(tmp_path, None).marks == listed[-1:]
+    assert point_in_time.recent_archive(tmp_path, None).latest == listed[-1]
     assert len(listed) == listings
     point_in_time.await_archive(tmp_path, lambda archive: False, 0)
     assert len(listed) == listings + 1
