@@ -13,7 +13,7 @@ from protocol.requests import encode
 from protocol.resp import Scanner
 from shardctl.archive.objects import Mark, Snapshot, format_time, unpack
 from shardctl.archive.reader import Archive
-from shardctl.archive.stores import CHUNK_BYTES, ArchiveError
+from shardctl.archive.stores import CHUNK_BYTES, ArchiveError, StoreError
 
 FLUSHES: Final = (b"FLUSHALL", b"FLUSHDB")
 NOT_WRITES: Final = (b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH")
@@ -40,9 +40,10 @@ class Point(NamedTuple):
 
 def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
     """Stop at the mark, or before the last flush up to it. Raises ArchiveError, OSError."""
-    catalog, earlier, warnings = archive.catalog, archive.marks, []
-    snapshot = archive.base_of(mark)
-    flush = _write_files(archive, snapshot, mark, base, incr)
+    catalog, earlier = archive.catalog, archive.marks
+    warnings: list[str] = []
+    snapshot = _write_base(archive, archive.base_of(mark), base, warnings)
+    flush = _write_incr(archive, snapshot, mark, base, incr)
     while before_flush and flush is None:
         older = catalog.bases(snapshot.replid, snapshot.offset - 1)
         if older and catalog.reach(snapshot.replid, older[0].offset) >= snapshot.offset:
@@ -63,7 +64,8 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
             mark = last
             warnings.append(f"The gap after {format_time(mark.second)} may hide a later flush.")
             snapshot = archive.base_of(mark)
-        flush = _write_files(archive, snapshot, mark, base, incr)
+        snapshot = _write_base(archive, snapshot, base, warnings)
+        flush = _write_incr(archive, snapshot, mark, base, incr)
     if catalog.is_abandoned(mark):
         warnings.append("This time is on an abandoned branch: a failover discarded some writes.")
     if not before_flush or flush is None:
@@ -77,11 +79,26 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
     return Point(f"just before the {flush} at about {when}", warnings, flush.database)
 
 
-def _write_files(
+def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list[str]) -> Snapshot:
+    """Write the snapshot or, if it is corrupt, an older one whose stream reaches it."""
+    try:
+        with base.open("wb") as file:
+            file.writelines(unpack(archive.store, snapshot.name))
+    except StoreError:
+        raise
+    except ArchiveError as error:
+        catalog = archive.catalog
+        older = [one for one in catalog.bases(snapshot.replid, snapshot.offset) if one < snapshot]
+        if not older or catalog.reach(snapshot.replid, older[0].offset) < snapshot.offset:
+            raise ArchiveError(f"{error}, and no older snapshot can replace it") from None
+        warnings.append(f"{error}. Using the previous snapshot and the writes since.")
+        return _write_base(archive, older[0], base, warnings)
+    return snapshot
+
+
+def _write_incr(
     archive: Archive, snapshot: Snapshot, mark: Mark, base: Path, incr: Path
 ) -> Flush | None:
-    with base.open("wb") as file:
-        file.writelines(unpack(archive.store, snapshot.name))
     database = max(int((read_fields(base) or {}).get(b"repl-stream-db", b"0")), 0)
     try:
         return write_commands(archive.stream(snapshot, mark), snapshot.offset, database, incr)

@@ -139,6 +139,16 @@ def test_retention_does_not_rely_on_a_corrupt_snapshot(tmp_path, pieces):
     pieces[4].write_bytes(b"corrupt")
     prune(DirectoryStore(tmp_path), 109_500)
     assert all(path.exists() for path in pieces)
+
+
+def test_an_older_snapshot_replaces_a_corrupt_one_unless_a_gap_lies_between(tmp_path, pieces):
+    pieces[4].write_bytes(b"corrupt")
+    for options, expected in {(): "1 keys as of", ("--before-flush",): "4 keys just"}.items():
+        output = run("restore", tmp_path, tmp_path / "older", "--force", *options)
+        assert f"{pieces[4].name} is corrupt" in output
+        assert expected in output
+    assert pieces[4].name in run("backup", "--verify", tmp_path, code=1)
+    pieces[2].unlink()
     output = run("restore", tmp_path, tmp_path / "out", code=1)
     assert pieces[4].name in output
 
