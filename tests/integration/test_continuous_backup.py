@@ -59,7 +59,7 @@ def test_a_flush_is_undone_and_restored_from_the_archive_and_from_the_aof(start,
     undo = ("undo", archive, "-p", server.port)
     send(server, "FT.CREATE idx PREFIX 1 doc: SCHEMA t TEXT; HSET doc:1 t shoe; SADD a 1 2")
     with following(server.port, archive, tmp_path):
-        covered_second(archive)
+        early = covered_second(archive)
         call(server, "FUNCTION", "LOAD", LIBRARY)
         call(server, "SET", b"\xff\0", b"\r\n*1\r\n$8\r\nFLUSHALL\r\n\xfe")
         send(server, "MULTI; SET saved 1 PX 500; PERSIST saved; SUNIONSTORE b a; PUBLISH c m; EXEC")
@@ -84,6 +84,9 @@ def test_a_flush_is_undone_and_restored_from_the_archive_and_from_the_aof(start,
         send(server, "SELECT 3; FLUSHDB; SELECT 0; DEL a")
         assert "Restored 1 keys, kept 0," in run(*undo, "--before-flush", "--yes")
         assert call(server, "EXISTS", "a") == b":0\r\n"
+        send(server, "DEL b")
+        assert "Restored 1 keys, kept 1," in run(*undo, "--at", early, "--yes")
+        assert (call(server, "SCARD", "a"), call(server, "EXISTS", "b")) == (b":2\r\n", b":0\r\n")
     assert "Verified" in run("backup", "--verify", archive)
     send(server, "FLUSHALL")
     assert "has not caught up" in run(*undo, "--before-flush", "--wait", 0.1, code=1)
