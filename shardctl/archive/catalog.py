@@ -100,7 +100,9 @@ class Catalog:
         bases = self.bases(mark.replid, mark.offset)
         return bool(bases) and self.reach(mark.replid, bases[0].offset) >= mark.offset
 
-    def resume_offset(self, replid: str, backlog_start: int, *, partial: bool = False) -> int | None:
+    def resume_offset(
+        self, replid: str, backlog_start: int, *, partial: bool = False
+    ) -> int | None:
         """The first missing offset that the backlog can still supply. O(snapshots * gaps)
 
         A `partial` catalog lacks older objects, so each segment is assumed to have a snapshot.
