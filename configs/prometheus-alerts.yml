@@ -91,7 +91,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A replica has not returned. If it was removed on purpose, run CONFIG RESETSTAT.
+          summary: A replica is missing. Run shardctl doctor on the primary.
       - alert: ShardisReplicaLagging
         expr: redis_connected_slave_lag_seconds > 10 or shardis_connected_replica_lag_bytes > 128e6
         for: 2m

@@ -241,8 +241,8 @@ class Scrape(Collector):
         )
         yield gauge(
             "shardis_lost_replicas",
-            "Replicas that have disconnected, and have neither returned nor been replaced.",
-            len(look.info.get("lost_replicas", "").split()),
+            "Replicas that have disconnected and not been replaced, or are missing from the group.",
+            max(len(look.info.get("lost_replicas", "").split()), look.number("missing_replicas")),
         )
         yield from search_metrics(look.info)
         yield from self._databases()

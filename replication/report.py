@@ -30,6 +30,7 @@ class RoleState(NamedTuple):
     replicator: int  # its epoch; 0 unless it is ready
     is_replicator_stuck: bool
     lost_replicas: str  # their addresses
+    group_size: int  # the number of sentinel-servers
     serves_stale_data: bool
     sentinel_state: str  # "" without sentinel-group
     status: Status  # the last that it has reported
@@ -101,6 +102,9 @@ def replication_fields(state: RoleState, status: Status, health: Health) -> Fiel
         fields += [("backup_followers", status.followers), ("backup_age_seconds", age)]
     if state.lost_replicas:
         fields.append(("lost_replicas", _one_line(state.lost_replicas)))
+    missing = state.group_size - 1 - len({(r.ip, r.port) for r in status.replicas if r.port})
+    if state.primary is None and missing > 0:
+        fields.append(("missing_replicas", missing))
     if state.primary and status.link.state != "connected" and not state.serves_stale_data:
         fields.append(("refuses_stale_reads", 1))
     if state.damage:

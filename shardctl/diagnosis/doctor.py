@@ -223,10 +223,17 @@ def replicas(facts: Facts) -> Iterator[Finding]:
             f"Writes fail with NOREPLICAS: {good} of {needed} required replicas are up to date.",
             "Bring the replicas back, or lower min-replicas-to-write.",
         )
-    for lost in facts.info.get("lost_replicas", "").split():
+    lost = facts.info.get("lost_replicas", "").split()
+    for name in lost:
         yield risk(
-            f"Replica {lost} has disconnected and is not back online.",
+            f"Replica {name} has disconnected and is not back online.",
             "Restart or replace it. If you removed it on purpose, run CONFIG RESETSTAT.",
+        )
+    if (missing := facts.count("missing_replicas")) > len(lost):
+        yield risk(
+            f"This primary is missing {missing} of the replicas in sentinel-servers.",
+            "'shardctl status' lists the connected ones. Restart or replace the others, or remove "
+            "them from sentinel-servers.",
         )
     for one in replication.replicas:
         behind, silent = one.lag_bytes or 0, one.lag_seconds or 0

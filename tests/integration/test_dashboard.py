@@ -23,8 +23,9 @@ from dashboard.replication_metrics import replication_metrics
 from protocol.slots import key_slot
 from shardctl.common.figures import parse_fields, parse_info
 from tests.meta.sources import ROOT
-from tests.support import certificates, processes
+from tests.support import certificates, processes, replicas
 from tests.support.browsing import PATIENCE_SECONDS, Browser
+from tests.support.replicas import call
 from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration, Server, Shardis, free_port
 from tests.support.shardctl import shardctl
@@ -556,6 +557,28 @@ def test_it_has_the_server_s_certificate(own_server: Start) -> None:
     answer = browser.request("/")
     assert answer.status == 200
     assert "secure" in answer.headers["set-cookie"].lower()
+
+
+def test_a_new_primary_reports_a_member_that_it_has_never_seen(request, oracle) -> None:
+    port = free_port()
+    options = "--dashboard-port", str(port), "--repl-diskless-sync-delay", "0"
+    group = "--sentinel-group", "main", "--sentinel-addresses", f"127.0.0.1:{free_port()}"
+    members = "--sentinel-servers", f"127.0.0.1:{free_port()} 127.0.0.1:{oracle.port}"
+    server = Shardis(Configuration(extra=(*options, *group, *members)))
+    request.addfinalizer(server.kill)
+    server.start(wait=False)  # it refuses PING until it has a role
+    replicas.until(lambda: call(server, "REPLICAOF", "NO", "ONE") == b"+OK\r\n")
+    browser = Browser(port).wait()
+
+    def await_lost(count: int) -> None:
+        line = b"shardis_lost_replicas %d.0" % count
+        until(lambda: line in browser.request("/metrics").body.splitlines())
+
+    assert b"missing_replicas:1\r\n" in call(server, "INFO")
+    await_lost(1)
+    call(oracle, "REPLICAOF", "127.0.0.1", server.port)
+    await_lost(0)
+    call(oracle, "REPLICAOF", "NO", "ONE")
 
 
 def test_a_lost_replica_and_a_lost_primary_are_reported(own_server: Start, oracle) -> None:

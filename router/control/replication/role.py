@@ -168,6 +168,7 @@ class Replication:
             replicator=child.epoch if child is not None and child.ready else 0,
             is_replicator_stuck=child is not None and child.is_stuck,
             lost_replicas=" ".join(self.lost_replicas.addresses),
+            group_size=len(config["sentinel-servers"].split()),
             serves_stale_data=bool(config["replica-serve-stale-data"]),
             sentinel_state=self._sentinel_state,
             status=self.replicator.status,

@@ -56,6 +56,8 @@ def test_status(fields: str, shown: str, capsys: pytest.CaptureFixture[str]) -> 
         (primary(7), {"save": ""}, False, "empties its replicas"),
         ("min_slaves_good_slaves:1", {"min_replicas_to_write": "2"}, True, "1 of 2"),
         ("lost_replicas:h:7", {}, False, "h:7 has disconnected"),
+        ("missing_replicas:1", {}, False, "missing 1 of the replicas"),
+        ("lost_replicas:h:7 missing_replicas:2", {}, False, "missing 2 of the replicas"),
         ("damaged:1 damaged_reason:shard-1", {}, True, "shard-1"),
         ("stuck:1 stuck_reason:shard-1", {}, True, "PING and writes: shard-1"),
         ("stalled_seconds:7 stalled_reason:why", {}, True, "not advanced for 7s: why"),
@@ -68,6 +70,11 @@ def test_doctor(fields: str, settings: dict[str, str], is_wrong: bool, word: str
 
 def test_healthy_replication_is_no_finding() -> None:
     assert findings(figures=f"{UP}150") == findings(figures=primary(7)) == findings()
+
+
+def test_a_lost_replica_is_not_also_reported_as_missing() -> None:
+    lost = "lost_replicas:h:7"
+    assert findings(figures=f"{lost} missing_replicas:1") == findings(figures=lost)
 
 
 def test_metrics_have_one_series_per_address() -> None:
