@@ -107,7 +107,9 @@ groups:
         annotations:
           summary: The continuous backup is more than a minute behind.
       - alert: ShardisBackupMissing
-        expr: max by (job) (max_over_time(shardis_backup_age_seconds[1d]))
+        # The second line keeps it firing after the last sample has left the range.
+        expr: (max by (job) (max_over_time(shardis_backup_age_seconds[1d]))
+          or max by (job) (max_over_time(ALERTS{alertname="ShardisBackupMissing"}[1d]) and on (job) up))
           unless on (job) shardis_backup_age_seconds
         for: 5m
         labels:

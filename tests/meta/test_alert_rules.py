@@ -74,3 +74,27 @@ def test_alerts_fire_for_their_faults(tmp_path):
     cases = [scenario(*case) for case in CASES]
     tests.write_text(json.dumps({"rule_files": [str(RULES)], "tests": cases}))
     subprocess.run(["promtool", "test", "rules", tests], check=True)
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+def test_a_missing_backup_fires_until_it_returns_or_its_job_is_removed(tmp_path):
+    jobs = {  # hourly samples of `up` and the backup's age
+        "dead": ("1+0x72", "1 stale"),
+        "returned": ("1+0x72", "1 stale _x48 1+0x22"),
+        "removed": ("1+0x48 stale", "1 stale"),
+        "never": ("1+0x72", "_"),
+    }
+    series = [
+        {"series": f'{name}{{job="{job}"}}', "values": values}
+        for job, samples in jobs.items()
+        for name, values in zip(("up", "shardis_backup_age_seconds"), samples, strict=True)
+    ]
+    firing = 'count by (job) (ALERTS{alertname="ShardisBackupMissing",alertstate="firing"})'
+    expected = [{"labels": '{job="dead"}', "value": 1}]
+    check = {"expr": firing, "eval_time": "72h", "exp_samples": expected}
+    case = {"interval": "1h", "input_series": series, "promql_expr_test": [check]}
+    tests = tmp_path / "tests.yml"
+    tests.write_text(
+        json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1h", "tests": [case]})
+    )
+    subprocess.run(["promtool", "test", "rules", tests], check=True)
