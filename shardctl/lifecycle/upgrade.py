@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -15,6 +15,7 @@ from shardctl.lifecycle.restart import GRACE, LOOK_SECONDS
 
 LOST_SECONDS_MAX = 30.0
 """After so long without anybody who even accepts connections, there is no server any more."""
+INTERRUPTED: Final = "the server exited and was restarted; see the server log"
 
 
 @click.command()
@@ -43,9 +44,8 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
             f"{found['pid']}); clients paused for {found['pause_ms']:.0f} ms"
         )
     else:
-        click.echo(
-            f"Upgrade aborted: {found['error']}. Still running {found['version']}.", err=True
-        )
+        running = "Still running" if found["state"] == "failed" else "Now running"
+        click.echo(f"Upgrade aborted: {found['error']}. {running} {found['version']}.", err=True)
     click.get_current_context().exit(0 if found["state"] == "done" else EXIT_NO)
 
 
@@ -60,6 +60,9 @@ def wait_for_upgrade(target: Target) -> dict[str, Any]:
                     seen = time.monotonic()
                     if found["state"] in ("done", "failed"):
                         return dict(found)
+                    # The new process reports "none" too, until it has taken over.
+                    if found["state"] == "none" and found.get("is_taking_over") is False:
+                        return {**found, "state": "interrupted", "error": INTERRUPTED}
                     time.sleep(LOOK_SECONDS)
         except TimeoutError:
             seen = time.monotonic()  # it is connected, and waits for who will serve it

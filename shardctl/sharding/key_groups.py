@@ -61,12 +61,12 @@ def key_groups(
     if wanted != active and status["can_restart"] and not next_start:
         outcome = _restart(target, grace)
         with Client(target) as client:
-            if outcome["state"] != "done":
+            if outcome["state"] == "failed":
                 _store(client, before)
                 refuse(f"The restart failed: {outcome['error']}. The key groups are unchanged.")
             status = _status(client)
         active, wanted = KeyGroups.decode(status["active"]), KeyGroups.decode(status["next"])
-        if not as_json:
+        if outcome["state"] == "done" and not as_json:
             click.echo(f"Converted the data; clients paused for {outcome['pause_ms']:.0f} ms.")
     _show(active, wanted, as_json)
 

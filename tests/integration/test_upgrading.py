@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import json
 import os
 import shutil
 import signal
@@ -192,6 +193,22 @@ def test_a_server_can_be_ended_while_the_new_one_loads(start) -> None:
     server.process.send_signal(signal.SIGTERM)
     assert server.process.wait(PATIENCE_SECONDS) == 0
     assert processes.wait_gone(server.pids(), PATIENCE_SECONDS) == []
+
+
+def test_a_crash_and_restart_end_the_wait_for_an_upgrade(start) -> None:
+    server = start("--key-load-delay", "100000", shards=1, workers=1)
+    fill(server)
+    words = command(server, "upgrade", "--json")
+    with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE) as waiting:
+        try:
+            until(lambda: server.log(1000).count("Server initialized") == 2)
+            server.kill()
+            server.directory.mkdir(parents=True)
+            server.start()
+            found = json.loads(waiting.communicate(timeout=PATIENCE_SECONDS)[0])
+        finally:
+            waiting.kill()
+    assert (waiting.returncode, found["state"], found["pid"]) == (1, "interrupted", server.pid)
 
 
 def test_clients_wait_for_a_long_load_and_find_their_scripts(start) -> None:

@@ -175,6 +175,7 @@ class Upgrade:
         return {
             "state": "done" if pause and self.state == "none" else self.state,
             "error": self.error,
+            "is_taking_over": self.predecessor.lives,
             "pid": os.getpid(),
             "version": SHARDIS_VERSION,
             "pause_ms": round(pause * 1000, 1),
