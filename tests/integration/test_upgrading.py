@@ -230,8 +230,9 @@ def test_clients_wait_for_a_long_load_and_find_their_scripts(start) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("tini"), reason="tini is not installed")
-def test_an_upgrade_is_refused_under_tini(start, monkeypatch) -> None:
-    monkeypatch.setenv("SHARDIS_TEST_WRAPPER", "tini -s --")
+@pytest.mark.parametrize("script", ["", """sh -c '"$@"; exit' sh"""], ids=["direct", "script"])
+def test_an_upgrade_is_refused_under_tini(start, monkeypatch, script: str) -> None:
+    monkeypatch.setenv("SHARDIS_TEST_WRAPPER", f"tini -s -- {script}")
     with start(shards=1, workers=1).client() as client:
         assert b"can't upgrade under tini" in client.call("SHARDIS", "UPGRADE", 0)
         assert client.call("PING") == b"+PONG\r\n"

@@ -196,7 +196,8 @@ class Upgrade:
             raise UpgradeError(
                 "can't upgrade a server running as PID 1; start a new container instead"
             )
-        if init := waiting_init():
+        # After an upgrade the server is an orphan, for which no script waits.
+        if not self.predecessor.pause_seconds and (init := waiting_init()):
             raise UpgradeError(
                 f"can't upgrade under {init}, which would exit with the old process; start a new "
                 "container instead"

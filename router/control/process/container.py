@@ -1,31 +1,64 @@
-"""Detect a container's init process, which exits with the command that it has started."""
+"""Detect a container's first process that would exit with this one."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+PROC: Final = Path("/proc")
 INITS: Final = ("tini", "docker-init", "podman-init", "dumb-init", "catatonit")
-PARENT_FIELD, STARTED_FIELD = 1, 19  # of /proc/PID/stat, after the name
+WRAPPERS: Final = ("sh", "ash", "bash", "dash", "ksh", "zsh", "su", "runuser", "sudo")
+PARENT_FIELD, SESSION_FIELD, STARTED_FIELD = 1, 3, 19  # of /proc/PID/stat, after the name
+
+
+class Process(NamedTuple):
+    started: int
+    pid: int
+    parent: int
+    session: int
+    name: str
 
 
 def waiting_init() -> str | None:
-    """The name of our parent, if it is such a process and has not merely adopted us."""
-    parent = os.getppid()
+    """The name of the init or PID 1 script that waits for us, directly or through wrappers."""
+    pid, processes = os.getpid(), _processes()
+    while (child := processes.get(pid)) and (parent := processes.get(child.parent)):
+        children = [one for one in processes.values() if one.parent == parent.pid]
+        # An init waits for its oldest child, and a script for its youngest.
+        if parent.name.startswith(INITS):
+            return parent.name if child == min(children) else None
+        if child != max(children) or not _is_wrapper(parent.pid):
+            return None
+        if parent.pid == 1:
+            is_adopted = child.session != parent.session
+            return None if is_adopted else parent.name
+        pid = parent.pid
+    return None
+
+
+def _is_wrapper(pid: int) -> bool:
+    """A shell without operands is interactive, and outlives its commands."""
     try:
-        name = Path(f"/proc/{parent}/comm").read_text(errors="replace").strip()
+        line = (PROC / str(pid) / "cmdline").read_text(errors="replace")
     except OSError:
-        return None
-    return name if name.startswith(INITS) and _first_child(parent) == os.getpid() else None
+        return False
+    program, *arguments = line.removesuffix("\0").split("\0")
+    return Path(program).name in WRAPPERS and any(not one.startswith("-") for one in arguments)
 
 
-def _first_child(parent: int) -> int | None:
-    children = []
-    for pid in filter(str.isdecimal, os.listdir("/proc")):
+def _processes() -> dict[int, Process]:
+    processes = {}
+    for pid in map(int, filter(str.isdecimal, os.listdir(PROC))):
         with contextlib.suppress(OSError, IndexError):  # it has just exited
-            fields = Path("/proc", pid, "stat").read_bytes().rpartition(b")")[2].split()
-            if int(fields[PARENT_FIELD]) == parent:
-                children.append((int(fields[STARTED_FIELD]), int(pid)))
-    return min(children)[1] if children else None
+            head, _, tail = (PROC / str(pid) / "stat").read_text(errors="replace").rpartition(")")
+            fields = tail.split()
+            processes[pid] = Process(
+                started=int(fields[STARTED_FIELD]),
+                pid=pid,
+                parent=int(fields[PARENT_FIELD]),
+                session=int(fields[SESSION_FIELD]),
+                name=head.partition("(")[2],
+            )
+    return processes
