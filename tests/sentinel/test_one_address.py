@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shutil
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -18,9 +20,10 @@ from shardctl.lifecycle import demo as demos
 from shardctl.lifecycle.demo import GROUP, HOST, Demo, start_ha
 from shardctl.lifecycle.failover import failover
 from tests.support import processes
-from tests.support.servers import free_ports
+from tests.support.servers import ROOT, free_ports
 
 PATIENCE_SECONDS = 120
+HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
 
 
 def connect(port):
@@ -131,3 +134,30 @@ def test_no_write_is_lost_in_a_rolling_restart_and_no_confirmed_one_in_a_kill(de
         assert client.smembers("planned") == planned
         assert client.smembers("unplanned") >= confirmed
         demo.wait_for(primary, ("GET", "last"), "1")
+
+
+@pytest.mark.distributed
+@pytest.mark.skipif(not HAPROXY, reason="haproxy is not installed")
+def test_haproxy_with_the_manuals_configuration_follows_a_planned_failover(demo, tmp_path):
+    address, config = free_ports(1), tmp_path / "haproxy.cfg"
+    manual = (ROOT / "docs/availability.md").read_text()
+    text = manual.partition("# haproxy.cfg\n")[2].partition("```")[0]
+    text, binds = re.subn(r"bind \S+", f"bind {HOST}:{address}", text)
+    ports = iter(range(demo.first_port + 6, demo.first_port + 9))
+    text, servers = re.subn(r"\w\.example:6380", lambda _: f"{HOST}:{next(ports)}", text)
+    assert (binds, servers) == (1, 3)
+    config.write_text(text)
+    set_timeouts(demo, 100_000, 100_000)
+    first = settled_primary(demo)
+    with subprocess.Popen([HAPROXY, "-db", "-f", config]) as haproxy, connect(address) as client:
+        try:
+            assert client.info("server")["process_id"] == first.process.pid
+            with writing(address, "key") as acknowledged:
+                result = CliRunner().invoke(failover, ["-p", str(first.port), "--timeout", "120"])
+                assert result.exit_code == 0, result.output
+            assert client.info("server")["process_id"] != first.process.pid
+            assert client.set("after", 1)
+            assert acknowledged
+            assert client.smembers("key") == acknowledged
+        finally:
+            haproxy.terminate()
