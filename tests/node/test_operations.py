@@ -190,9 +190,8 @@ def test_migrate_and_redirects_use_tls(fleet: Nodes) -> None:
         assert client.call("GET", "b").endswith(b":%d\r\n" % (first + 1))
 
 
-@pytest.mark.parametrize("topology", ["replica", "sentinel", "cluster"])
-def test_a_demo_does_what_it_suggests(fleet: Nodes, topology: str) -> None:
-    port = free_ports(6)
+def start_demo(fleet: Nodes, topology: str, port: int) -> tuple[subprocess.Popen[str], list[str]]:
+    """Also returns the lines that it has printed."""
     words = command(None, "demo", topology, "--port", port)
     demo = fleet.enter_context(subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, text=True))
     fleet.callback(demo.terminate)
@@ -201,6 +200,26 @@ def test_a_demo_does_what_it_suggests(fleet: Nodes, topology: str) -> None:
     while "Ctrl-C" not in (line := demo.stdout.readline()):
         assert line, lines
         lines.append(line)
+    return demo, lines
+
+
+def test_the_ha_demo_serves_its_one_address_and_stops(fleet: Nodes) -> None:
+    port = free_ports(10)
+    demo, lines = start_demo(fleet, "ha", port)
+    pids = processes.tree(demo.pid)
+    assert f"redis-cli -p {port + 9} incr visits" in "".join(lines)
+    for visits in (1, 2, 3):  # the balancer sends each connection to the next server
+        with RespClient(port + 9, timeout=PATIENCE_SECONDS) as client:
+            assert client.call("INCR", "visits") == b":%d\r\n" % visits
+    demo.terminate()
+    assert demo.wait(PATIENCE_SECONDS) == 0
+    assert not processes.wait_gone(pids, PATIENCE_SECONDS)
+
+
+@pytest.mark.parametrize("topology", ["replica", "sentinel", "cluster"])
+def test_a_demo_does_what_it_suggests(fleet: Nodes, topology: str) -> None:
+    port = free_ports(6)
+    demo, lines = start_demo(fleet, topology, port)
     pids = processes.tree(demo.pid)
     first, *middle, last = (shlex.split(one, comments=True) for one in lines if one[:2] == "  ")
 
