@@ -87,7 +87,7 @@ class Follower:
         self._observed = 0.0, Mark(0, "", 0)  # the last mark, and when it was requested
         self._answered = 0.0  # when the server last replied to INFO
         self._streaming = ""  # the replication ID
-        self._backoff_seconds = 0.0  # nonzero from the start of a full sync until one succeeds
+        self._backoff_seconds = 0.0  # nonzero from the start of a full sync until any succeeds
         self._failure: Exception | None = None
 
     def run(self) -> None:
@@ -172,6 +172,7 @@ class Follower:
                 if position := link.sync(now.replid, offset):
                     self._full_sync(link, position._replace(time_ms=now.time_ms))
                 else:
+                    self._backoff_seconds = 0
                     self._stream(link, now._replace(offset=offset or 0))
         except SpoolFull as error:
             if not len(self._spool):
@@ -192,7 +193,12 @@ class Follower:
     def _load_catalog(self) -> set[str]:
         """Returns the store's groups."""
         groups, spool = set(self._store.names(GROUP)), self._spool
-        if groups and spool.group and spool.group not in groups:
+        if spool.group and not groups:
+            raise StoreError(
+                f"{self._store} lacks the backup that the spool {spool.path} continues. Mount its "
+                "volume, or move the spool away to start a new backup"
+            )
+        if spool.group and spool.group not in groups:
             raise ArchiveError(
                 f"{self._store} holds the backup of another group than the spool {spool.path}. "
                 "Move the spool away, or choose another destination"

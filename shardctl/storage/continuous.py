@@ -51,7 +51,9 @@ def verify_backup(source: Path | str, second: int | None, as_json: bool) -> None
 
     if second is not None or is_archive(source):
         archive = Archive(open_store(source))
-        if second is None and (problems := _problems(archive)):
+        if second is not None:  # loading would fall back to an older snapshot
+            verify(archive.store, archive.base_of(archive.mark_at(second)).name)
+        elif problems := _problems(archive):
             refuse("\n".join(["Verification failed:", *problems]))
         with scratch_directory() as scratch:
             dataset = Dataset(archive, scratch, second, before_flush=False)

@@ -148,6 +148,7 @@ def test_an_older_snapshot_replaces_a_corrupt_one_unless_a_gap_lies_between(tmp_
         assert f"{pieces[4].name} is corrupt" in output
         assert expected in output
     assert pieces[4].name in run("backup", "--verify", tmp_path, code=1)
+    assert pieces[4].name in run("backup", "--verify", tmp_path, "--at", 110, code=1)
     pieces[2].unlink()
     output = run("restore", tmp_path, tmp_path / "out", code=1)
     assert pieces[4].name in output
@@ -224,6 +225,16 @@ def test_an_inherited_spool_is_uploaded_without_the_server(tmp_path, pieces, inh
         until(pieces[-1].exists)
     assert not inherited.exists()
     assert Archive(DirectoryStore(tmp_path)).mark_at(None).second == 110
+
+
+def test_an_inherited_spool_waits_for_an_unmounted_volume(tmp_path, pieces, inherited, caplog):
+    (inherited / "group-1").touch()
+    (tmp_path / "group-1").unlink()
+    with following(free_port(), tmp_path, inherited.parent):
+        until(lambda: "Mount its volume" in caplog.text)
+        assert not pieces[-1].exists()
+        (tmp_path / "group-1").touch()
+        until(pieces[-1].exists)
 
 
 def test_an_inherited_spool_is_kept_out_of_another_groups_backup(tmp_path, pieces, inherited):
