@@ -233,7 +233,7 @@ def replicas(facts: Facts) -> Iterator[Finding]:
         yield risk(
             f"This primary is missing {missing} of the replicas in sentinel-servers.",
             "'shardctl status' lists the connected ones. Restart or replace the others, or remove "
-            "them from sentinel-servers.",
+            "them from sentinel-servers and restart the servers.",
         )
     for one in replication.replicas:
         behind, silent = one.lag_bytes or 0, one.lag_seconds or 0

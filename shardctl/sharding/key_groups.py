@@ -60,13 +60,15 @@ def key_groups(
         _store(client, wanted)
     if wanted != active and status["can_restart"] and not next_start:
         outcome = _restart(target, grace)
+        if outcome["state"] == "interrupted":
+            refuse(f"The restart failed: {outcome['error']}. Check 'shardctl key-groups'.")
         with Client(target) as client:
             if outcome["state"] == "failed":
                 _store(client, before)
                 refuse(f"The restart failed: {outcome['error']}. The key groups are unchanged.")
             status = _status(client)
         active, wanted = KeyGroups.decode(status["active"]), KeyGroups.decode(status["next"])
-        if outcome["state"] == "done" and not as_json:
+        if not as_json:
             click.echo(f"Converted the data; clients paused for {outcome['pause_ms']:.0f} ms.")
     _show(active, wanted, as_json)
 
