@@ -230,7 +230,7 @@ $(BUILT): .stamps/cython setup.py $(addprefix scripts/,extensions.py optimizatio
 	@$(MAKE) --silent $(if $(findstring -j,$(MAKEFLAGS)),,-j2) .stamps/run extensions
 	@touch $@
 
-extensions:
+extensions: .stamps/cython
 	@SHARDIS_BUILD=$(SHARDIS_BUILD) SHARDIS_JOBS=$(JOBS) $(PY) setup.py -q build_ext --inplace
 
 $(PROBES): $(BUILT) $(wildcard tests/probes/*.pyx)
