@@ -200,12 +200,13 @@ clean:
 	then rm -rf $(VENV) && $(PYTHON) -m venv $(VENV) && echo $(VENV)/bin/python > $@; \
 	else echo $(PYTHON) > $@; fi
 
+# Most modules of these packages are never imported, so their bytecode is left to the first use.
 .stamps/cython: .stamps/python pyproject.toml
-	@$(INSTALL) $$($(PY) scripts/dependencies.py --only build)
+	@$(INSTALL) --no-compile $$($(PY) scripts/dependencies.py --only build)
 	@touch $@
 
 .stamps/run: .stamps/cython
-	@$(INSTALL) $$($(PY) scripts/dependencies.py)
+	@$(INSTALL) --no-compile $$($(PY) scripts/dependencies.py)
 	@touch $@
 
 .stamps/test: .stamps/run

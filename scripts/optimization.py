@@ -12,28 +12,31 @@ from typing import Final
 
 PREAMBLE: Final = """\
 #if defined(__OPTIMIZE__) && !defined(__clang__)
-#define SHARDIS_COLD __attribute__((cold, optimize("O0")))
+#define SHARDIS_COLD inline __attribute__((cold, optimize("O0")))
 #define SHARDIS_GLUE __attribute__((optimize("O1", "no-thread-jumps", "no-tree-dominator-opts", \
 "no-tree-pta", "no-tree-dse", "no-dse", "no-tree-sink", "no-cprop-registers")))
-#define CYTHON_SMALL_CODE SHARDIS_COLD /* module initialization */
 #else
 #define SHARDIS_COLD
 #define SHARDIS_GLUE
 #endif
 """
+"""At -O0, GCC keeps an unused static function unless it is declared inline."""
 DEFINITION: Final = re.compile(
-    r"^static (?!CYTHON_(?:INLINE|SMALL_CODE))[\w *]*?\b(?P<name>__[pP]yx_\w+)\([^;{]*\{\n"
+    r"^static (?P<inline>CYTHON_INLINE )?[\w *]*?\b(?P<name>__[pP]yx_\w+)\([^;{]*\{\n"
     r"(?P<body>(?:(?!\}\n).*\n)*)\}\n",
     re.MULTILINE,
 )
 COLD: Final = re.compile(
-    r"(?i)__pyx_+(?:import|export|apiexport|check_binary|get_runtime|\w*vtable|pycode_new|init_"
-    r"|\w*code_?object|addtraceback|writeunraisable|nonpylong|pynumber_longwrong|raise\w)"
+    r"(?i)__pyx_+(?:pymod_|modinit_|init|copy_spec|check_|get_runtime|import|export|apiexport"
+    r"|(?:lzss_)?decompress|[gs]etvtable|pycode_new|[a-z]+_?code_?object|cyfunction_init$"
+    r"|addtraceback|writeunraisable|nonpylong|pynumber_longwrong|raise\w)"
 )
 """Cython's helpers that run during an import or after an error."""
-INITIALIZATION: Final = re.compile(r"__Pyx_(?:Init[A-Z]|modinit_|CreateCodeObjects)")
-"""Their prototypes have CYTHON_SMALL_CODE."""
 OURS: Final = re.compile(r"__pyx_(?:fuse_\w+?)?(?P<kind>f|pf|gb)_")
+LARGE_INLINE: Final = re.compile(
+    r"__Pyx_(?:PyObject_FastCallDict|(?:dict|set)_iter|[GS]etItemInt_Fast|IterFinish|PyErr_Given)"
+)
+"""Helpers that are declared inline, but too large for that to pay."""
 ERROR_CLEANUP: Final = re.compile(r"_error:;\n(?: *__Pyx_XDECREF\(.*\n)+")
 GLUE_STATEMENTS_PER_OBJECT_MAX: Final = {"f": 15, "pf": 60, "gb": 60}
 """For cdef functions, def functions and generators. The request loops are cdef, and above 15."""
@@ -44,16 +47,15 @@ def annotate(source: str) -> str:
     source = ERROR_CLEANUP.sub(
         lambda match: match[0].replace("__Pyx_XDECREF(", "Py_DecRef((PyObject *)"), source
     )
-    return PREAMBLE + DEFINITION.sub(
-        lambda match: _attribute(match["name"], match["body"]) + match[0], source
-    )
+    return PREAMBLE + DEFINITION.sub(lambda match: _attribute(match) + match[0], source)
 
 
-def _attribute(name: str, body: str) -> str:
+def _attribute(function: re.Match[str]) -> str:
+    name, body = function["name"], function["body"]
+    if function["inline"]:
+        return "SHARDIS_GLUE " if LARGE_INLINE.match(name) else ""
     if ours := OURS.match(name):
         objects = body.count("__Pyx_GOTREF(")  # one for each result of the C API
         is_glue = body.count(";\n") < objects * GLUE_STATEMENTS_PER_OBJECT_MAX[ours["kind"]]
         return "SHARDIS_GLUE " if is_glue else ""
-    if INITIALIZATION.match(name):
-        return ""
     return "SHARDIS_COLD " if COLD.match(name) else "SHARDIS_GLUE "

@@ -36,4 +36,5 @@ def test_only_functions_that_work_on_c_values_keep_the_full_level(tmp_path, monk
     assert levels("__pyx_pf_3one_called") == ["GLUE"]
     assert levels("__pyx_pw_3one_1called") == ["GLUE"]
     assert set(levels("__Pyx_AddTraceback")) == {"COLD"}
+    assert levels("__pyx_pymod_exec_one") == ["COLD"]
     assert re.search(r"_error:;\n +Py_DecRef\(", annotated)
