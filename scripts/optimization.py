@@ -1,8 +1,8 @@
 """Lowers the optimization level of the generated functions that gain nothing from a high one.
 
 Most of Cython's output calls the Python C API and handles its errors. That code spends its run time
-inside the interpreter, but takes most of the compiler's. Functions that work on C values keep the
-level of the command line. A pattern that stops matching costs only build time.
+inside the interpreter, but takes most of the compiler's. cdef functions, and others that work on C
+values, keep the level of the command line. A pattern that stops matching costs only build time.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ PREAMBLE: Final = """\
 """
 """At -O0, GCC keeps an unused static function unless it is declared inline."""
 DEFINITION: Final = re.compile(
-    r"^static (?P<inline>CYTHON_INLINE )?[\w *]*?\b(?P<name>__[pP]yx_\w+)\([^;{]*\{\n"
+    r"^static (?!CYTHON_INLINE)[\w *]*?\b(?P<name>__[pP]yx_\w+)\([^;{]*\{\n"
     r"(?P<body>(?:(?!\}\n).*\n)*)\}\n",
     re.MULTILINE,
 )
@@ -32,14 +32,10 @@ COLD: Final = re.compile(
     r"|addtraceback|writeunraisable|nonpylong|pynumber_longwrong|raise\w)"
 )
 """Cython's helpers that run during an import or after an error."""
-OURS: Final = re.compile(r"__pyx_(?:fuse_\w+?)?(?P<kind>f|pf|gb)_")
-LARGE_INLINE: Final = re.compile(
-    r"__Pyx_(?:PyObject_FastCallDict|(?:dict|set)_iter|[GS]etItemInt_Fast|IterFinish|PyErr_Given)"
-)
-"""Helpers that are declared inline, but too large for that to pay."""
+CDEF: Final = re.compile(r"__pyx_(?:fuse_\w+?)?f_")
+DEF_OR_GENERATOR: Final = re.compile(r"__pyx_(?:pf|gb)_")
 ERROR_CLEANUP: Final = re.compile(r"_error:;\n(?: *__Pyx_XDECREF\(.*\n)+")
-GLUE_STATEMENTS_PER_OBJECT_MAX: Final = {"f": 15, "pf": 60, "gb": 60}
-"""For cdef functions, def functions and generators. The request loops are cdef, and above 15."""
+GLUE_STATEMENTS_PER_OBJECT_MAX: Final = 60
 
 
 def annotate(source: str) -> str:
@@ -52,10 +48,10 @@ def annotate(source: str) -> str:
 
 def _attribute(function: re.Match[str]) -> str:
     name, body = function["name"], function["body"]
-    if function["inline"]:
-        return "SHARDIS_GLUE " if LARGE_INLINE.match(name) else ""
-    if ours := OURS.match(name):
+    if CDEF.match(name):
+        return ""
+    if DEF_OR_GENERATOR.match(name):
         objects = body.count("__Pyx_GOTREF(")  # one for each result of the C API
-        is_glue = body.count(";\n") < objects * GLUE_STATEMENTS_PER_OBJECT_MAX[ours["kind"]]
+        is_glue = body.count(";\n") < objects * GLUE_STATEMENTS_PER_OBJECT_MAX
         return "SHARDIS_GLUE " if is_glue else ""
     return "SHARDIS_COLD " if COLD.match(name) else "SHARDIS_GLUE "

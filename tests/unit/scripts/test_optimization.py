@@ -20,7 +20,7 @@ def called(value):
 """
 
 
-def test_only_functions_that_work_on_c_values_keep_the_full_level(tmp_path, monkeypatch):
+def test_cdef_functions_keep_the_full_level(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(extensions.gc, "set_threshold", lambda threshold: None)
     extensions.translate("one", {"one.pyx": SOURCE}, {"language_level": 3})
@@ -32,7 +32,7 @@ def test_only_functions_that_work_on_c_values_keep_the_full_level(tmp_path, monk
         )
 
     assert levels("__pyx_f_3one_total") == [""]
-    assert levels("__pyx_f_3one_chained") == ["GLUE"]
+    assert levels("__pyx_f_3one_chained") == [""]
     assert levels("__pyx_pf_3one_called") == ["GLUE"]
     assert levels("__pyx_pw_3one_1called") == ["GLUE"]
     assert set(levels("__Pyx_AddTraceback")) == {"COLD"}
