@@ -83,7 +83,7 @@ FAILURES = {
         "another connection can run first."
     ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
-    "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
+    "^unit/(querybuf|replybufsize)|evict clients (in right order|only until below)": BUFFERS,
     "eviction due to .* client eviction: false|eviction feedback loop": (
         "Client buffers count towards `maxmemory-clients`, but not towards `maxmemory`."
     ),
