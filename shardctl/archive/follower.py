@@ -90,6 +90,10 @@ class Follower:
         self._backoff_seconds = 0.0  # nonzero from the start of a full sync until any succeeds
         self._failure: Exception | None = None
 
+    @property
+    def has_spooled(self) -> bool:
+        return len(self._spool) > 0
+
     def run(self) -> None:
         """Return after `stopping` is set. Raises ArchiveError if the server or store refuses."""
         stopping, done, spool = self.stopping, threading.Event(), self._spool
@@ -196,7 +200,7 @@ class Follower:
         if spool.group and not groups:
             raise StoreError(
                 f"{self._store} lacks the backup that the spool {spool.path} continues. Mount its "
-                "volume, or move the spool away to start a new backup"
+                "volume. To start a new backup instead, stop the follower and move the spool away"
             )
         if spool.group and spool.group not in groups:
             raise ArchiveError(

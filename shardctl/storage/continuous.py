@@ -22,14 +22,15 @@ from shardctl.storage.remote import local_backup, scratch_directory
 def follow(destination: Path | str, target: Target, options: Options) -> None:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     logging.getLogger("shardctl.backup").setLevel(logging.INFO)
-    if isinstance(destination, Path):
-        destination.mkdir(parents=True, exist_ok=True)
-        if any(destination.glob("**/*.manifest")):
-            raise ArchiveError(f"{destination} holds a server's data or a plain backup")
+    if isinstance(destination, Path) and any(destination.glob("**/*.manifest")):
+        raise ArchiveError(f"{destination} holds a server's data or a plain backup")
     if target.tls:
         target.context()  # an unreadable certificate is not worth retrying
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    Follower(target, open_store(destination), options).run()
+    follower = Follower(target, open_store(destination), options)
+    if isinstance(destination, Path) and not follower.has_spooled:  # otherwise it will return
+        destination.mkdir(parents=True, exist_ok=True)
+    follower.run()
 
 
 def list_times(source: Path | str, as_json: bool) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from protocol.requests import encode
 from shardctl.archive.catalog import Catalog
-from shardctl.archive.follower import has_stalled
+from shardctl.archive.follower import Follower, has_stalled
 from shardctl.archive.objects import (
     Branch,
     Mark,
@@ -235,6 +235,20 @@ def test_an_inherited_spool_waits_for_an_unmounted_volume(tmp_path, pieces, inhe
         assert not pieces[-1].exists()
         (tmp_path / "group-1").touch()
         until(pieces[-1].exists)
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_only_a_new_backup_creates_its_directory(tmp_path, pieces, monkeypatch, is_inherited):
+    destination = tmp_path / "missing"
+    spool = Spool(tmp_path / "spool", str(destination), 1000)
+    if is_inherited:
+        pieces[-1].rename(spool.path / pieces[-1].name)
+    spool.close()
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setattr("logging.basicConfig", lambda **_: None)
+    monkeypatch.setattr(Follower, "run", lambda self: self._spool.close())
+    run("backup", "--follow", destination, "--spool", tmp_path / "spool", "-p", free_port())
+    assert destination.exists() != is_inherited
 
 
 def test_an_inherited_spool_is_kept_out_of_another_groups_backup(tmp_path, pieces, inherited):
