@@ -217,7 +217,7 @@ def test_info_is_that_of_the_node(cluster: Shardis, nodes: list[RespClient]) -> 
     assert processed is not None
     assert 10 <= int(processed[1]) < 14
     assert "cmdstat_set:calls=10," in info
-    assert "db0" not in cluster.node(2).info()
+    assert "\r\ndb0:" not in cluster.node(2).info()
     whole = cluster.info()
     assert "redis_mode:standalone\r" in whole
     assert "cluster_enabled:1\r" in whole
