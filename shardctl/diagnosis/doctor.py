@@ -30,9 +30,11 @@ MEMORY_SHARE_MAX: Final = 0.8
 SLOW_SECONDS: Final = 86400
 """What was slow longer ago is no news."""
 OUTSIDE_SHARDS: Final = frozenset(
-    {"acl", "client", "command", "config", "info", "latency", "psync", "slowlog", "sync"}
+    {"acl", "client", "command", "config", "info", "latency", "slowlog"}
+    | {"psync", "replicaof", "slaveof", "sync"}
 )
 """Commands of the router and of workers: no shard waits for them."""
+BACKUP_AGE_SECONDS_MAX: Final = 60
 UNEVEN_FACTOR: Final = 2
 UNEVEN_BYTES_MIN: Final = 64 << 20
 WASTED_RATIO: Final = 1.5
@@ -256,6 +258,19 @@ def replicas(facts: Facts) -> Iterator[Finding]:
             "This primary has no persistence. If it restarts empty, it empties its replicas too.",
             "Enable the AOF with CONFIG SET and in the config file, or do not restart the server "
             "automatically.",
+        )
+
+
+def continuous_backup(facts: Facts) -> Iterator[Finding]:
+    age = facts.status.replication.backup_age_seconds or 0
+    if age > BACKUP_AGE_SECONDS_MAX:
+        yield risk(
+            f"The continuous backup is {render.duration(age)} behind.",
+            "The follower is connected. Its log says if the store is unreachable or a snapshot is "
+            "in progress."
+            if facts.count("backup_followers")
+            else "No follower is connected. See its log, and restart 'shardctl backup --follow' if "
+            "it has stopped.",
         )
 
 
@@ -500,6 +515,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     primary_link,
     field_ttls,
     replicas,
+    continuous_backup,
     cluster_nodes,
     memory,
     search_indexes,

@@ -125,10 +125,21 @@ def test_only_what_was_slow_lately_is_news() -> None:
         for age, microseconds in ((10, 20_000), (20, 50_000), (90_000, 900_000))
     ]
     entries.append(Entry(int(NOW), 70_000, ["INFO"], "", ""))  # no shard has waited for it
+    entries.append(Entry(int(NOW), 70_000, ["SLAVEOF", "NO", "ONE"], "", ""))
     text = info().replace("restarts=1", "restarts=0")
     (found,) = findings(text, slow=tuple(entries))
     assert found.what.startswith("2 commands")
     assert "50 ms (KEYS)" in found.what
+
+
+@pytest.mark.parametrize(("followers", "word"), [(0, "No follower"), (1, "store")])
+def test_a_stale_backup_is_a_risk(followers: int, word: str) -> None:
+    text = info().replace("restarts=1", "restarts=0") + f"backup_followers:{followers}\r\n"
+    assert not findings(text, figures="backup_age_seconds:60")
+    (found,) = findings(text, figures="backup_age_seconds:61")
+    assert not found.is_wrong
+    assert "backup" in found.what
+    assert word in found.remedy
 
 
 def test_a_shard_with_most_of_the_data_is_named() -> None:
