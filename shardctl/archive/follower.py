@@ -78,6 +78,7 @@ class Follower:
         self._stored = Catalog()
         self._received = Catalog((*self._spool.snapshots, *self._spool.stream))  # and stored
         self._stored_ms = 0
+        self._is_store_down = False
         self._groups: set[str] | None = None  # None until the store has been listed
         self._listing_tried = threading.Event()
         self._is_provisional = False  # the stream began before the store was listed
@@ -383,7 +384,7 @@ class Follower:
             path = self._spool.path / queue[0].name
             if not path.exists():
                 raise ArchiveError(f"{path} was deleted before its upload")
-            self._store.put(path.name, path)
+            self._put(path)
             with self._lock:
                 entry, before = queue[0], self._stored.latest
                 self._stored.add(entry)
@@ -394,6 +395,16 @@ class Follower:
                     times = format_time(before.second), format_time(mark.second)
                     _log.warning("Gap: no time between %s and %s can be restored", *times)
                 before = mark
+
+    def _put(self, path: Path) -> None:
+        try:
+            self._store.put(path.name, path)
+        except (OSError, StoreError):
+            self._is_store_down = True
+            raise
+        if self._is_store_down:
+            self._is_store_down = False
+            _log.info("Uploads have resumed")
 
     def _awaits_snapshot(self, entry: Entry) -> bool:
         """To a reader, a segment that arrives before its only snapshot means a lost object."""

@@ -95,6 +95,7 @@ def test_a_flush_is_undone_and_restored_from_the_archive_and_from_the_aof(start,
 def test_a_follower_is_no_replica_and_survives_kills_and_outages(
     start, archive, keys_at, tmp_path, caplog
 ):
+    caplog.set_level("INFO", "shardctl.backup")
     server = start("--repl-backlog-size", "16kb")
     assert "backup_age_seconds" not in info(server)
     words = command(server, "backup", "--follow", archive, "--spool", tmp_path)
@@ -127,8 +128,10 @@ def test_a_follower_is_no_replica_and_survives_kills_and_outages(
         until(lambda: "is full" in caplog.text)
         await_info(server, backup_followers=0)
         send(server, "DEL large first")
+        assert "Uploads have resumed" not in caplog.text
         away.rename(archive)
         assert keys_at(covered_second(archive)) == {"spooled", "missed"}
+        assert "Uploads have resumed" in caplog.text
         assert "backlog no longer has" in caplog.text
     assert keys_at(first) == {"first"}
     oldest = min(archive.glob("snapshot-*"))
