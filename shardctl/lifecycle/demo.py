@@ -181,6 +181,7 @@ def start_ha(demo: Demo) -> list[str]:
         "min-replicas-to-write 1",
         "min-replicas-max-lag 3",
         "repl-ping-replica-period 1",
+        "repl-backlog-size 64mb",
         f"sentinel-group {GROUP}",
         "sentinel-servers " + " ".join(f"{HOST}:{first + at}" for at in range(3)),
         "sentinel-addresses " + " ".join(f"{HOST}:{first + at}" for at in range(3, 6)),
