@@ -61,7 +61,7 @@ def start_proxies(stack: ExitStack, binary: str) -> dict[str, Server]:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Compare the relay with HAProxy.")
     parser.add_argument("--quick", action="store_true", help="fewer requests and rounds")
-    divisor, rounds = (5, 3) if parser.parse_args().quick else (1, 5)
+    divisor, rounds = (5, 4) if parser.parse_args().quick else (1, 6)
     binary = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
     if binary is None:
         parser.error("haproxy is not installed")
@@ -71,8 +71,9 @@ def main() -> None:
             for test in ("SET", "GET"):
                 run = ["-t", test, "-d", str(size)], depth, requests // divisor, KEYS
                 samples: dict[str, list[load.Sample]] = {name: [] for name in proxies}
-                for name in list(proxies) * rounds:
-                    samples[name].append(load.benchmark(proxies[name], name, [], *run))
+                for turn in range(rounds):
+                    for name in sorted(proxies, reverse=bool(turn % 2)):
+                        samples[name].append(load.benchmark(proxies[name], name, [], *run))
                 rates = {name: median(one.rps for one in some) for name, some in samples.items()}
                 row = f"{test} {size:>5} B, depth {depth:<2}"
                 for name, some in samples.items():
