@@ -333,7 +333,9 @@ class Saver:
         else:
             if self.in_background and self._given_up:
                 await asyncio.wait(self._tasks)
-            if self._busy.locked() and not self._saves_flushed:
+            # The save point timer may have begun the empty file already.
+            is_begun = self._flushes_saved < self._flushes_cut == self._flushes
+            if self._busy.locked() and not (self._saves_flushed or is_begun):
                 return
         # Given up half-way, as its asker has died, it would be in the way of the next save.
         await self._supervisor.to_its_end(self._save_empty(self._flushes))
@@ -357,8 +359,8 @@ class Saver:
         """
         shards = self._supervisor.shards
         self._supervisor.plan.locate_files()
-        await self._finish_restore()
         self._flushes_cut = self._flushes
+        await self._finish_restore()
         self._target = directory, _ = self.place()
         try:
             manifest = await DATA_DISK.run(layout.read_manifest, directory)

@@ -323,6 +323,37 @@ def test_flushall_waits_for_the_empty_file(monkeypatch: pytest.MonkeyPatch) -> N
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_flushall_waits_if_the_timer_starts_the_save_first(
+    monkeypatch: pytest.MonkeyPatch, is_cut: bool
+) -> None:
+    async def scenario() -> None:
+        server, held = Flushed(monkeypatch), asyncio.Event()
+
+        async def cut(**_: Any) -> int:
+            number = await server.cut()
+            await held.wait()
+            return number
+
+        monkeypatch.setattr(server.saver, "_cut", cut)
+        if is_cut:
+            held.set()
+        server.saver.flushed(server.shard, 1)
+        timer = asyncio.create_task(server.saver.run())
+        await pass_on()
+        assert server.cuts == 1
+        flush = asyncio.create_task(server.saver.save_flushed(patiently=False))
+        await pass_on()
+        assert not flush.done()
+        held.set()
+        server.written.set()
+        await flush
+        assert server.cuts == server.saver._flushes_saved == 1
+        timer.cancel()
+
+    asyncio.run(scenario())
+
+
 @pytest.mark.parametrize("saves", [False, True], ids=["a rewrite", "a save and who waits for it"])
 def test_not_all_clients_wait_for_what_others_do_after_flushall(
     monkeypatch: pytest.MonkeyPatch, saves: bool
