@@ -17,6 +17,8 @@ from tests.support.durable import LOGGED, ours, started
 from tests.support.servers import Configuration, Server, ServerPool
 
 JOBS = 40
+EXIT_SECONDS = 60
+"""RQ unsubscribes before it stops its pub/sub thread, so it may wait out one more poll."""
 
 
 @pytest.fixture
@@ -32,7 +34,8 @@ def connection(server: Server) -> Iterator[redis.Redis]:
 
 def worker(server: Server, *words: str) -> Worker:
     url = f"redis://127.0.0.1:{server.port}"
-    return Worker(server, "rq.cli", "worker", "--url", url, "--path", ".", *words)
+    command = "rq.cli", "worker", "--url", url, "--path", ".", *words
+    return Worker(server, *command, exit_seconds=EXIT_SECONDS)
 
 
 def test_jobs_of_two_queues_are_done_once_each(server: Server, connection: redis.Redis) -> None:

@@ -21,7 +21,8 @@ END_SECONDS = 20.0
 class Worker:
     """A worker's process, its output kept for when something fails."""
 
-    def __init__(self, server: Server, *words: str) -> None:
+    def __init__(self, server: Server, *words: str, exit_seconds: float = 0) -> None:
+        self.exit_seconds = exit_seconds
         with tempfile.NamedTemporaryFile(prefix="program-", suffix=".log", delete=False) as log:
             self.log = Path(log.name)
             self.process = subprocess.Popen(
@@ -40,7 +41,7 @@ class Worker:
 
     def wait(self) -> None:
         """Until it ends by itself, with code 0."""
-        code = self.process.wait(WORK_SECONDS)
+        code = self.process.wait(WORK_SECONDS + self.exit_seconds)
         assert code == 0, f"code {code}\n{self.output()}"
 
     def output(self) -> str:
