@@ -9,7 +9,7 @@ from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_HASH, Entry
 from shards.keyspace.store cimport Store, store_drop_if_empty, store_set_value, store_value_length
 from shards.types.field_ttls cimport earliest_deadline
 from shards.types.hash cimport (
-    Hash, HashItem, HashIterator, hash_check, hash_deadline, hash_delete, hash_get, hash_has,
+    Hash, HashItem, HashIterator, hash_check, hash_deadline, hash_get, hash_has,
     hash_length, hash_make, hash_next, hash_scan, hash_update,
 )
 from shards.views.field_expiry cimport (
@@ -85,11 +85,6 @@ cdef class HashView:
         return hash_length(&hash) if self.load(&hash) else 0
 
     @property
-    def exists(self) -> bool:
-        """Whether the key exists, if only with expired fields."""
-        return self.present() != NULL
-
-    @property
     def has_deadlines(self) -> bool:
         cdef Hash hash
         return self.load(&hash) and earliest_deadline(hash.encoding, hash.value) != 0
@@ -100,11 +95,6 @@ cdef class HashView:
         if not self.load(&hash) or not hash_has(&hash, field, len(field)):
             return None
         return hash_deadline(&hash, field, len(field))
-
-    def __contains__(self, bytes field not None) -> bool:
-        cdef Hash hash
-        return self.load(&hash) and hash_has(&hash, PyBytes_AS_STRING(field),
-                                             PyBytes_GET_SIZE(field))
 
     def get(self, bytes field not None) -> bytes | None:
         """The value of a field, or None."""
@@ -129,24 +119,6 @@ cdef class HashView:
         self.save(&hash)
         return is_new
 
-    def delete(self, list fields not None) -> int:
-        """Delete fields, and the key with the last one; returns how many there were. O(fields)"""
-        cdef Hash hash
-        cdef bytes field
-        cdef int64_t deleted = 0
-        if self.has_due:
-            self.expire_among(fields)
-        if not self.load(&hash):
-            return 0
-        for field in fields:
-            if hash_delete(&hash, PyBytes_AS_STRING(field), PyBytes_GET_SIZE(field)):
-                deleted += 1
-                if hash_length(&hash) == 0:
-                    break
-        if deleted:
-            self.save(&hash)
-        return deleted
-
     def items(self) -> list[tuple[bytes, bytes]]:
         """All fields with their values. O(n)"""
         cdef list found = []
@@ -157,30 +129,6 @@ cdef class HashView:
         if self.load(&hash):
             while hash_next(&hash, &iterator, &item):
                 found.append((field_of(&item), value_of(&item)))
-        return found
-
-    def fields(self) -> list[bytes]:
-        """All fields. O(n)"""
-        cdef list found = []
-        cdef Hash hash
-        cdef HashIterator iterator
-        cdef HashItem item
-        memset(&iterator, 0, sizeof(iterator))
-        if self.load(&hash):
-            while hash_next(&hash, &iterator, &item):
-                found.append(field_of(&item))
-        return found
-
-    def values(self) -> list[bytes]:
-        """All values, in the order of their fields. O(n)"""
-        cdef list found = []
-        cdef Hash hash
-        cdef HashIterator iterator
-        cdef HashItem item
-        memset(&iterator, 0, sizeof(iterator))
-        if self.load(&hash):
-            while hash_next(&hash, &iterator, &item):
-                found.append(value_of(&item))
         return found
 
     def scan(self, uint64_t cursor, int64_t count) -> tuple[int, list[tuple[bytes, bytes]]]:

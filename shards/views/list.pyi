@@ -26,31 +26,8 @@ class ListView(View):
     def pop(self, at_tail: bool, count: int = 1) -> list[bytes]:
         """Take up to `count` elements off an end, the outermost first. O(count)"""
 
-    def rotate(self, from_tail: bool, to_tail: bool) -> bytes | None:
-        """Take an element off one end and put it at one; the key stays whatever happens. O(1)"""
-
     def get(self, index: int) -> bytes | None:
         """The element at an index, from the end if it is negative. O(nodes)"""
 
     def range(self, start: int, stop: int) -> list[bytes]:
         """The elements from start to stop, both included, counted as Redis does. O(result)"""
-
-    def set(self, index: int, value: bytes) -> bool:
-        """Replace an element; False if the index is out of range. O(nodes)"""
-
-    def insert(self, pivot: bytes, value: bytes, behind: bool) -> bool:
-        """Put an element next to the first one equal to `pivot`; False without one. O(n)"""
-
-    def remove(self, value: bytes, count: int, backwards: bool) -> int:
-        """Delete up to `count` equal elements, from either end; how many went. O(n)"""
-
-    def trim(self, start: int, stop: int) -> int:
-        """Delete what LRANGE of the same two would not show; how many went. O(n) of those"""
-
-    def positions(
-        self, value: bytes, rank: int, count: int, maxlen: int, backwards: bool
-    ) -> list[int]:
-        """The indexes of equal elements from the rank-th match on, at most `count` of them.
-
-        Among the first `maxlen` elements, from the end if backwards; 0 is no limit for either. O(n)
-        """

@@ -6,24 +6,10 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 
 from shards.keyspace.keyspace cimport store_write
 from shards.types.list cimport (
-    ListWalk,
-    list_delete_range,
-    list_grow,
-    list_peek,
-    list_pop,
-    list_push,
-    list_seek,
-    walk_close,
-    walk_delete,
-    walk_equals,
-    walk_get,
-    walk_insert,
-    walk_next,
+    ListWalk, list_delete_range, list_grow, list_push, list_seek, walk_close, walk_get, walk_next,
     walk_previous,
-    walk_replace,
 )
 from shards.types.listpack cimport Element, element_text
-
 
 
 cdef bytes text_of(const Element *element):
@@ -120,21 +106,6 @@ cdef class ListView:
             list_keep_rest(self.keyspace.store, &self.key, entry, &list)
         return found
 
-    def rotate(self, bint from_tail, bint to_tail):
-        cdef List list
-        cdef Entry *entry = self.entry(&list)
-        cdef Element element
-        cdef bytes value
-        if entry == NULL:
-            return None
-        list_peek(&list, from_tail, &element)
-        value = text_of(&element)
-        list_pop(&list, from_tail)
-        list_grow(&list, PyBytes_GET_SIZE(value), 1)
-        list_push(&list, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), to_tail)
-        list_keep_rest(self.keyspace.store, &self.key, entry, &list)
-        return value
-
     def get(self, int64_t index):
         cdef List list
         cdef ListWalk walk
@@ -161,98 +132,4 @@ cdef class ListView:
             if i < stop:
                 walk_next(&walk)
         walk_close(&walk)
-        return found
-
-    def set(self, int64_t index, bytes value not None):
-        cdef List list
-        cdef ListWalk walk
-        cdef Entry *entry = self.entry(&list)
-        cdef bint found
-        if entry == NULL:
-            return False
-        # As in Redis, it grows although the index may be wrong, and although something goes.
-        list_grow(&list, PyBytes_GET_SIZE(value), 1)
-        found = list_seek(&list, index, &walk)
-        if found:
-            walk_replace(&walk, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
-            list_keep_rest(self.keyspace.store, &self.key, entry, &list)
-        else:
-            list_keep(self.keyspace.store, &self.key, entry, &list)
-        return found
-
-    def insert(self, bytes pivot not None, bytes value not None, bint behind):
-        cdef List list
-        cdef ListWalk walk
-        cdef Entry *entry = self.entry(&list)
-        cdef bint more
-        cdef bint found = False
-        if entry == NULL:
-            return False
-        list_grow(&list, PyBytes_GET_SIZE(value), 1)     # as in Redis, found or not
-        more = list_seek(&list, 0, &walk)
-        while more and not found:
-            if walk_equals(&walk, PyBytes_AS_STRING(pivot), PyBytes_GET_SIZE(pivot)):
-                walk_insert(&walk, behind, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
-                found = True
-            else:
-                more = walk_next(&walk)
-        list_keep(self.keyspace.store, &self.key, entry, &list)
-        return found
-
-    def remove(self, bytes value not None, uint64_t count, bint backwards):
-        cdef List list
-        cdef ListWalk walk
-        cdef Entry *entry = self.entry(&list)
-        cdef uint64_t removed = 0
-        cdef bint more = entry != NULL and list_seek(&list, -1 if backwards else 0, &walk)
-        while more and removed < count:
-            if walk_equals(&walk, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)):
-                removed += 1
-                more = walk_delete(&walk, backwards)
-            else:
-                more = walk_previous(&walk) if backwards else walk_next(&walk)
-        if more:
-            walk_close(&walk)
-        if removed:
-            list_keep_rest(self.keyspace.store, &self.key, entry, &list)
-        return removed
-
-    def trim(self, int64_t start, int64_t stop):
-        cdef List list
-        cdef Entry *entry = self.entry(&list)
-        cdef int64_t length
-        cdef uint64_t removed
-        if entry == NULL:
-            return 0
-        length = list_count(&list)
-        if bounds(length, &start, &stop):
-            removed = list_delete_range(&list, stop + 1, length - stop - 1)
-            removed += list_delete_range(&list, 0, start)
-        else:
-            removed = list_delete_range(&list, 0, length)
-        list_keep_rest(self.keyspace.store, &self.key, entry, &list)
-        return removed
-
-    def positions(self, bytes value not None, int64_t rank, int64_t count, int64_t maxlen,
-                  bint backwards):
-        cdef List list
-        cdef ListWalk walk
-        cdef int64_t length, seen = 0, matches = 0
-        cdef bint more
-        found = []
-        if self.entry(&list) == NULL:
-            return found
-        length = list_count(&list)
-        more = list_seek(&list, -1 if backwards else 0, &walk)
-        while more and (maxlen == 0 or seen < maxlen):
-            if walk_equals(&walk, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)):
-                matches += 1
-                if matches >= rank:
-                    found.append(length - seen - 1 if backwards else seen)
-                    if count and matches - rank + 1 >= count:
-                        break
-            seen += 1
-            more = walk_previous(&walk) if backwards else walk_next(&walk)
-        if more:
-            walk_close(&walk)
         return found

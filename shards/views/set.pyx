@@ -7,10 +7,7 @@ from libc.stdint cimport int64_t, uint64_t
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_SET, Entry
 from shards.keyspace.store cimport store_drop_if_empty, store_set_value
 from shards.types.listpack cimport Element, element_text
-from shards.types.set cimport (
-    Set, set_add, set_check, set_has, set_length, set_make, set_remove, set_scan, set_visit,
-    set_will_grow,
-)
+from shards.types.set cimport Set, set_add, set_check, set_length, set_make, set_scan, set_visit
 
 
 cdef enum:
@@ -63,62 +60,14 @@ cdef class SetView:
         cdef Set set
         return set_length(&set) if self.load(&set) else 0
 
-    def __contains__(self, bytes member not None) -> bool:
+    def add(self, bytes member not None) -> bool:
+        """Add a member; True if it is new."""
         cdef Set set
-        return self.load(&set) and set_has(&set, PyBytes_AS_STRING(member),
-                                           PyBytes_GET_SIZE(member))
-
-    @property
-    def exists(self) -> bool:
-        """Whether there is such a key, which then has members. O(1)"""
-        return self.present() != NULL
-
-    def add(self, list words not None, Py_ssize_t start=0) -> int:
-        """Add the members in words[start:]; returns how many are new. O(words)
-
-        Their number helps to decide the encoding, as with SADD.
-        """
-        cdef Set set
-        cdef Py_ssize_t i, count = len(words)
-        cdef bytes member
-        cdef int64_t added = 0
-        if not 0 <= start < count:
-            raise ValueError("no members")
-        for member in words:
-            pass                        # a wrong type shows before anything is made
         if not self.load(&set):
-            member = words[start]
-            set_make(&set, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member), count - start)
-        else:
-            set_will_grow(&set, count - start)
-        for i in range(start, count):
-            member = words[i]
-            added += set_add(&set, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member))
+            set_make(&set, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member), 1)
+        cdef bint is_new = set_add(&set, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member))
         self.save(&set)
-        return added
-
-    def remove(self, list words not None, Py_ssize_t start=0) -> int:
-        """Remove the members in words[start:], and the key with the last one. O(words)
-
-        Returns how many there were.
-        """
-        cdef Set set
-        cdef Py_ssize_t i, count = len(words)
-        cdef bytes member
-        cdef int64_t removed = 0
-        for member in words:
-            pass
-        if not self.load(&set):
-            return 0
-        for i in range(start, count):
-            member = words[i]
-            if set_remove(&set, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member)):
-                removed += 1
-                if set_length(&set) == 0:
-                    break
-        if removed:
-            self.save(&set)
-        return removed
+        return is_new
 
     def members(self) -> list[bytes]:
         """All members. O(n)"""

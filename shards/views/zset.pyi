@@ -19,17 +19,8 @@ class ZsetView(View):
     def __len__(self) -> int:
         """How many members, 0 without the key. O(1)"""
 
-    def add(self, scores: list[float], members: list[bytes], flags: int) -> tuple[int, int]:
-        """Insert members or change their scores, as the flags (ADD_...) allow.
-
-        Returns how many were inserted, and how many changed. O(log n) for each
-        """
-
-    def score(self, member: bytes) -> float | None:
-        """None if it isn't there. O(1)"""
-
-    def remove(self, members: list[bytes]) -> int:
-        """How many of them were there. O(log n) for each"""
+    def add(self, score: float, member: bytes) -> None:
+        """Insert a member or change its score. O(log n)"""
 
     def unpack(self) -> bool:
         """Make it a tree, as SORT makes it a skip list in Redis; True: it was none. O(n log n)"""
@@ -39,8 +30,3 @@ class ZsetView(View):
 
     def slice(self, first: int, last: int, backwards: bool = False) -> list[tuple[bytes, float]]:
         """By ranks as ZRANGE has them, both included, negative ones from the end. O(log n + m)"""
-
-ADD_NX: int
-ADD_XX: int
-ADD_GT: int
-ADD_LT: int

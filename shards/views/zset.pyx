@@ -6,13 +6,9 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 
 from shards.keyspace.keyspace cimport store_changing
 from shards.types.zset cimport (
-    ADD_GT as NATIVE_GT, ADD_INSERTED, ADD_LT as NATIVE_LT, ADD_NX as NATIVE_NX, ADD_UPDATED, ADD_XX
-    as NATIVE_XX, Added, SortedCursor, SortedItem, sorted_add, sorted_expect, sorted_find,
-    sorted_item, sorted_length, sorted_remove, sorted_seek_rank, sorted_step,
+    SortedCursor, SortedItem, sorted_add, sorted_expect, sorted_item, sorted_length,
+    sorted_seek_rank, sorted_step,
 )
-
-
-ADD_NX, ADD_XX, ADD_GT, ADD_LT = NATIVE_NX, NATIVE_XX, NATIVE_GT, NATIVE_LT
 
 
 cdef tuple pair_at(const SortedCursor *cursor):
@@ -52,63 +48,15 @@ cdef class ZsetView:
         cdef SortedSet set
         return <Py_ssize_t>sorted_length(&set) if self.entry(&set) != NULL else 0
 
-    def add(self, list scores not None, list members not None, int flags):
-        cdef Store *store = self.keyspace.store
+    def add(self, double score, bytes member not None):
         cdef SortedSet set
         cdef Entry *entry = self.entry(&set)
-        cdef Py_ssize_t count = len(members), inserted = 0, updated = 0, i
-        cdef double result, score
-        cdef bytes member
-        cdef Added outcome
-        for i in range(count):          # nothing below may raise
-            score = scores[i]
-            member = members[i]
-            if member is None:
-                raise TypeError("a member is bytes")
-        if not count or (entry == NULL and flags & NATIVE_XX):
-            return 0, 0
+        cdef size_t n = <size_t>PyBytes_GET_SIZE(member)
+        cdef double result
         if entry == NULL:
-            member = members[0]
-            sorted_fresh(store, self.key.database, &set, <uint64_t>count,
-                         <size_t>PyBytes_GET_SIZE(member))
-        else:
-            sorted_expect(&set, <uint64_t>count)
-        for i in range(count):
-            member = members[i]
-            score = scores[i]
-            outcome = sorted_add(&set, flags, score, PyBytes_AS_STRING(member),
-                                 <size_t>PyBytes_GET_SIZE(member), &result)
-            inserted += outcome == ADD_INSERTED
-            updated += outcome == ADD_UPDATED
-        sorted_keep(store, &self.key, entry, &set)
-        return inserted, updated
-
-    def score(self, bytes member not None):
-        cdef SortedSet set
-        cdef double score
-        if self.entry(&set) == NULL or not sorted_find(
-                &set, PyBytes_AS_STRING(member), <size_t>PyBytes_GET_SIZE(member), &score, NULL):
-            return None
-        return score
-
-    def remove(self, list members not None):
-        cdef SortedSet set
-        cdef Entry *entry = self.entry(&set)
-        cdef Py_ssize_t removed = 0
-        cdef bytes member
-        if entry == NULL:
-            return 0
-        for member in members:
-            if member is None:
-                break
-            removed += sorted_remove(&set, PyBytes_AS_STRING(member),
-                                     <size_t>PyBytes_GET_SIZE(member))
-            # A listpack may move at each step.
-            sorted_keep(self.keyspace.store, &self.key, entry, &set)
-            if sorted_length(&set) == 0:
-                break
-        sorted_keep_rest(self.keyspace.store, &self.key, entry, &set)
-        return removed
+            sorted_fresh(self.keyspace.store, self.key.database, &set, 1, n)
+        sorted_add(&set, 0, score, PyBytes_AS_STRING(member), n, &result)
+        sorted_keep(self.keyspace.store, &self.key, entry, &set)
 
     def unpack(self):
         """Make it a tree, as SORT makes it a skip list in Redis; True: it was none. O(n log n)"""

@@ -159,10 +159,10 @@ def samples() -> list[bytes]:
     for count in (3, 700):
         members = [b"member %d" % number for number in range(count)]
         ListView.open(ctx, b"l%d" % count, write=True).push(members, True)
-        SetView.open(ctx, b"s%d" % count, write=True).add(members)
-        SetView.open(ctx, b"i%d" % count, write=True).add([b"%d" % n for n in range(count)])
-        scores = [number / 2 for number in range(count)]
-        ZsetView.open(ctx, b"z%d" % count, write=True).add(scores, members, 0)
+        call_in(commands, "SADD", b"s%d" % count, *members)
+        call_in(commands, "SADD", b"i%d" % count, *range(count))
+        for number, member in enumerate(members):
+            ZsetView.open(ctx, b"z%d" % count, write=True).add(number / 2, member)
         words = members * 2 if count & 1 else members
         for field, value in zip(words[::2], words[1::2], strict=True):
             HashView.open(ctx, b"h%d" % count, write=True).set(field, value)

@@ -1,4 +1,4 @@
-"""Hashes of a keyspace, through their view, against a dict of Python.
+"""Hashes of a keyspace, through commands and their view, against a dict of Python.
 
 The limits of the listpack are tiny, and change, so that a hash converts after a few steps. Every
 invariant, the count of bytes included, is checked after each of them.
@@ -105,7 +105,7 @@ class HashMachine(RuleBasedStateMachine):
         if rest:
             some = [*list(content)[: len(content) - len(some)], *some]
         gone = [one for one in dict.fromkeys(some) if content.pop(one, None) is not None]
-        assert self.open(key).delete(some) == len(gone)
+        assert self.shard.call("HDEL", key, *some) == b":%d\r\n" % len(gone)
         if not content:
             self.models.pop(key, None)
 
@@ -115,7 +115,7 @@ class HashMachine(RuleBasedStateMachine):
         value = self.content(key).get(one)
         assert view.get(one) == value
         assert call_in(self.context, "HSTRLEN", key, one) == b":%d\r\n" % len(value or b"")
-        assert (one in view) == (value is not None)
+        assert call_in(self.context, "HEXISTS", key, one) == b":%d\r\n" % (value is not None)
 
     @rule(source=keys)
     def copy(self, source: bytes) -> None:
@@ -168,7 +168,8 @@ class HashMachine(RuleBasedStateMachine):
             assert (items if listpack else sorted(items)) == (
                 expected if listpack else sorted(expected)
             )
-            assert list(zip(view.fields(), view.values(), strict=True)) == items
+            columns = [parse(call_in(self.context, name, key)).value for name in ("HKEYS", "HVALS")]
+            assert [(one.value, value.value) for one, value in zip(*columns, strict=True)] == items
             view.check()
         self.keyspace.check()
 
@@ -185,7 +186,7 @@ def test_fields_are_drawn_evenly() -> None:
         for number in range(fields_count):
             view.set(b"%d" % number, b"value")
         draws = fields_count * 200
-        seen = dict.fromkeys(view.fields(), 0)
+        seen = {one: 0 for one, _ in view.items()}
         for one, _ in draw(context, view.name, draws):
             seen[one] += 1
         spread = sum((count - 200) ** 2 / 200 for count in seen.values())

@@ -1,4 +1,4 @@
-"""The list as handlers see it against a Python list, over both encodings and their conversions.
+"""List commands and ListView against a Python list, over both encodings and their conversions.
 
 The limits are those of a handful of elements, and change in the middle, as CONFIG SET lets them.
 """
@@ -11,10 +11,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from protocol.commands import CommandTable
-from shards.keyspace.keyspace import Keyspace
-from shards.lane.context import Context, Settings
 from shards.views.list import ListView
+from tests.support.resp_client import parse
+from tests.support.shard import call_in, new_executor
 from tests.support.soak import scaled
 
 KEY = b"list"
@@ -38,8 +37,8 @@ def between(length: int, start: int, stop: int) -> slice:
 class ListMachine(RuleBasedStateMachine):
     @initialize()
     def create(self) -> None:
-        self.keyspace = Keyspace()
-        self.context = Context(self.keyspace, Settings({}), CommandTable([]))
+        self.context = new_executor().runner.context
+        self.keyspace = self.context.keyspace
         self.model: list[bytes] = []
         self.limit(3, 0, 0)
 
@@ -56,6 +55,9 @@ class ListMachine(RuleBasedStateMachine):
                 "list-packed-threshold": packed,
             }
         )
+
+    def call(self, name: str, *args: bytes | str | int) -> bytes:
+        return call_in(self.context, name, KEY, *args)
 
     def view(self, write: bool = True) -> ListView:
         return ListView.open(self.context, KEY, write)
@@ -79,21 +81,23 @@ class ListMachine(RuleBasedStateMachine):
         if self.model:
             expected = self.model.pop(-1 if from_tail else 0)
             self.model.insert(len(self.model) if to_tail else 0, expected)
-        assert self.view().rotate(from_tail, to_tail) == expected
+        ends = ["RIGHT" if tail else "LEFT" for tail in (from_tail, to_tail)]
+        assert parse(self.call("LMOVE", KEY, *ends)).value == expected
 
     @rule(index=indexes, value=values)
     def set(self, index: int, value: bytes) -> None:
         inside = -len(self.model) <= index < len(self.model)
         if inside:
             self.model[index] = value
-        assert self.view().set(index, value) is inside
+        assert (self.call("LSET", index, value) == b"+OK\r\n") is inside
 
     @rule(pivot=values, value=values, behind=st.booleans())
     def insert(self, pivot: bytes, value: bytes, behind: bool) -> None:
         found = pivot in self.model
         if found:
             self.model.insert(self.model.index(pivot) + behind, value)
-        assert self.view().insert(pivot, value, behind) is found
+        reply = self.call("LINSERT", "AFTER" if behind else "BEFORE", pivot, value)
+        assert reply == b":%d\r\n" % (len(self.model) if found or not self.model else -1)
 
     @rule(value=values, count=st.integers(1, 4), backwards=st.booleans())
     def remove(self, value: bytes, count: int, backwards: bool) -> None:
@@ -102,14 +106,16 @@ class ListMachine(RuleBasedStateMachine):
         for _ in range(removed):
             order.remove(value)
         self.model = order[::-1] if backwards else order
-        assert self.view().remove(value, count, backwards) == removed
+        assert self.call("LREM", -count if backwards else count, value) == b":%d\r\n" % removed
 
     @rule(start=indexes, stop=indexes)
     def trim(self, start: int, stop: int) -> None:
         kept = self.model[between(len(self.model), start, stop)]
         gone = len(self.model) - len(kept)
         self.model = kept
-        assert self.view().trim(start, stop) == gone
+        changes = self.keyspace.changes
+        assert self.call("LTRIM", start, stop) == b"+OK\r\n"
+        assert self.keyspace.changes - changes == gone
 
     @rule(start=indexes, stop=indexes)
     def read(self, start: int, stop: int) -> None:
@@ -131,8 +137,9 @@ class ListMachine(RuleBasedStateMachine):
         if backwards:
             found.reverse()
         places = [at for at, one in found[: maxlen or None] if one == value][rank - 1 :]
-        view = self.view(write=False)
-        assert view.positions(value, rank, count, maxlen, backwards) == places[: count or None]
+        options = "RANK", -rank if backwards else rank, "COUNT", count, "MAXLEN", maxlen
+        reply = parse(self.call("LPOS", value, *options))
+        assert [int(one.value) for one in reply.value] == places[: count or None]
 
     @rule()
     def copy(self) -> None:

@@ -1,4 +1,4 @@
-"""Sets of a keyspace, through their view, against sets of Python.
+"""Sets of a keyspace, through commands and their view, against sets of Python.
 
 The limits are tiny, and change, so that a set converts after a few steps. Every invariant, the
 count of bytes included, is checked after each of them. Encodings are those that Redis's rules give.
@@ -126,12 +126,12 @@ class SetMachine(RuleBasedStateMachine):
     @rule(key=keys, words=some_members)
     def add(self, key: bytes, words: list[bytes]) -> None:
         model = self.models.setdefault(key, Model())
-        assert self.view(key).add([b"ignored", *words], 1) == model.add(words, self.limits)
+        assert self.shard.call("SADD", key, *words) == b":%d\r\n" % model.add(words, self.limits)
 
     @rule(key=keys, words=some_members)
     def remove(self, key: bytes, words: list[bytes]) -> None:
         gone = self.content(key) & set(words)
-        assert self.view(key).remove(words) == len(gone)
+        assert self.shard.call("SREM", key, *words) == b":%d\r\n" % len(gone)
         if gone:
             self.took(key, gone)
 
@@ -232,7 +232,7 @@ class SetMachine(RuleBasedStateMachine):
         for key, model in self.models.items():
             view = self.view(key)
             view.check()
-            assert view.exists
+            assert self.keyspace.exists(0, key)
             assert len(view) == len(model.content)
             assert self.keyspace.encoding(0, key) == model.encoding
             found = view.members()
@@ -244,7 +244,8 @@ class SetMachine(RuleBasedStateMachine):
             else:
                 assert sorted(found) == sorted(model.content)
             for member in (b"7", b"m", *model.content):
-                assert (member in view) == (member in model.content)
+                reply = call_in(self.shard.context, "SISMEMBER", key, member)
+                assert reply == b":%d\r\n" % (member in model.content)
 
 
 TestSets = SetMachine.TestCase
@@ -252,11 +253,10 @@ TestSets.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40
 
 
 def test_a_scan_finds_what_stays_while_the_set_grows_and_shrinks() -> None:
-    keyspace = Keyspace(random_seed=1)
-    context: Any = SimpleNamespace(keyspace=keyspace, database=0)
+    context = new_executor(keyspace=Keyspace(random_seed=1)).runner.context
     view = SetView.open(context, b"s", write=True)
     stays = [b"stays%d" % i for i in range(500)]
-    view.add(stays)
+    call_in(context, "SADD", "s", *stays)
     found: set[bytes] = set()
     cursor, step = 0, 0
     while True:
@@ -267,9 +267,10 @@ def test_a_scan_finds_what_stays_while_the_set_grows_and_shrinks() -> None:
         step += 1
         passing = [b"passing%d:%d" % (step // 40 % 2, i) for i in range(200 * (step % 40))]
         if passing and step // 40 % 2 == 0:
-            view.add(passing)
+            call_in(context, "SADD", "s", *passing)
         elif passing:
-            view.remove([name.replace(b"passing1", b"passing0") for name in passing])
+            gone = [name.replace(b"passing1", b"passing0") for name in passing]
+            call_in(context, "SREM", "s", *gone)
     assert set(stays) <= found
     view.check()
 
@@ -282,8 +283,7 @@ def test_each_member_is_as_likely_as_any_other() -> None:
         for form in (b"%d", b"m%d"):
             names = [form % i for i in range(30)]
             key = b"s" + form
-            view = SetView.open(context, key, write=True)
-            view.add(names)
+            call_in(context, "SADD", key, *names)
             drawn = dict.fromkeys(names, 0)
             sampled = dict.fromkeys(names, 0)
             popped = dict.fromkeys(names, 0)
@@ -295,6 +295,6 @@ def test_each_member_is_as_likely_as_any_other() -> None:
                 gone = bulks(call_in(context, "SPOP", key, 5))
                 for name in gone:
                     popped[name] += 1
-                view.add(gone)
+                call_in(context, "SADD", key, *gone)
             for counts in (drawn, sampled, popped):
                 assert all(840 < count < 1160 for count in counts.values()), (form, counts)

@@ -1,4 +1,4 @@
-"""Sorted sets of both encodings against a dictionary of Python, through ZsetView and a keyspace.
+"""Sorted sets of both encodings against a dictionary of Python, through commands and ZsetView.
 
 Limits are tiny, so that listpacks become trees; two keys, one of which holds but one score and
 is asked for ranges of members. Every invariant of the keyspace is checked after every step.
@@ -13,7 +13,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from shards.views.zset import ADD_GT, ADD_LT, ADD_NX, ADD_XX, ZsetView
+from shards.views.zset import ZsetView
 from tests.support.resp_client import Node, parse
 from tests.support.shard import Shard
 from tests.support.soak import scaled
@@ -75,31 +75,34 @@ class SortedSets(RuleBasedStateMachine):
 
     @rule(
         pairs=st.lists(st.tuples(scores, members), min_size=1, max_size=5),
-        flags=st.sampled_from([0, 0, 0, ADD_NX, ADD_XX, ADD_GT, ADD_LT, ADD_XX | ADD_GT]),
+        flags=st.sampled_from(["", "", "", "NX", "XX", "GT", "LT", "XX GT"]),
     )
-    def add(self, pairs: list[tuple[float, bytes]], flags: int) -> None:
+    def add(self, pairs: list[tuple[float, bytes]], flags: str) -> None:
         model, inserted, updated = self.model[b"z"], 0, 0
         for score, member in pairs:
             old = model.get(member)
             if old is None:
-                if not flags & ADD_XX:
+                if "XX" not in flags:
                     model[member] = score
                     inserted += 1
             elif (
-                not flags & ADD_NX
+                "NX" not in flags
                 and score != old
-                and not (flags & ADD_GT and score <= old)
-                and not (flags & ADD_LT and score >= old)
+                and not ("GT" in flags and score <= old)
+                and not ("LT" in flags and score >= old)
             ):
                 model[member] = score
                 updated += 1
-        found = self.view().add([score for score, _ in pairs], [m for _, m in pairs], flags)
-        assert found == (inserted, updated)
+        changes = self.keyspace.changes
+        words = [word for score, member in pairs for word in (repr(score), member)]
+        assert int(self.call("ZADD", "z", *flags.split(), *words).value) == inserted
+        assert self.keyspace.changes - changes == inserted + updated
 
     @rule(found=st.lists(members, min_size=1, max_size=5))
     def add_alike(self, found: list[bytes]) -> None:
         self.model[b"lex"].update(dict.fromkeys(found, 7.0))
-        self.view(b"lex").add([7.0] * len(found), found, 0)
+        for member in found:
+            self.view(b"lex").add(7.0, member)
 
     @rule(score=scores, member=members)
     def increment(self, score: float, member: bytes) -> None:
@@ -117,7 +120,7 @@ class SortedSets(RuleBasedStateMachine):
     @rule(gone=st.lists(members, min_size=1, max_size=4))
     def remove(self, gone: list[bytes]) -> None:
         count = sum(self.model[b"z"].pop(member, None) is not None for member in gone)
-        assert self.view().remove(gone) == count
+        assert int(self.call("ZREM", "z", *gone).value) == count
 
     @rule(count=st.integers(0, 4), last=st.booleans())
     def pop(self, count: int, last: bool) -> None:
@@ -204,9 +207,10 @@ class SortedSets(RuleBasedStateMachine):
 
     @rule(member=members)
     def look(self, member: bytes) -> None:
-        view, order = self.view(), [found for found, _ in self.sorted()]
+        order = [found for found, _ in self.sorted()]
         score = self.model[b"z"].get(member)
-        assert view.score(member) == score
+        text = self.call("ZSCORE", "z", member).value
+        assert (text and float(text)) == score
         found = self.call("ZRANK", "z", member, "WITHSCORE").value
         ranked = found and (int(found[0].value), float(found[1].value))
         assert ranked == (None if score is None else (order.index(member), score))

@@ -85,13 +85,13 @@ def test_an_expiry_is_part_of_what_a_key_holds(watched: Watched) -> None:
 def test_a_collection_that_was_opened_to_be_read_must_not_change(watched: Watched) -> None:
     with watched as ctx:
         HashView.open(ctx, b"h", write=True).set(b"f", b"v")
-        SetView.open(ctx, b"s", write=True).add([b"a"])
-        ZsetView.open(ctx, b"z", write=True).add([1.0], [b"a"], 0)
+        SetView.open(ctx, b"s", write=True).add(b"a")
+        ZsetView.open(ctx, b"z", write=True).add(1.0, b"a")
         for key in (b"h", b"s", b"z"):
             ctx.changed(key, b"hset")
     with watched as ctx:
-        SetView.open(ctx, b"s").add([b"b"])
-        ZsetView.open(ctx, b"z").add([2.0], [b"a"], 0)
+        SetView.open(ctx, b"s").add(b"b")
+        ZsetView.open(ctx, b"z").add(2.0, b"a")
         for key in (b"h", b"s", b"z"):
             ctx.changed(key, b"hset")
     assert sorted(watched.complaints) == [

@@ -10,9 +10,7 @@ import pytest
 from shards.lane.context import Context
 from shards.views.hash import HashView
 from shards.views.list import ListView
-from shards.views.set import SetView
 from shards.views.stream import StreamView
-from shards.views.zset import ZsetView
 from tests.support.shard import call_in, new_executor
 
 
@@ -48,41 +46,37 @@ MAKE: dict[str, Callable[[Context, int], Any]] = {
     "hash": lambda ctx, size: [
         HashView.open(ctx, b"k", write=True).set(word, word) for word in words(size)
     ],
-    "set": lambda ctx, size: SetView.open(ctx, b"k", write=True).add(words(size)),
-    "integers": lambda ctx, size: SetView.open(ctx, b"k", write=True).add(
-        [b"%d" % number for number in range(size)]
-    ),
-    "zset": lambda ctx, size: ZsetView.open(ctx, b"k", write=True).add(
-        [float(number) for number in range(size)], words(size), 0
-    ),
+    "set": lambda ctx, size: call_in(ctx, "SADD", "k", *words(size)),
+    "integers": lambda ctx, size: call_in(ctx, "SADD", "k", *range(size)),
+    "zset": lambda ctx, size: [call_in(ctx, "ZADD", "k", *pair) for pair in enumerate(words(size))],
     "stream": stream,
 }
 CHANGES: list[tuple[str, str, Change]] = [
     ("list", "push", lambda ctx: ListView.open(ctx, b"k", write=True).push([b"x"], False)),
     ("list", "pop", lambda ctx: ListView.open(ctx, b"k", write=True).pop(True)),
-    ("list", "rotate", lambda ctx: ListView.open(ctx, b"k", write=True).rotate(True, False)),
+    ("list", "rotate", lambda ctx: call_in(ctx, "RPOPLPUSH", "k", "k")),
     ("hash", "new field", lambda ctx: HashView.open(ctx, b"k", write=True).set(b"x", b"y")),
     ("hash", "value", lambda ctx: HashView.open(ctx, b"k", write=True).set(b"member:1", b"y")),
-    ("hash", "delete", lambda ctx: HashView.open(ctx, b"k", write=True).delete([b"member:1"])),
-    ("set", "add", lambda ctx: SetView.open(ctx, b"k", write=True).add([b"x"])),
-    ("set", "remove", lambda ctx: SetView.open(ctx, b"k", write=True).remove([b"member:1"])),
-    ("integers", "add", lambda ctx: SetView.open(ctx, b"k", write=True).add([b"-1"])),
-    ("integers", "widen", lambda ctx: SetView.open(ctx, b"k", write=True).add([b"5000000000"])),
-    ("integers", "remove", lambda ctx: SetView.open(ctx, b"k", write=True).remove([b"1"])),
-    ("zset", "add", lambda ctx: ZsetView.open(ctx, b"k", write=True).add([1.5], [b"x"], 0)),
-    ("zset", "move", lambda ctx: ZsetView.open(ctx, b"k", write=True).add([2.5], [b"member:1"], 0)),
-    ("zset", "remove", lambda ctx: ZsetView.open(ctx, b"k", write=True).remove([b"member:1"])),
+    ("hash", "delete", lambda ctx: call_in(ctx, "HDEL", "k", "member:1")),
+    ("set", "add", lambda ctx: call_in(ctx, "SADD", "k", "x")),
+    ("set", "remove", lambda ctx: call_in(ctx, "SREM", "k", "member:1")),
+    ("integers", "add", lambda ctx: call_in(ctx, "SADD", "k", "-1")),
+    ("integers", "widen", lambda ctx: call_in(ctx, "SADD", "k", "5000000000")),
+    ("integers", "remove", lambda ctx: call_in(ctx, "SREM", "k", "1")),
+    ("zset", "add", lambda ctx: call_in(ctx, "ZADD", "k", "1.5", "x")),
+    ("zset", "move", lambda ctx: call_in(ctx, "ZADD", "k", "2.5", "member:1")),
+    ("zset", "remove", lambda ctx: call_in(ctx, "ZREM", "k", "member:1")),
     ("stream", "append", lambda ctx: call_in(ctx, "XADD", "k", 10**6, "f", "v")),
     ("stream", "delete", lambda ctx: opened(ctx).delete([(2, 0)])),
     ("stream", "trim", lambda ctx: call_in(ctx, "XTRIM", "k", "MAXLEN", 1)),
 ]
 NO_CHANGES: list[tuple[str, Change]] = [
     ("list", lambda ctx: ListView.open(ctx, b"k").range(0, -1)),
-    ("hash", lambda ctx: HashView.open(ctx, b"k", write=True).delete([b"none"])),
-    ("set", lambda ctx: SetView.open(ctx, b"k", write=True).add([b"member:1"])),
-    ("set", lambda ctx: SetView.open(ctx, b"k", write=True).remove([b"none"])),
-    ("integers", lambda ctx: SetView.open(ctx, b"k", write=True).add([b"1"])),
-    ("zset", lambda ctx: ZsetView.open(ctx, b"k", write=True).remove([b"none"])),
+    ("hash", lambda ctx: call_in(ctx, "HDEL", "k", "none")),
+    ("set", lambda ctx: call_in(ctx, "SADD", "k", "member:1")),
+    ("set", lambda ctx: call_in(ctx, "SREM", "k", "none")),
+    ("integers", lambda ctx: call_in(ctx, "SADD", "k", "1")),
+    ("zset", lambda ctx: call_in(ctx, "ZREM", "k", "none")),
     ("stream", lambda ctx: opened(ctx).delete([(10**7, 0)])),
 ]
 
@@ -131,5 +125,5 @@ def test_a_large_structure_is_named_in_parts() -> None:
 def test_nobody_is_told_once_the_consumer_has_gone() -> None:
     ctx, nodes = filled("set", LARGE)
     ctx.effects.detach(nodes)
-    SetView.open(ctx, b"k", write=True).add([b"x"])
+    call_in(ctx, "SADD", "k", "x")
     assert nodes.take() == []
