@@ -106,6 +106,7 @@ class CachedBuild(build_ext):
             name = str(extension.name)
             c_file, c_key = Path(f"{name.replace('.', '/')}.c"), c_keys[name]
             if not cache.restore(c_key, c_file):
+                c_file.unlink(missing_ok=True)  # Cython refuses to overwrite an annotated file
                 translators.submit(translate, name, sources[name], self.directives).result()
                 c_file.write_text(optimization.annotate(c_file.read_text("utf-8")), "utf-8")
                 cache.store(c_key, c_file)

@@ -26,19 +26,36 @@ setup(
 """
 
 
+def build(tree: Path, cache: Path, flag: str = "-DA") -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-c", SETUP, "build_ext", "--inplace", flag],
+        cwd=tree,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "SHARDIS_CACHE": str(cache)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def test_an_edited_source_is_rebuilt_in_the_same_tree(tmp_path: Path) -> None:
+    for limit in (1, 2):
+        (tmp_path / "one.pyx").write_text(f"print({limit})\n")
+        done = build(tmp_path, tmp_path)
+        assert done.returncode == 0, done.stderr
+        printed = subprocess.check_output([sys.executable, "-c", "import one"], cwd=tmp_path)
+        assert int(printed) == limit
+
+
 def test_an_extension_is_recompiled_only_when_an_input_changes(tmp_path: Path) -> None:
     def compiles(clone: str, limit: int, flag: str) -> bool:
         tree = tmp_path / clone
         tree.mkdir()
         (tree / "one.pyx").write_text("from bounds cimport LIMIT\nlimit = LIMIT\n")
         (tree / "bounds.pxd").write_text(f"cdef enum:\n    LIMIT = {limit}\n")
-        output = subprocess.check_output(
-            [sys.executable, "-c", SETUP, "build_ext", "--inplace", flag],
-            cwd=tree,
-            env={**os.environ, "PYTHONPATH": str(ROOT), "SHARDIS_CACHE": str(tmp_path)},
-        )
+        done = build(tree, tmp_path, flag)
+        assert done.returncode == 0, done.stderr
         assert list(tree.glob("one.*.so"))
-        return b"[1/1] Compiled one" in output
+        return "[1/1] Compiled one" in done.stdout
 
     assert compiles("first", 1, "-DA")
     assert compiles("other-pxd", 2, "-DA")
