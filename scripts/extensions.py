@@ -14,20 +14,22 @@ import filecmp
 import gc
 import hashlib
 import math
-import multiprocessing
 import os
 import platform
 import shutil
 import subprocess
 import sys
 import tempfile
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor, as_completed
+from collections import deque
+from collections.abc import Callable, Iterator
+from multiprocessing import connection
+from multiprocessing.context import ForkProcess
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from setuptools import Extension
 from setuptools.command.build_ext import build_ext
-from setuptools.errors import CompileError
+from setuptools.errors import CCompilerError, CompileError
 
 from scripts import optimization
 from scripts.pruning import Pruner
@@ -102,31 +104,30 @@ class CachedBuild(build_ext):
         if len(missing) >= PRECOMPILE_EXTENSIONS_MIN:
             self._precompile_python_h(missing)
 
-        def build(extension: Extension) -> str:
-            name = str(extension.name)
-            c_file, c_key = Path(f"{name.replace('.', '/')}.c"), c_keys[name]
-            if not cache.restore(c_key, c_file):
+        def generate_c(name: str) -> Path:
+            c_file = Path(f"{name.replace('.', '/')}.c")
+            if not cache.restore(c_keys[name], c_file):
                 c_file.unlink(missing_ok=True)  # Cython refuses to overwrite an annotated file
-                translators.submit(translate, name, sources[name], self.directives).result()
+                translate(name, sources[name], self.directives)
                 c_file.write_text(optimization.annotate(c_file.read_text("utf-8")), "utf-8")
-                cache.store(c_key, c_file)
-            extension.sources = [str(c_file)]
+                cache.store(c_keys[name], c_file)
+            return c_file
+
+        def build(extension: Extension) -> None:
+            extension.sources = [str(generate_c(extension.name))]
             self._target(extension).unlink(missing_ok=True)
             self.build_extension(extension)
-            cache.store(keys[name], self._target(extension))
-            return name
+            cache.store(keys[extension.name], self._target(extension))
 
-        with (
-            ProcessPoolExecutor(self.jobs, multiprocessing.get_context("fork")) as translators,
-            ThreadPoolExecutor(self.jobs) as pool,
-        ):
-            translators.submit(os.getpid)  # forks them all, before there is a thread
-            futures = [pool.submit(build, extension) for extension in missing]
-            try:
-                for count, future in enumerate(as_completed(futures), 1):
-                    print(f"[{count}/{len(missing)}] Compiled {future.result()}", flush=True)
-            finally:
-                pool.shutdown(cancel_futures=True)
+        gc.disable()  # Cython's caches keep nearly everything reachable
+        try:
+            # The first translation loads Cython's modules and templates. The children inherit them.
+            if first := next((each for each in missing if each.sources), None):
+                generate_c(first.name)
+            for count, name in enumerate(_in_children(build, missing, self.jobs), 1):
+                print(f"[{count}/{len(missing)}] Compiled {name}", flush=True)
+        finally:
+            gc.enable()
         cache.trim()
 
     def _target(self, extension: Extension) -> Path:
@@ -163,6 +164,40 @@ class CachedBuild(build_ext):
         return keys
 
 
+def _in_children(
+    build: Callable[[Extension], None], extensions: list[Extension], jobs: int
+) -> Iterator[str]:
+    """Build each extension in a forked process, and yield the names as they finish.
+
+    A reused process would grow by about 15 MB with each translation.
+    """
+
+    def run(extension: Extension) -> None:
+        try:
+            build(extension)
+        except (CCompilerError, KeyboardInterrupt) as error:
+            sys.exit(str(error))  # a traceback would bury the compiler's message
+
+    waiting = deque(extensions)
+    running: list[ForkProcess] = []
+    try:
+        while waiting or running:
+            while waiting and len(running) < jobs:
+                child = ForkProcess(name=waiting[0].name, target=run, args=[waiting.popleft()])
+                child.start()
+                running.append(child)
+            ended = connection.wait([each.sentinel for each in running])
+            child = next(each for each in running if each.sentinel in ended)
+            child.join()
+            running.remove(child)
+            if child.exitcode:
+                raise CompileError(f"building {child.name} failed with exit code {child.exitcode}")
+            yield child.name
+    finally:
+        for child in running:
+            child.join()
+
+
 def _size(extension: Extension) -> float:
     """Bytes of source. The shared utility module has none, but is among the largest."""
     return sum(map(os.path.getsize, extension.sources)) or math.inf
@@ -177,7 +212,6 @@ def translate(module: str, sources: dict[str, str], directives: dict[str, Any]) 
     from Cython.Build import cythonize
     from Cython.Compiler import Main
 
-    gc.set_threshold(100_000)  # the default spends a tenth of the time scanning syntax trees
     options = {"shared_utility_qualified_name": SHARED_UTILITY, "compiler_directives": directives}
     if module == SHARED_UTILITY:
         cythonize([Extension(module, [])], force=True, quiet=True, **options)

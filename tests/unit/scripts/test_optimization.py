@@ -22,7 +22,6 @@ def called(value):
 
 def test_cdef_functions_keep_the_full_level(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(extensions.gc, "set_threshold", lambda threshold: None)
     extensions.translate("one", {"one.pyx": SOURCE}, {"language_level": 3})
     annotated = optimization.annotate((tmp_path / "one.c").read_text())
 
