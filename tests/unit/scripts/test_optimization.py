@@ -35,5 +35,7 @@ def test_cdef_functions_keep_the_full_level(tmp_path, monkeypatch):
     assert levels("__pyx_pf_3one_called") == ["GLUE"]
     assert levels("__pyx_pw_3one_1called") == ["GLUE"]
     assert set(levels("__Pyx_AddTraceback")) == {"COLD"}
+    assert set(levels("__Pyx_PyNumber_Long")) == {"OUTLINED"}
+    assert set(levels("__Pyx_PyObject_GetAttrStr")) == {""}
     assert levels("__pyx_pymod_exec_one") == ["COLD"]
     assert re.search(r"_error:;\n +Py_DecRef\(", annotated)
