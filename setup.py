@@ -35,6 +35,7 @@ FLAGS = {
         "-ftree-vectorize",  # for bitmaps and HyperLogLog registers
         "-g0",
         "-w",  # the other modes warn
+        "-Wno-all",  # -w only hides the results of the analyses that Python's own -Wall asks for
     ],
     "debug": ["-O1", "-g", "-UNDEBUG", "-DSHARDIS_DEBUG=1"],
     "asan": [
@@ -109,6 +110,7 @@ def kernels() -> list[Extension]:
                 "-DCYTHON_COMPRESS_STRINGS=0",  # or each extension compiles a decompressor
                 "-fno-strict-aliasing",
                 "-Wno-unreachable-code",
+                "-Wno-misleading-indentation",  # slow, because GCC rereads the source for it
             ],
             extra_link_args=LINK,
             libraries=["dl"],
