@@ -20,7 +20,9 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 from tests.support.browsing import Browser as Requests
 from tests.support.servers import Configuration, Oracle, Shardis, free_port
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or ""
+# The headless shell is the same engine, but opens a page without first building a browser window.
+BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser")
+CHROMIUM = next(filter(None, map(shutil.which, BROWSERS)), "")
 pytestmark = [
     pytest.mark.usefixtures("ours_only"),
     pytest.mark.skipif(not CHROMIUM, reason="no chromium here"),
