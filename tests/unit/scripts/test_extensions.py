@@ -46,6 +46,16 @@ def test_an_edited_source_is_rebuilt_in_the_same_tree(tmp_path: Path) -> None:
         assert int(printed) == limit
 
 
+def test_a_failed_build_shows_the_error_and_names_the_extension(tmp_path: Path) -> None:
+    (tmp_path / "one.pyx").write_text('cdef extern from "absent.h":\n    int limit\n')
+    done = build(tmp_path, tmp_path)
+    assert done.returncode == 1
+    assert "absent.h" in done.stderr
+    assert "Traceback" not in done.stderr
+    assert done.stderr.endswith("error: building one failed with exit code 1\n")
+    assert not list(tmp_path.glob("one.*.so"))
+
+
 def test_an_extension_is_recompiled_only_when_an_input_changes(tmp_path: Path) -> None:
     def compiles(clone: str, limit: int, flag: str) -> bool:
         tree = tmp_path / clone
