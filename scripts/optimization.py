@@ -2,7 +2,8 @@
 
 Most of Cython's output calls the Python C API and handles its errors. That code spends its run time
 inside the interpreter, but takes most of the compiler's. cdef functions, and others that work on C
-values, keep the level of the command line. A pattern that stops matching costs only build time.
+values, keep the level of the command line. Slow-path helpers, and reference counting in cold code,
+become calls instead of being inlined. A pattern that stops matching costs only build time.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ PREAMBLE: Final = """\
 #define SHARDIS_GLUE __attribute__((optimize("O1", "no-thread-jumps", "no-tree-dominator-opts", \
 "no-tree-pta", "no-tree-dse", "no-dse", "no-tree-sink", "no-cprop-registers")))
 #define SHARDIS_OUTLINED SHARDIS_GLUE __attribute__((noinline))
+#pragma GCC diagnostic ignored "-Wattributes" /* outlined functions are still declared inline */
 #else
 #define SHARDIS_COLD
 #define SHARDIS_GLUE
 #define SHARDIS_OUTLINED
 #endif
 """
-"""At -O0, GCC keeps an unused static function unless it is declared inline."""
+"""SHARDIS_COLD includes `inline`, because GCC otherwise keeps unused static functions at -O0."""
 DEFINITION: Final = re.compile(
     r"^static (?P<inline>CYTHON_INLINE )?[\w *]*?\b(?P<name>__[pP]yx_\w+)\([^;{]*\{\n"
     r"(?P<body>(?:(?!\}\n).*\n)*)\}\n",
@@ -43,7 +45,8 @@ NOT_WORTH_INLINING: Final = re.compile(
 CDEF: Final = re.compile(r"__pyx_(?:fuse_\w+?)?f_")
 DEF_OR_GENERATOR: Final = re.compile(r"__pyx_(?:pf|gb)_")
 ERROR_CLEANUP: Final = re.compile(r"_error:;\n(?: *__Pyx_XDECREF\(.*\n)+")
-REFCOUNT: Final = re.compile(r"\b(?:__Pyx|Py)_X?(INC|DEC)REF\(")
+REFCOUNT: Final = re.compile(r"^( *)(?:__Pyx|Py)_X?(INC|DEC)REF\(", re.MULTILINE)
+"""Anchored, so that it never matches inside a string constant."""
 GLUE_STATEMENTS_PER_OBJECT_MAX: Final = 60
 
 
@@ -70,4 +73,4 @@ def _annotated(function: re.Match[str]) -> str:
 
 def _with_refcount_calls(code: str) -> str:
     """Replace inline reference counting with calls into the interpreter."""
-    return REFCOUNT.sub(lambda match: f"Py_{match[1].title()}Ref((PyObject *)", code)
+    return REFCOUNT.sub(lambda match: f"{match[1]}Py_{match[2].title()}Ref((PyObject *)", code)

@@ -5,6 +5,8 @@ import re
 from scripts import extensions, optimization
 
 SOURCE = """
+ADVICE = "call Py_INCREF(value) first"
+
 cdef int total(const int *numbers, int count) noexcept:
     cdef int i, result = 0
     for i in range(count):
@@ -39,3 +41,5 @@ def test_cdef_functions_keep_the_full_level(tmp_path, monkeypatch):
     assert set(levels("__Pyx_PyObject_GetAttrStr")) == {""}
     assert levels("__pyx_pymod_exec_one") == ["COLD"]
     assert re.search(r"_error:;\n +Py_DecRef\(", annotated)
+    assert "call Py_INCREF(value) first" in annotated
+    assert "call Py_IncRef" not in annotated
