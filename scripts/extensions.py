@@ -17,6 +17,7 @@ import math
 import os
 import platform
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -190,6 +191,11 @@ def _in_children(
             child = next(each for each in running if each.sentinel in ended)
             child.join()
             running.remove(child)
+            if child.exitcode == -signal.SIGKILL:
+                raise CompileError(
+                    f"building {child.name} was killed. If memory ran out, use fewer jobs:"
+                    " make JOBS=1, or SHARDIS_JOBS=1 for pip"
+                )
             if child.exitcode:
                 raise CompileError(f"building {child.name} failed with exit code {child.exitcode}")
             yield child.name

@@ -56,6 +56,16 @@ def test_a_failed_build_shows_the_error_and_names_the_extension(tmp_path: Path) 
     assert not list(tmp_path.glob("one.*.so"))
 
 
+def test_a_killed_build_suggests_fewer_jobs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LDSHARED", "sh -c 'kill -9 $PPID'")
+    (tmp_path / "one.pyx").write_text("limit = 1\n")
+    done = build(tmp_path, tmp_path)
+    assert done.returncode == 1
+    assert "building one was killed. If memory ran out, use fewer jobs" in done.stderr
+
+
 def test_an_extension_is_recompiled_only_when_an_input_changes(tmp_path: Path) -> None:
     def compiles(clone: str, limit: int, flag: str) -> bool:
         tree = tmp_path / clone
