@@ -89,7 +89,8 @@ class ListMachine(RuleBasedStateMachine):
         inside = -len(self.model) <= index < len(self.model)
         if inside:
             self.model[index] = value
-        assert (self.call("LSET", index, value) == b"+OK\r\n") is inside
+        error = b"-ERR index out of range\r\n" if self.model else b"-ERR no such key\r\n"
+        assert self.call("LSET", index, value) == (b"+OK\r\n" if inside else error)
 
     @rule(pivot=values, value=values, behind=st.booleans())
     def insert(self, pivot: bytes, value: bytes, behind: bool) -> None:

@@ -108,7 +108,8 @@ def test_a_change_names_a_node_before(kind: str, what: str, change: Change, size
 @pytest.mark.parametrize(("kind", "look"), NO_CHANGES, ids=lambda value: str(value)[:12])
 def test_what_changes_nothing_names_none(kind: str, look: Change, size: int) -> None:
     ctx, nodes = filled(kind, size)
-    look(ctx)
+    result = look(ctx)
+    assert not isinstance(result, bytes) or result == b":0\r\n"
     assert nodes.take() == []
 
 
@@ -125,5 +126,5 @@ def test_a_large_structure_is_named_in_parts() -> None:
 def test_nobody_is_told_once_the_consumer_has_gone() -> None:
     ctx, nodes = filled("set", LARGE)
     ctx.effects.detach(nodes)
-    call_in(ctx, "SADD", "k", "x")
+    assert call_in(ctx, "SADD", "k", "x") == b":1\r\n"
     assert nodes.take() == []
