@@ -7,6 +7,5 @@ from shards.views.view cimport View
 cdef class HashView(View):
     cdef bint has_due               # opening it for a write left some expired fields in place
 
-    cdef int expire_among(self, list fields) except -1
     cdef bint load(self, Hash *hash) noexcept
     cdef int save(self, const Hash *hash) except -1

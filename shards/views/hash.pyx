@@ -54,15 +54,6 @@ cdef class HashView:
                 expire_for_read(store, &view.key, entry)
         return view
 
-    cdef int expire_among(self, list fields) except -1:
-        """Delete those of these fields that have expired, before they are written."""
-        cdef Entry *entry = self.present()
-        cdef bytes field
-        for field in fields:
-            if entry != NULL:
-                entry = expire_named(self.keyspace.store, &self.key, entry, field, len(field))
-        return 0
-
     cdef bint load(self, Hash *hash) noexcept:
         """The hash as it is now; False if there is none."""
         cdef Entry *entry = self.present()
@@ -110,8 +101,9 @@ cdef class HashView:
         """Set a field and keep its TTL; True if it is new."""
         cdef Hash hash
         cdef bint is_new
-        if self.has_due:
-            self.expire_among([field])
+        cdef Entry *entry = self.present() if self.has_due else NULL
+        if entry != NULL:
+            expire_named(self.keyspace.store, &self.key, entry, field, len(field))
         if not self.load(&hash):
             hash_make(&hash)
         is_new = hash_update(&hash, PyBytes_AS_STRING(field), PyBytes_GET_SIZE(field),
