@@ -38,7 +38,7 @@ COLD: Final = re.compile(
 )
 """Cython's helpers that run during an import or after an error."""
 NOT_WORTH_INLINING: Final = re.compile(
-    r"__Pyx_(?:PyObject_FastCallDict|PyErr_\w*Matches|Is(?:Any)?Subtype|IterFinish|PyNumber_Long"
+    r"__Pyx_(?:PyObject_FastCallDict|PyErr_\w*Matches|IterFinish|PyNumber_Long"
     r"|PyTuple_FromArray|PyObject_GetAttrStrNoError|Err(?:Restore|Fetch)InState)"
 )
 """Cython's inline helpers that call into the interpreter or handle exceptions."""
