@@ -92,6 +92,23 @@ def test_failover_waits_for_writes_in_flight_and_in_the_rings(
     assert server.call(("INCR", A))[0].startswith(b"-READONLY")
 
 
+def test_failover_and_its_abort_reply_only_when_every_worker_obeys(
+    server: Server, replica: ModelReplica
+) -> None:
+    """A worker that was slow to read the pause ran a write that was sent after the +OK."""
+    assert server.call(("INCR", A)) == [ONE]  # the replica never acknowledges it
+    for command, count in ((("FAILOVER",), 1), (("FAILOVER", "ABORT"), 3)):
+        resumes_us = server.clock.now_us + 50_000
+        server.workers[0].stop(resumes_us)
+        replies = server.client([command], worker=1).replies
+        server.run_until(replies.copy)
+        assert replies == [OK]
+        assert server.clock.now_us >= resumes_us
+        server.client([("INCR", A)], worker=0)
+        server.sleep(SECOND_US)
+        assert server.data[A] == count
+
+
 def test_a_demotion_waits_for_a_stuck_worker(server: Server, replica: ModelReplica) -> None:
     """The write that the worker had admitted ran on the replica, outside the offset it offered."""
     primary = ModelPrimary(server)

@@ -166,7 +166,10 @@ async def psync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
 
 @command("FAILOVER", arity=-1, flags=F.ADMIN | F.NOSCRIPT | F.STALE, **SERVER)
 async def failover(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Start swapping roles with a replica, or abort that."""
+    """Start swapping roles with a replica, or abort that.
+
+    After the reply, any client's next write is paused, or accepted again.
+    """
     if is_cluster_node(admin.config.values) or "node" in caller:
         raise CommandError(
             b"ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
@@ -176,9 +179,16 @@ async def failover(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
         if not admin.failover.is_running:
             raise CommandError(b"ERR No failover in progress.")
         admin.failover.abort("Failover manually aborted")
-        reply.ok()
-        return
-    target, timeout_ms, force = _failover_options(args[1:])
+    else:
+        await _begin_failover(admin, *_failover_options(args[1:]))
+    if not caller.get("exec"):  # the end of the block announces the pause
+        await admin.replication.confirm_pause()
+    reply.ok()
+
+
+async def _begin_failover(
+    admin: Admin, target: Address | None, timeout_ms: int, force: bool
+) -> None:
     status = await admin.replication.status(drain=False)
     if admin.failover.is_running:
         raise CommandError(b"ERR FAILOVER already in progress.")
@@ -197,7 +207,6 @@ async def failover(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
         if "online" not in states:
             raise CommandError(b"ERR FAILOVER target replica is not online.")
     admin.failover.begin(target, timeout_ms, force=force)
-    reply.ok()
 
 
 def _failover_options(words: list[bytes]) -> tuple[Address | None, int, bool]:

@@ -359,6 +359,14 @@ class Replication:
             self._announce_pause()
             self._update_freeze()
 
+    async def confirm_pause(self) -> None:
+        """Return when every process with clients applies the current pause and refusals.
+
+        Unlike `_finish_writes`, this does not wait for the commands in flight.
+        """
+        holders = self._supervisor.client_holders
+        await self._supervisor.ask(holders, self._pause_message(at_once=True), patient=False)
+
     async def final_status(self) -> Status:
         """After `hold_writes`: the status once every write is in the offset."""
         await self._finish_writes()

@@ -56,6 +56,8 @@ def ours(shared: Shardis, redis: Server) -> Iterator[Shardis]:
     shared.flush()
     call(shared, "CONFIG", "RESETSTAT")
     yield shared
+    # A failover that a failed test left running would pause every later test's writes.
+    assert call(shared, "FAILOVER", "ABORT") == b"-ERR No failover in progress.\r\n"
     assert call(shared, "REPLICAOF", "NO", "ONE") == OK
 
 
