@@ -17,9 +17,11 @@ class Reported:
 
     text: str = REDIS_VERSION
     has_74: bool = True  # False keeps the replies and refusals that Redis 7.4 has changed
+    is_74: bool = True  # for commands that Redis 7.4 added and Redis 8 changed
 
     def set(self, text: str) -> None:
         self.text, self.has_74 = text, version_number(text) >= version_number("7.4.0")
+        self.is_74 = self.has_74 and version_number(text) < version_number("8.0.0")
 
 
 REPORTED: Final = Reported()

@@ -57,13 +57,15 @@ def load_program(config: Config) -> Program:
     from replication.process.replicator import replicator_main
     from router.control.commands.info_sections import InfoSections
     from router.control.commands.membership import routed_to_bus
-    from router.table import as_of_74, full_table
+    from router.table import as_before_8, as_of_74, full_table
     from router.worker.worker import worker_main
     from shards.process.main import shard_main
 
     table = full_table()
     if REPORTED.has_74:
         table = CommandTable(map(as_of_74, table))
+    if REPORTED.is_74:
+        table = CommandTable(map(as_before_8, table))
     if is_cluster_node(config.values):
         table = routed_to_bus(table)
     native = NativeTable(table)

@@ -26,3 +26,10 @@ def as_of_74(command: Command) -> Command:
         target, sources = command.keys
         return replace(command, keys=(replace(target, flags="OW update"), sources))
     return command
+
+
+def as_before_8(command: Command) -> Command:
+    """Undo Redis 8's changes to a command that Redis 7.4 added. Its declaration follows Redis 8."""
+    if command.name in ("HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT"):
+        return replace(command, flags=command.flags | F.DENYOOM)
+    return command

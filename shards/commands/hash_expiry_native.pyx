@@ -4,6 +4,8 @@ They are logged without conditions, with absolute times and with only the fields
 replay does not depend on when it runs.
 """
 
+from protocol.version import REPORTED
+
 from libc.stdint cimport INT32_MAX, int64_t, uint32_t
 from libc.string cimport memset, strlen
 
@@ -63,6 +65,13 @@ cdef struct Request:            # zeroed before parsing
     int conditions
 
 
+cdef const char *MISPLACED_FIELDS = (
+    b"ERR Mandatory argument FIELDS is missing or not at the right position")
+cdef const char *COUNT_MISMATCH = (
+    b"ERR The `numfields` parameter must match the number of arguments")
+cdef const char *COUNT_NOT_POSITIVE = b"ERR Parameter `numFields` should be greater than 0"
+
+
 # Parsing. Each function returns False after an error reply.
 
 cdef inline bint reject(Buffer *out, const char *message) noexcept nogil:
@@ -99,12 +108,12 @@ cdef bint read_fields(const Argv *argv, Request *request, Buffer *out) noexcept 
     """The fields of a command without options."""
     cdef int64_t count
     if not is_word(&argv.args[2], b"fields", 6):
-        return reject(out, b"ERR Mandatory argument FIELDS is missing or not at the right position")
+        return reject(out, MISPLACED_FIELDS)
     if not read_at_least(&argv.args[3], 1, &count, out,
                          b"ERR Number of fields must be a positive integer"):
         return False
     if count != <int64_t>argv.argc - 4:
-        return reject(out, b"ERR The `numfields` parameter must match the number of arguments")
+        return reject(out, COUNT_MISMATCH)
     request.words = &argv.args[4]
     request.count = argv.argc - 4
     return True
@@ -124,6 +133,28 @@ cdef bint read_counted(const Argv *argv, uint32_t at, int64_t step, const char *
     return True
 
 
+cdef int condition_of(const Arg *word) noexcept nogil:
+    """The HEXPIRE condition that `word` names, or 0."""
+    if is_word(word, b"nx", 2):
+        return IF_NX
+    if is_word(word, b"xx", 2):
+        return IF_XX
+    if is_word(word, b"gt", 2):
+        return IF_GT
+    return IF_LT if is_word(word, b"lt", 2) else 0
+
+
+cdef const char *error_in_74(const Argv *argv) noexcept nogil:
+    """Redis 7.4's error for invalid HEXPIRE arguments. It expects `[condition] FIELDS count`."""
+    cdef const Arg *word = &argv.args[4 if condition_of(&argv.args[3]) else 3]
+    cdef int64_t count
+    if not is_word(word, b"fields", 6):
+        return MISPLACED_FIELDS
+    if not (parse_int64(word[1].data, word[1].length, &count) and count > 0):
+        return COUNT_NOT_POSITIVE
+    return COUNT_MISMATCH
+
+
 cdef bint read_conditional_fields(const Argv *argv, Request *request, Buffer *out) noexcept nogil:
     """HEXPIRE's condition and fields, in either order."""
     cdef uint32_t at = 3
@@ -136,18 +167,11 @@ cdef bint read_conditional_fields(const Argv *argv, Request *request, Buffer *ou
                 return reject(out, b"ERR FIELDS keyword specified multiple times")
             if at + 1 >= argv.argc:
                 return reject(out, b"ERR FIELDS requires at least numfields and one field argument")
-            if not read_counted(argv, at, 1, b"ERR Parameter `numFields` should be greater than 0",
-                                request, out):
+            if not read_counted(argv, at, 1, COUNT_NOT_POSITIVE, request, out):
                 return False
             at += 1 + request.count
-        elif is_word(word, b"nx", 2):
-            request.conditions |= IF_NX
-        elif is_word(word, b"xx", 2):
-            request.conditions |= IF_XX
-        elif is_word(word, b"gt", 2):
-            request.conditions |= IF_GT
-        elif is_word(word, b"lt", 2):
-            request.conditions |= IF_LT
+        elif condition_of(word):
+            request.conditions |= condition_of(word)
         else:
             return reject_unknown(out, word)
     if not request.count:
@@ -316,8 +340,13 @@ cdef int expire(Shard *shard, const Argv *argv, Buffer *out, ExpiryKind kind) no
     cdef Hash hash
     memset(&request, 0, sizeof(request))
     if (open_to_write(shard, argv, out, &entry, &hash) == WRONG
-            or not read_deadline(shard, argv, kind, &argv.args[2], &request, out)
-            or not read_conditional_fields(argv, &request, out)):
+            or not read_deadline(shard, argv, kind, &argv.args[2], &request, out)):
+        return NATIVE_DONE
+    cdef size_t start = out.used
+    if not read_conditional_fields(argv, &request, out):
+        if REPORTED.is_74:          # every version accepts the same forms; only the error differs
+            out.used = start
+            fail(out, error_in_74(argv))
         return NATIVE_DONE
     return change_fields(shard, argv, entry, &hash, &request, False, out)
 

@@ -45,7 +45,8 @@ def oracles(running: dict[str, Oracle]) -> dict[str, Oracle]:
 
 @pytest.fixture
 def ours(server_pool: ServerPool) -> Server:
-    return server_pool.get(Configuration(shards=3, extra=(*OPTIONS, "--auto-unite", "no")))
+    extra = (*OPTIONS, "--auto-unite", "no", "--redis-version", "8.8.0")  # like the oracle
+    return server_pool.get(Configuration(shards=3, extra=extra))
 
 
 def compare(ours: Server, theirs: Server, calls: Sequence[Call], resp: int = 2) -> None:
@@ -73,7 +74,10 @@ class Events(list[tuple[bytes, bytes]]):
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-def test_events_match_redis_8(family: Family, oracles: dict[str, Oracle]) -> None:
+def test_events_match_redis_8(
+    family: Family, oracles: dict[str, Oracle], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("protocol.version.REPORTED.is_74", False)
     rng, shard, events, server = Random(1), Shard(), Events(), oracles["redis8"]
     shard.keyspace.set_limits({"stream-node-max-entries": 3})
     shard.context.effects.attach(events)

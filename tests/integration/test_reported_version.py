@@ -17,6 +17,7 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 
 CONSTANTS = "return {redis.REDIS_VERSION, tostring(redis.REDIS_VERSION_NUM)}"
 READ = "return redis.pcall('XREAD', 'BLOCK', 0, 'STREAMS', KEYS[1], KEYS[2], '$', '$')"
+EXPIRE_COMMANDS = "HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT"
 
 
 def check_version(server: Shardis, text: bytes, number: int) -> None:
@@ -50,6 +51,41 @@ def test_an_older_version_keeps_its_formats(own_server: Callable[..., Shardis]) 
         assert client.call("EVALSHA", evaluate_many(client, range(600), "a")[0], 0) == b":0\r\n"
         assert b"watch=" not in client.call("CLIENT", "INFO")
         assert b"not allowed with BLOCK" in client.call("EVAL", READ, 2, "a", "a")
+
+
+@pytest.mark.parametrize("name", EXPIRE_COMMANDS)
+def test_field_ttl_commands_have_the_errors_of_7_4(shardis: Shardis, name: str) -> None:
+    """The expected replies are those of Redis 7.4.7."""
+    errors = {
+        b"Mandatory argument FIELDS is missing or not at the right position": (
+            "FIELD 1 f; NX FIELD 1 f; NX XX FIELDS 1 f; NX XX FIELDS; 1 f g"
+        ),
+        b"Parameter `numFields` should be greater than 0": "FIELDS 0 f; GT FIELDS x f",
+        b"The `numfields` parameter must match the number of arguments": (
+            "FIELDS 2 f; FIELDS 1 f g; LT FIELDS 1; FIELDS 9999999999 f; NX FIELDS 1 f XX"
+        ),
+    }
+    with shardis.client() as client:
+        for error, forms in errors.items():
+            for form in forms.split(";"):
+                assert client.call(name, "h", 9, *form.split()) == b"-ERR %b\r\n" % error, form
+        for form in ("FIELDS 1 f NX", "NX NX FIELDS 1 f"):  # only Redis 8 accepts these
+            assert client.call(name, "h", 9, *form.split()) == b"*1\r\n:-2\r\n"
+
+
+@pytest.mark.parametrize(("version", "is_refused"), [("7.4.0", True), ("8.0.0", False)])
+def test_setting_a_field_ttl_needs_memory_in_7_4(
+    own_server: Callable[..., Shardis], version: str, is_refused: bool
+) -> None:
+    with own_server(extra=("--redis-version", version)).client() as client:
+        ask(client, "HSET", "h", "f", 1)
+        ask(client, "CONFIG", "SET", "maxmemory", 1)
+        assert client.call("HSET", "h", "g", 1).startswith(b"-OOM")
+        for name in EXPIRE_COMMANDS:
+            assert (b"denyoom" in client.call("COMMAND", "INFO", name)) == is_refused
+            reply = client.call(name, "h", 4_000_000_000, "FIELDS", 1, "none")
+            assert reply.startswith(b"-OOM" if is_refused else b"*1\r\n:-2")
+        assert client.call("HPERSIST", "h", "FIELDS", 1, "f") == b"*1\r\n:-1\r\n"
 
 
 def test_a_malformed_version_is_refused(own_server: Callable[..., Shardis]) -> None:

@@ -73,7 +73,7 @@ def preload() -> Program:
 
 
 def load(config: Config) -> Program:
-    has_own_table = is_cluster_node(config.values) or not REPORTED.has_74
+    has_own_table = is_cluster_node(config.values) or not REPORTED.is_74
     return main.load_program(config) if has_own_table else standalone
 
 
