@@ -26,7 +26,7 @@ from shards.lane.effects cimport log_argument, log_nothing
 from shards.lane.events cimport EVENT_GROUP_STATE, EVENT_XGROUP_CREATECONSUMER
 from shards.lane.handler cimport (
     NATIVE_BLOCKS, NATIVE_DONE, WANTS_STREAM, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
-    shard_log, shard_log_arg, shard_log_number, shard_logs,
+    shard_log, shard_log_arg, shard_log_number, shard_logs, shard_notify,
 )
 from shards.memory.allocation cimport Pool
 from shards.types.idtree cimport (
@@ -319,8 +319,7 @@ cdef uint64_t deliver_new(Shard *shard, const Reading *reading, Source *source, 
     return sent
 
 
-cdef uint64_t deliver_history(Shard *shard, Source *source, uint64_t count,
-                              Buffer *out) noexcept nogil:
+cdef uint64_t deliver_history(Shard *shard, Source *source, uint64_t count, Buffer *out) noexcept:
     """The consumer's pending entries; a deleted one is null. As in Redis, this is not logged."""
     cdef StreamCursor entry
     cdef IdCursor cursor
@@ -344,7 +343,10 @@ cdef uint64_t deliver_history(Shard *shard, Source *source, uint64_t count,
             reply_null_array(out, shard.resp)
         sent += 1
         more = idcursor_next(&cursor)
-    shard_changed(shard, &source.key, EVENT_GROUP_STATE, 1)     # even if nothing is pending
+    if REPORTED.has_74:             # not counted, but a slot move needs the new delivery counts
+        shard_notify(shard, &source.key, EVENT_GROUP_STATE)
+    else:
+        shard_changed(shard, &source.key, EVENT_GROUP_STATE, 1)     # even if nothing is pending
     return sent
 
 

@@ -46,7 +46,8 @@ SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers
 # A command whose accounts are compared costs an INFO of each server.
 ACCOUNTED_COMMANDS = COMMANDS // scaled(10, 5)
 CONFIGURATIONS = [Configuration(shards, workers) for shards, workers in SHAPES]
-ACCOUNTED = [Configuration(shards=shards) for shards in (1, 3)]
+# Like the oracle, because Redis 7.4 counts fewer changes for XREADGROUP.
+ACCOUNTED = [Configuration(shards, extra=("--redis-version", "7.2.6")) for shards in (1, 3)]
 
 
 def run_case(

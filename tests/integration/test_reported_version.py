@@ -88,6 +88,28 @@ def test_setting_a_field_ttl_needs_memory_in_7_4(
         assert client.call("HPERSIST", "h", "FIELDS", 1, "f") == b"*1\r\n:-1\r\n"
 
 
+def test_history_reads_are_applied_but_not_counted_as_changes(shardis: Shardis) -> None:
+    def changes() -> list[str]:
+        return re.findall(r"rdb_changes_since_last_save:\d+", shardis.info("persistence"))
+
+    read = "XREADGROUP", "GROUP", "g", "c", "STREAMS"
+    script = "redis.call('EXISTS', unpack(KEYS)) return redis.call(unpack(ARGV))"
+    with shardis.client() as client:
+        for key in "ab":
+            ask(client, "XADD", key, 1, "f", "v")
+            ask(client, "XGROUP", "CREATE", key, "g", 0)
+            ask(client, *read, key, ">")
+        before = changes()
+        ask(client, *read, "a", "b", 0, 0)
+        client.pipeline([("MULTI",), (*read, "a", 0), (*read, "b", 0), ("EXEC",)])
+        for key in "ab":
+            ask(client, "EVAL", script, 2, "a", "b", *read, key, 0)
+        ask(client, "EVAL", script, 2, "a", "b", *read, "a", "b", 0, 0)
+        for key in "ab":
+            assert client.call("XPENDING", key, "g", "-", "+", 1).endswith(b":5\r\n")
+        assert changes() == before
+
+
 def test_a_malformed_version_is_refused(own_server: Callable[..., Shardis]) -> None:
     with pytest.raises(ServerError, match=r"major\.minor\.patch"):
         own_server(extra=("--redis-version", "7.256.0"))

@@ -263,8 +263,12 @@ def test_deliveries_are_logged_as_claims() -> None:
     ]
 
 
-def test_each_read_of_a_history_is_a_change(shard: Shard) -> None:
-    """As in Redis, where it counts even if nothing is pending; a new consumer is one more."""
+@pytest.mark.parametrize(("has_74", "read"), [(False, 1), (True, 0)])
+def test_a_read_of_a_history_is_a_change_before_74(
+    shard: Shard, monkeypatch: pytest.MonkeyPatch, has_74: bool, read: int
+) -> None:
+    """In Redis 7.2 it counts even if nothing is pending. A new consumer always counts."""
+    monkeypatch.setattr("protocol.version.REPORTED.has_74", has_74)
 
     def changes(words: str) -> int:
         before = shard.keyspace.changes
@@ -274,16 +278,16 @@ def test_each_read_of_a_history_is_a_change(shard: Shard) -> None:
     for key in ("s", "t"):
         shard.call("XADD", key, "1-1", "f", "v")
         shard.call("XGROUP", "CREATE", key, "g", "0")
-    assert changes("XREADGROUP GROUP g c NOACK STREAMS s 0") == 2
-    assert changes("XREADGROUP GROUP g d STREAMS s 0") == 2
-    assert changes("XREADGROUP GROUP g d STREAMS s 0") == 1
+    assert changes("XREADGROUP GROUP g c NOACK STREAMS s 0") == 1 + read
+    assert changes("XREADGROUP GROUP g d STREAMS s 0") == 1 + read
+    assert changes("XREADGROUP GROUP g d STREAMS s 0") == read
     assert changes("XREADGROUP GROUP g c STREAMS s >") == 1
-    assert changes("XREADGROUP GROUP g c STREAMS s 0") == 1
+    assert changes("XREADGROUP GROUP g c STREAMS s 0") == read
     assert changes("XREADGROUP GROUP g c STREAMS s >") == 0
-    assert changes("XREADGROUP GROUP g e STREAMS s t 0 0") == 4
-    assert changes("XREADGROUP GROUP g e STREAMS s t 0 0") == 2
+    assert changes("XREADGROUP GROUP g e STREAMS s t 0 0") == 2 + 2 * read
+    assert changes("XREADGROUP GROUP g e STREAMS s t 0 0") == 2 * read
     shard.call("XDEL", "s", "1-1")
-    assert changes("XREADGROUP GROUP g c STREAMS s 0") == 1
+    assert changes("XREADGROUP GROUP g c STREAMS s 0") == read
 
 
 def test_a_mistake_raises_before_anything_is_told() -> None:
