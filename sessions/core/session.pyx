@@ -94,6 +94,42 @@ cdef class DispatcherBase(ClientRules):
         raise NotImplementedError
 
 
+cdef inline size_t argument_end(Session session) noexcept:
+    """Input offset up to which the argument that the scanner stopped in has arrived."""
+    cdef const Progress *progress = &session.input.progress
+    if progress.bulk_left <= 0:
+        return progress.taken
+    return min(input_size(&session.input), progress.validated + <size_t>progress.bulk_left)
+
+
+cdef inline bint exceeds_query_limit(Session session, size_t end) except -1:
+    """Whether the input up to offset `end` exceeds client-query-buffer-limit.
+
+    Only the argument being read counts, and since Redis 7.4 the queue of a MULTI.
+    WAITING_INPUT_BYTES_MAX limits a waiting client.
+    """
+    cdef size_t queued = session.waiting.raw.used if session.attention & ATTENTION_MULTI else 0
+    return (
+        unlikely(end + queued > session.dispatcher.query_buffer_max)
+        and session.state == 0 and session.pinned < 0
+        and (end - session.input.progress.taken + (queued if session.id and REPORTED.has_74 else 0)
+             > session.dispatcher.query_buffer_max)
+    )
+
+
+cdef int close_over_query_limit(Session session) except -1:
+    """Close the connection without a reply, as redis-server does."""
+    begin = PyBytes_FromStringAndSize(
+        input_data(&session.input), min(input_size(&session.input), <size_t>LOGGED_INPUT_BYTES_MAX))
+    logger.warning(
+        "Closing client that reached max query buffer length: %s (qbuf initial bytes: %s)",
+        session.description(), redacted(ascii(begin)[1:]),
+    )
+    DISCONNECTIONS["query_limit_disconnections"] += 1
+    session.abort()
+    return 0
+
+
 @cython.final
 @cython.no_gc_clear
 cdef class Session(ClientPushes):
@@ -119,31 +155,15 @@ cdef class Session(ClientPushes):
                 if self.state & STATE_CLOSED:
                     return 0
             if self.state == 0:
+                # Parsing would consume an oversized argument that this read has completed.
+                if unlikely(exceeds_query_limit(self, argument_end(self))):
+                    return close_over_query_limit(self)
                 self._drain_input()
             elif unlikely(self.reader is not None):
                 self.reader.wake()
         self.active_ms = self.dispatcher.now_ms
-        cdef size_t queued = self.waiting.raw.used if self.attention & ATTENTION_MULTI else 0
-        if (
-            # Only the incomplete argument counts, and since Redis 7.4 the queue of a MULTI.
-            # WAITING_INPUT_BYTES_MAX limits a waiting client.
-            unlikely(input_size(&self.input) + queued > self.dispatcher.query_buffer_max)
-            and self.state == 0 and self.pinned < 0
-            and (input_size(&self.input) - self.input.progress.taken
-                 + (queued if self.id and REPORTED.has_74 else 0)
-                 > self.dispatcher.query_buffer_max)
-        ):
-            # As redis-server: no reply, the connection is closed.
-            begin = PyBytes_FromStringAndSize(
-                input_data(&self.input),
-                min(input_size(&self.input), <size_t>LOGGED_INPUT_BYTES_MAX),
-            )
-            logger.warning(
-                "Closing client that reached max query buffer length: %s (qbuf initial bytes: %s)",
-                self.description(), redacted(ascii(begin)[1:]),
-            )
-            DISCONNECTIONS["query_limit_disconnections"] += 1
-            self.abort()
+        if unlikely(exceeds_query_limit(self, input_size(&self.input))):
+            close_over_query_limit(self)
         elif unlikely(self.dispatcher.client_limit) and self.id:
             self.weigh()
         return 0

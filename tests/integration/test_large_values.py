@@ -221,6 +221,16 @@ def test_only_an_argument_that_comes_in_counts_as_query_buffer(
         )
 
 
+def test_the_query_buffer_limit_is_exact(own_server: Callable[..., Shardis]) -> None:
+    """The argument and its CRLF must fit."""
+    server = own_server(extra=("--client-query-buffer-limit", "1mb"))
+    with server.client() as within, server.client() as beyond:
+        assert within.call("SET", "k", b"x" * (MIB - 2)) == b"+OK\r\n"
+        beyond.send(encode("SET", "k", b"x" * (MIB - 1)))
+        assert beyond.read_to_end() == b""
+        assert within.call("STRLEN", "k") == integer(MIB - 2)
+
+
 def test_a_query_buffer_beyond_its_limit_ends_the_connection(
     own_server: Callable[..., Shardis], oracle: Oracle
 ) -> None:

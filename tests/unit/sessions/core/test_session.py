@@ -139,6 +139,20 @@ def test_a_query_buffer_beyond_the_limit_closes_the_connection(rig: Rig) -> None
     assert rig.taken() == 0
 
 
+@pytest.mark.parametrize(("length", "is_closed"), [(998, False), (999, True)])
+def test_the_read_that_completes_an_argument_counts_towards_the_limit(
+    rig: Rig, length: int, is_closed: bool
+) -> None:
+    """Its CRLF counts, but the commands that follow in the same read do not."""
+    rig.dispatcher.set_limits(512 << 20, 1000)
+    client, data = rig.client(), encode("ECHO", b"x" * length) + encode("PING") * 100
+    client.session.push(data[:500])
+    client.session.push(data[500:])
+    rig.tick()
+    assert client.closed == is_closed
+    assert client.take().count(b"+PONG") == (0 if is_closed else 100)
+
+
 @pytest.mark.parametrize("has_74", [False, True])
 def test_a_multi_queue_counts_towards_the_limit_since_74(rig: Rig, monkeypatch, has_74) -> None:
     monkeypatch.setattr("protocol.version.REPORTED.has_74", has_74)
