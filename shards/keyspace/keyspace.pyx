@@ -52,24 +52,24 @@ cdef bytes entry_key_bytes(const Entry *entry):
     return PyBytes_FromStringAndSize(data, n)
 
 
-cdef uint64_t index_bytes(const Database *database, bint expiring) noexcept nogil:
-    """What the tables and the tree of a database take, or those of its keys with a TTL. O(slots)"""
-    cdef uint64_t bytes
+cdef tuple index_figures(const Database *database, bint expiring):
+    """See Keyspace.index_figures."""
+    cdef uint64_t directory_bytes, new_bytes = 0, old_bytes = 0, rehashing = 0
     cdef uint32_t slot
-    cdef Table **tables
-    if database == NULL:
-        return 0
-    tables = database.expiring if expiring else database.keys
+    cdef Table **tables = NULL
+    if database != NULL:
+        tables = database.expiring if expiring else database.keys
     if tables == NULL:
-        return 0
-    bytes = malloc_usable_size(tables)
-    bytes += malloc_usable_size(database.expiring_tree if expiring else database.keys_tree)
+        return 0, 0, 0, 0
+    directory_bytes = malloc_usable_size(tables) + malloc_usable_size(
+        database.expiring_tree if expiring else database.keys_tree)
     for slot in range(<uint32_t>SLOTS):
         if tables[slot] != NULL:
-            bytes += table_footprint(tables[slot])
+            new_bytes += table_footprint(tables[slot])
             if tables[slot].old != NULL:
-                bytes += table_footprint(tables[slot].old)
-    return bytes
+                old_bytes += table_footprint(tables[slot].old)
+                rehashing += 1
+    return directory_bytes + new_bytes + old_bytes, new_bytes + old_bytes, old_bytes, rehashing
 
 
 cdef int64_t table_keys(const Table *table) noexcept nogil:
@@ -188,9 +188,13 @@ cdef class Keyspace:
         """Bytes of used_memory that belong to no database."""
         return malloc_usable_size(self.store)
 
-    def index_bytes(self, int database, bint expiring=False) -> int:
-        """Bytes of a database's tables, or of those of its keys with a TTL. O(slots)"""
-        return index_bytes(self.store.databases[self.number(database)], expiring)
+    def index_figures(self, int database, bint expiring=False) -> tuple:
+        """Measure a database's index of keys, or of keys with a TTL. O(slots)
+
+        Returns the bytes of the whole index, of its hash tables, and of the old tables that are
+        being rehashed, and then the number of those.
+        """
+        return index_figures(self.store.databases[self.number(database)], expiring)
 
     @property
     def lazyfreed(self) -> int:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import Final
+from typing import Final, NamedTuple
 
 from actors.system.figures import resident_bytes
 from shards.execution.batch.executor import Executor
@@ -21,13 +21,22 @@ REST: Final = 50
 """After the indexes were measured, for so many times as long they are not measured again."""
 
 
+class Index(NamedTuple):
+    """The result of `Keyspace.index_figures`."""
+
+    total_bytes: int
+    table_bytes: int
+    rehashing_bytes: int
+    rehashing_tables: int
+
+
 class MemoryFigures:
     """Made before the first key."""
 
     def __init__(self, keyspace: Keyspace, databases: int) -> None:
         self._keyspace = keyspace
         self._databases = databases
-        self._indexes: list[tuple[int, int]] = []
+        self._indexes: list[tuple[Index, Index]] = []
         self._indexes_until = 0.0  # they are good enough
         self.startup = keyspace.used_memory
         self.note_start()
@@ -38,13 +47,13 @@ class MemoryFigures:
         self._allocated = figures["in_use"] + figures["mapped"] - self._keyspace.used_memory
         self._others = resident_bytes(os.getpid()) - figures["arena"] - figures["mapped"]
 
-    def indexes(self) -> list[tuple[int, int]]:
-        """What the tables of each database take, and those of its keys with a TTL, in bytes."""
+    def indexes(self) -> list[tuple[Index, Index]]:
+        """For each database, the index of its keys and that of its keys with a TTL."""
         started = time.monotonic()
         if started >= self._indexes_until:
-            measure = self._keyspace.index_bytes
+            measure = self._keyspace.index_figures
             self._indexes = [
-                (measure(number), measure(number, expiring=True))
+                (Index(*measure(number)), Index(*measure(number, expiring=True)))
                 for number in range(self._databases)
             ]
             ended = time.monotonic()
@@ -54,11 +63,15 @@ class MemoryFigures:
     def statistics(self, resident: int) -> dict[str, int]:
         """For router.stats.ShardStats. `resident` bytes of this process are in memory."""
         allocated = self._allocated + self._keyspace.used_memory
+        indexes = [index for pair in self.indexes() for index in pair]
         return {
             "startup_memory": self.startup,
             "allocator_allocated": allocated,
             "allocator_active": max(allocated, resident - self._others),
-            "overhead_memory": self._keyspace.fixed_bytes + sum(map(sum, self.indexes())),
+            "overhead_memory": self._keyspace.fixed_bytes + sum(one.total_bytes for one in indexes),
+            "table_bytes": sum(one.table_bytes for one in indexes),
+            "rehashing_bytes": sum(one.rehashing_bytes for one in indexes),
+            "rehashing_tables": sum(one.rehashing_tables for one in indexes),
         }
 
 

@@ -104,7 +104,7 @@ class StatsReporter:
                     keyspace.size(number),
                     keyspace.expiring_size(number),
                     keyspace.average_ttl_ms(number),
-                    *self.memory.indexes()[number],
+                    *(index.total_bytes for index in self.memory.indexes()[number]),
                     hashes_with_field_ttls(keyspace, number),
                 ]
                 for number in range(self.runner.context.databases)

@@ -234,7 +234,9 @@ def test_memory_stats_shows_each_database_where_redis_does(client: Values, oracl
     own, reference = (paired(values.call("MEMORY", "STATS")) for values in (client, theirs))
     # What a 7.0 does not have yet is left out; jemalloc's own fields come and go with it.
     assert [name for name in own if name in reference] == [n for n in reference if n in own]
-    assert [name for name in own if name.startswith(b"db.")] == [b"db.0", b"db.3"]
+    assert [name for name in own if name.startswith(b"db.")] == [
+        *(b"db.0", b"db.3", b"db.dict.rehashing.count")
+    ]
     databases = [
         [paired(figures[name]) for name in (b"db.0", b"db.3")] for figures in (own, reference)
     ]

@@ -50,6 +50,7 @@ def test_an_older_version_keeps_its_formats(own_server: Callable[..., Shardis]) 
         assert b"not allowed" in client.call("EVAL", "return redis.call('WAITAOF', 0, 0, 0)", 0)
         assert client.call("EVALSHA", evaluate_many(client, range(600), "a")[0], 0) == b":0\r\n"
         assert b"watch=" not in client.call("CLIENT", "INFO")
+        assert not re.search(rb"muzzy|hashtable\.lut|rehashing", client.call("MEMORY", "STATS"))
         assert b"not allowed with BLOCK" in client.call("EVAL", READ, 2, "a", "a")
 
 
@@ -108,6 +109,32 @@ def test_history_reads_are_applied_but_not_counted_as_changes(shardis: Shardis) 
         for key in "ab":
             assert client.call("XPENDING", key, "g", "-", "+", 1).endswith(b":5\r\n")
         assert changes() == before
+
+
+def test_rehashing_is_reported(own_server: Callable[..., Shardis]) -> None:
+    server = own_server(shards=1)
+    names = (
+        "overhead.db.hashtable.lut",
+        "overhead.db.hashtable.rehashing",
+        "db.dict.rehashing.count",
+    )
+
+    def table_sizes() -> list[int]:
+        """In units of 4096 buckets, followed by the number of tables being rehashed."""
+        flat = ask(client, "MEMORY", "STATS")
+        tables, old, count = (int(flat[flat.index(name.encode()) + 1]) for name in names)
+        return [tables // (8 * 4096), old // (8 * 4096), count]
+
+    with server.client() as client:
+        # The keys share one table. The last exceeds 3/4 of 4096 buckets, and starts a resize.
+        client.pipeline([("SET", f"{{a}}{number}", 1) for number in range(3073)])
+        eventually(lambda: table_sizes() == [3, 1, 1])
+        assert re.search(r"mem_overhead_db_hashtable_rehashing:3\d{4}\r", server.info("memory"))
+        client.pipeline([("SET", f"{{a}}more{number}", 1) for number in range(100)])
+        eventually(lambda: table_sizes() == [2, 0, 0])
+        assert "mem_overhead_db_hashtable_rehashing:0\r" in server.info("memory")
+        assert "allocator_muzzy:0\r" in server.info("memory")
+        assert b"allocator.muzzy\r\n:0\r\n" in client.call("MEMORY", "STATS")
 
 
 def test_a_malformed_version_is_refused(own_server: Callable[..., Shardis]) -> None:

@@ -257,6 +257,7 @@ def memory(figures: Figures) -> Fields:
         ("allocator_allocated", allocated),
         ("allocator_active", active),
         ("allocator_resident", active),
+        ("allocator_muzzy", 0),  # a page state of jemalloc
         ("total_system_memory", installed),
         ("total_system_memory_human", human(installed)),
         *script_memory(figures),
@@ -280,6 +281,7 @@ def memory(figures: Figures) -> Fields:
         ("mem_cluster_links", admin.bus.status.buffered_bytes if admin.bus else 0),
         ("mem_aof_buffer", 0),
         ("mem_allocator", "libc"),
+        ("mem_overhead_db_hashtable_rehashing", total(figures.shards, "rehashing_bytes")),
         ("active_defrag_running", 0),
         ("lazyfree_pending_objects", total(figures.shards, "lazyfree_pending")),
         ("lazyfreed_objects", total(figures.shards, "lazyfreed")),

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from actors.system.figures import process_figures
 from protocol.commands import Place, Request, Response, command
+from protocol.version import REPORTED
 from router.control.stats.stats import Database, merged_databases, total
 
 if TYPE_CHECKING:
@@ -21,6 +22,13 @@ GATHERED: dict[str, Any] = {
 }
 SMALL_BYTES = 5 << 20
 """A server that uses less gives the doctor nothing to go by."""
+FIELDS_74 = (
+    "overhead.db.hashtable.lut",
+    "overhead.db.hashtable.rehashing",
+    "db.dict.rehashing.count",
+    "allocator.muzzy",
+)
+"""The fields of MEMORY STATS that Redis 7.4 added."""
 
 
 async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Database]]:
@@ -56,9 +64,10 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
         "aof.buffer": 0,
         "lua.caches": total(shards, "script_bytes"),
         "functions.caches": total(shards, "library_bytes"),
-    }
-    result |= {
+        "overhead.db.hashtable.lut": total(shards, "table_bytes"),
+        "overhead.db.hashtable.rehashing": total(shards, "rehashing_bytes"),
         "overhead.total": overhead,
+        "db.dict.rehashing.count": total(shards, "rehashing_tables"),
         "keys.count": keys,
         "keys.bytes-per-key": max(used - startup, 0) // keys if keys else 0,
         "dataset.bytes": dataset,
@@ -67,6 +76,7 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
         "allocator.allocated": allocated,
         "allocator.active": active,
         "allocator.resident": active,
+        "allocator.muzzy": 0,  # a page state of jemalloc
         "allocator-fragmentation.ratio": active / max(allocated, 1),
         "allocator-fragmentation.bytes": active - allocated,
         "allocator-rss.ratio": 1.0,
@@ -76,6 +86,8 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
         "fragmentation": active / max(allocated, 1),
         "fragmentation.bytes": active - allocated,
     }
+    if not REPORTED.has_74:
+        result = {name: value for name, value in result.items() if name not in FIELDS_74}
     return result, databases
 
 
@@ -85,14 +97,14 @@ async def memory_stats(admin: Admin, caller: Caller, args: list[bytes], reply: R
     fields, databases = await figures(admin)
     reply.map(len(fields) + len(databases))
     for name, value in fields.items():
-        if name == "overhead.total":
-            for number, database in databases.items():
-                _write_database(reply, number, database)
         reply.bulk(name.encode())
         if isinstance(value, float):
             reply.double(value)
         else:
             reply.integer(value)
+        if name == "functions.caches":
+            for number, database in databases.items():
+                _write_database(reply, number, database)
 
 
 def _write_database(reply: Reply, number: int, database: Database) -> None:

@@ -120,6 +120,9 @@ class ShardStats(ProcessStats, total=False):
     allocator_allocated: int  # by malloc, to whomever
     allocator_active: int  # what malloc has from the system, and is in memory
     overhead_memory: int  # of used_memory: not entries
+    table_bytes: int  # of overhead_memory: the keyspace's hash tables
+    rehashing_bytes: int  # of table_bytes: old tables that are being rehashed
+    rehashing_tables: int
     lazyfree_pending: int
     lazyfreed: int
     expired_stale_percent: float
