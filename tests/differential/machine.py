@@ -92,6 +92,7 @@ PROBE = b"".join(encode(*command) for command in PROBE_COMMANDS)
 PROBE_REPLIES = len(PROBE_COMMANDS)
 # A consumer that comes to a group counts as a change since Redis 7.2.
 CHANGES_SINCE_72 = {b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM"}
+AS_72 = ("--redis-version", "7.2.6")
 # A pipeline that may end the connection is sent at once and fits into one read of the server:
 # bytes left unread would turn its last replies into a reset.
 ONE_READ = 8_000
@@ -452,9 +453,15 @@ class Machine:
         account = Account.of(*probed)
         change = account.since(self._last.get(server, account))
         self._last[server] = account
-        if command is not None and command.name in CHANGES_SINCE_72 and not self.oracle_is_72:
+        if command is not None and self._counts_changes_differently(command):
             change = change._replace(changes=0)
         return change.shown()
+
+    def _counts_changes_differently(self, command: Command) -> bool:
+        if not self.oracle_is_72:
+            return command.name in CHANGES_SINCE_72
+        # Since Redis 7.4, reading a consumer's history is not a change.
+        return command.name == b"XREADGROUP" and self.ours.configuration.extra != AS_72
 
     def _spoils_accounts(self, command: Command) -> bool:
         """Whether it would meet keys by chance, or let them expire by themselves."""

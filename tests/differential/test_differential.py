@@ -24,6 +24,7 @@ import pytest
 
 from tests.differential.grammar import Family
 from tests.differential.machine import (
+    AS_72,
     CASE_COMMANDS,
     FAMILIES,
     Machine,
@@ -46,8 +47,8 @@ SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers
 # A command whose accounts are compared costs an INFO of each server.
 ACCOUNTED_COMMANDS = COMMANDS // scaled(10, 5)
 CONFIGURATIONS = [Configuration(shards, workers) for shards, workers in SHAPES]
-# Like the oracle, because Redis 7.4 counts fewer changes for XREADGROUP.
-ACCOUNTED = [Configuration(shards, extra=("--redis-version", "7.2.6")) for shards in (1, 3)]
+# XREADGROUP's changes can only be compared at the oracle's version.
+ACCOUNTED = [Configuration(shards=1), Configuration(shards=3), Configuration(3, extra=AS_72)]
 
 
 def run_case(
