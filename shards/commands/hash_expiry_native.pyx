@@ -344,7 +344,7 @@ cdef int expire(Shard *shard, const Argv *argv, Buffer *out, ExpiryKind kind) no
         return NATIVE_DONE
     cdef size_t start = out.used
     if not read_conditional_fields(argv, &request, out):
-        if REPORTED.is_74:          # every version accepts the same forms; only the error differs
+        if REPORTED.is_74:          # Redis 8's forms stay accepted; only the error differs
             out.used = start
             fail(out, error_in_74(argv))
         return NATIVE_DONE

@@ -360,12 +360,12 @@ class Replication:
             self._update_freeze()
 
     async def confirm_pause(self) -> None:
-        """Return when every process with clients applies the current pause and refusals.
+        """Wait until the processes with clients apply the current pause and refusals.
 
-        Unlike `_finish_writes`, this does not wait for the commands in flight.
+        Unlike `_finish_writes`, this skips unresponsive processes and commands in flight.
         """
-        holders = self._supervisor.client_holders
-        await self._supervisor.ask(holders, self._pause_message(at_once=True), patient=False)
+        holders, message = self._supervisor.client_holders, self._pause_message(at_once=True)
+        await self._supervisor.ask(holders, message, SETTLE_SECONDS_MAX, patient=False)
 
     async def final_status(self) -> Status:
         """After `hold_writes`: the status once every write is in the offset."""
