@@ -251,11 +251,6 @@ cdef class Session(ClientPushes):
         self.close_after_reply()
         return 0
 
-    @property
-    def wants_input(self):
-        """Whether a driver should read on; see `reads_on`."""
-        return bool(self.reads_on())
-
     cdef bint reads_on(self) noexcept:
         """Whether to keep reading: not after EOF, nor too far ahead of a waiting session."""
         return not self.input_ended and not (

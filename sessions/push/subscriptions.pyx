@@ -565,8 +565,6 @@ cdef class Subscriptions:
         """The estimated size of the subscriptions in bytes. O(1)"""
         return self.subscribers.memory
 
-    # -- for tests
-
     @property
     def figures(self):
         """How many channels, patterns and shard channels are heard here."""

@@ -32,6 +32,7 @@ from shards.execution.undo.undo import Undo
 from shards.inspect.digest import of_value
 from shards.inspect.unseen import unseen
 from shards.types.registry import declare
+from tests.probes.methods import kept_bytes
 from tests.property.test_moving_values import Logged, digests
 from tests.support import durable, migrations, replicas
 from tests.support.datasets import ask
@@ -281,7 +282,7 @@ def test_undo_records_of_a_large_value_are_small(sample: Sample, rng: Random) ->
     for template in sample.templates:
         undo.begin()
         execute(shard, expand(template, KEY, rng))
-        assert undo.kept_bytes < PARTS_BYTES_MIN // 4, template
+        assert kept_bytes(undo) < PARTS_BYTES_MIN // 4, template
         undo.put_back()
 
 

@@ -4,13 +4,17 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 from libc.string cimport memcpy, memset
 
-from protocol.buffer cimport Buffer, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport ForwardEntry
 from protocol.slots cimport key_slot
+from sessions.core.session cimport Session
 from sessions.stats.feed cimport Feed
+from shards.execution.state.blocking cimport LINK_PORT
+from shards.execution.state.tracking cimport LIMITED_AT_ONCE, Told, Tracking, remember
+from shards.execution.undo.undo cimport Undo
 from shards.inspect.hot_keys cimport HotKeys
 from shards.inspect.survey cimport Survey
-from shards.keyspace.keyspace cimport EXPIRE_KEEP, Entry, Keyspace, entry_string
+from shards.keyspace.keyspace cimport EXPIRE_KEEP, Entry, Keyspace, entry_string, store_hash
 from shards.keyspace.store cimport Key, store_set_integer, store_set_range
 from shards.lane.channels cimport Channels, Member
 from shards.lane.recent cimport Recent
@@ -130,3 +134,35 @@ def string_length(Keyspace keyspace, int database, bytes key, bint write=False) 
     if entry != NULL:
         entry_string(entry, scratch, &n)
     return n
+
+
+def wants_input(Session session):
+    return session.reads_on()
+
+
+def kept_bytes(Undo undo):
+    """The memory of all undo records in this shard."""
+    return undo.keyspace.store.kept.bytes
+
+
+def set_current_client(Tracking tracking, uint64_t id):
+    tracking.table.current = id
+
+
+def track(Tracking tracking, uint64_t id, uint32_t link, list keys):
+    """The client has read these keys."""
+    cdef uint64_t tracker = tracking.find(id, link), hash
+    cdef bytes key
+    for key in keys:
+        hash = store_hash(tracking.table.store, key, len(key))
+        remember(&tracking.table, hash, key, len(key), tracker)
+    tracking.limit(LIMITED_AT_ONCE)
+
+
+def take_invalidations(Tracking tracking, uint32_t link):
+    """Remove and return the invalidation entries of a process."""
+    cdef Told *told = &tracking.table.port if link == LINK_PORT else &tracking.table.told[link]
+    buffer_append(&told.now, told.later.data, told.later.used)
+    data = told.now.data[:told.now.used]
+    told.now.used = told.later.used = 0
+    return data

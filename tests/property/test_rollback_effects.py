@@ -9,6 +9,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from tests.probes.methods import take_invalidations, track
 
 from protocol.reply import Reply
 from shards.execution.undo.undo import Undo
@@ -59,7 +60,7 @@ def test_watches_invalidations_and_records_show_only_what_is_committed(seed: int
             execute(shard)
             shard.executor.watches.unwatch(client)
             shard.executor.watches.watch(client, 0, KEYS[client])
-            shard.executor.tracking.track(client + 1, 0, [KEYS[client]])
+            track(shard.executor.tracking, client + 1, 0, [KEYS[client]])
         for command in commands:
             undo.begin()
             execute(tested, command)
@@ -72,7 +73,7 @@ def test_watches_invalidations_and_records_show_only_what_is_committed(seed: int
         seen, expected = (
             (
                 [shard.executor.watches.unchanged(one) for one in range(len(KEYS))],
-                shard.executor.tracking.take(0),
+                take_invalidations(shard.executor.tracking, 0),
                 shard.executor.tracking.tracked(),
                 [one for one in recorder.take()[1] if one[1][0] not in (b"MULTI", b"EXEC")],
                 (shard.keyspace.size(0), shard.keyspace.expired, shard.keyspace.changes),

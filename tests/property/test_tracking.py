@@ -6,6 +6,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from tests.probes.methods import set_current_client, take_invalidations, track
 
 from protocol.slots import SLOTS
 from shards.execution.state.tracking import Tracking
@@ -44,7 +45,7 @@ class TrackingMachine(RuleBasedStateMachine):
         """Without the clients that have gone, whom a process ignores."""
         told: dict[int, list[Entry]] = {link: [] for link in LINKS}
         for link in LINKS:
-            for kind, by, transaction, key, ids in entries(self.tracking.take(link)):
+            for kind, by, transaction, key, ids in entries(take_invalidations(self.tracking, link)):
                 if kind != KEY or self.present(ids):
                     told[link].append((kind, by, transaction, key, self.present(ids)))
         return told
@@ -67,7 +68,7 @@ class TrackingMachine(RuleBasedStateMachine):
     def track(self, client: int, keys: list[bytes]) -> None:
         while client in self.gone:
             client += 12  # IDs are never reused
-        self.tracking.track(client, link_of(client), keys)
+        track(self.tracking, client, link_of(client), keys)
         for key in keys:
             readers = self.read.setdefault(key, [])
             if client not in readers:
@@ -75,9 +76,9 @@ class TrackingMachine(RuleBasedStateMachine):
 
     @rule(client=CLIENTS, key=KEYS, event=st.sampled_from([b"set", b"del", b"expired"]))
     def change(self, client: int, key: bytes, event: bytes) -> None:
-        self.tracking.set_current(client)
+        set_current_client(self.tracking, client)
         self.context.changed(key, event)
-        self.tracking.set_current(0)
+        set_current_client(self.tracking, 0)
         cause = 0 if event == b"expired" else client
         assert self.told() == self.expected(key, client, cause)
 
@@ -105,9 +106,9 @@ class TrackingMachine(RuleBasedStateMachine):
 
     @rule(client=CLIENTS)
     def flush(self, client: int) -> None:
-        self.tracking.set_current(client)
+        set_current_client(self.tracking, client)
         self.tracking.flushed(7)
-        self.tracking.set_current(0)
+        set_current_client(self.tracking, 0)
         self.read.clear()
         assert self.told() == {
             link: [(ALL, client, 7, b"", [])] if self.prefixes.get(link) else [] for link in LINKS
@@ -154,12 +155,12 @@ def test_little_memory_is_taken_for_each_key_and_client() -> None:
     tracking = Tracking(context.keyspace)
     tracking.add_link(0)
     for client in range(1, 101):
-        tracking.track(client, 0, [b"some:key:%d" % key for key in range(client * 1000)][-1000:])
+        track(tracking, client, 0, [b"some:key:%d" % key for key in range(client * 1000)][-1000:])
     keys, items, _, size = tracking.figures
     assert keys == items == 100_000
     assert size / keys < 80
     for client in range(1, 101):
-        tracking.track(client, 0, [b"some:key:%d" % key for key in range(1000)])
+        track(tracking, client, 0, [b"some:key:%d" % key for key in range(1000)])
     assert tracking.figures[1] == 199_000
     assert (tracking.figures[3] - size) / 99_000 < 12
     tracking.check()
@@ -173,7 +174,7 @@ def test_memory_is_given_back_as_fast_as_clients_come_and_go(flushes: bool) -> N
     tracking.add_link(0)
     sizes = []
     for client in range(1, 201):
-        tracking.track(client, 0, [b"key"])
+        track(tracking, client, 0, [b"key"])
         if flushes:
             tracking.flushed()
         else:
@@ -192,7 +193,7 @@ def test_a_client_that_leaves_during_a_sweep_is_removed_everywhere() -> None:
     tracking = Tracking(context.keyspace)
     keys = [b"%d" % key for key in range(20_000)]  # more than one step covers
     for client in (1, 2, 3):
-        tracking.track(client, PORT, keys)
+        track(tracking, client, PORT, keys)
     tracking.forget(1)
     tracking.sweep()
     assert 40_000 < tracking.figures[1] < 60_000

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from tests.probes.methods import kept_bytes
 
 from persistence.snapshot.snapshot import Snapshot
 from protocol.commands import F
@@ -160,7 +161,7 @@ def test_undo_memory_is_bounded_by_the_size_of_the_value() -> None:
     undo.begin()
     for _ in range(5000):
         execute(shard, ["ZINCRBY", "zset", "1", "m1"])
-    assert undo.kept_bytes < 3 * shard.keyspace.memory_usage(0, b"zset")
+    assert kept_bytes(undo) < 3 * shard.keyspace.memory_usage(0, b"zset")
     undo.put_back()
     assert contents(shard) == before
 
@@ -195,7 +196,7 @@ def test_random_transactions_during_a_snapshot(seed: int) -> None:
         else:
             undo.put_back()
             assert contents(shard) == before, commands
-        assert undo.kept_bytes == 0
+        assert kept_bytes(undo) == 0
         if shard.call("TYPE", "stream") == b"+stream\r\n":
             with unseen(shard.context):
                 StreamView.open(shard.context, b"stream").check()

@@ -367,27 +367,6 @@ cdef class Tracking:
         prefixes = set().union(*self.prefixes.values())
         return self.table.keys.count, self.table.items, len(prefixes), self.table.bytes
 
-    # For tests
-
-    def set_current(self, uint64_t id):
-        self.table.current = id
-
-    def track(self, uint64_t id, uint32_t link, list keys):
-        cdef uint64_t tracker = self.find(id, link)
-        cdef bytes key
-        for key in keys:
-            remember(
-                &self.table, store_hash(self.table.store, key, len(key)), key, len(key), tracker)
-        self.limit(LIMITED_AT_ONCE)
-
-    def take(self, uint32_t link):
-        """Remove and return the invalidation entries of a process."""
-        cdef Told *told = told_of(&self.table, link)
-        buffer_append(&told.now, told.later.data, told.later.used)
-        data = told.now.data[:told.now.used]
-        told.now.used = told.later.used = 0
-        return data
-
     def tracked(self):
         """{key: IDs of the clients that have read it}. O(all)"""
         cdef DictIterator iterator = DictIterator(0, 0)

@@ -245,11 +245,6 @@ cdef class Undo:
         buffer_free(&self.aside.log)
         self._clear()
 
-    @property
-    def kept_bytes(self):
-        """The memory of all that is kept in this shard."""
-        return self.keyspace.store.kept.bytes
-
     cpdef int begin(self) except -1:
         """Keep what changes from now on as it is."""
         cdef Store *store = self.keyspace.store

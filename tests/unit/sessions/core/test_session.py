@@ -6,6 +6,7 @@ import itertools
 from collections import deque
 
 import pytest
+from tests.probes.methods import wants_input
 
 from sessions.stats.slowlog import Monitor
 from tests.support.resp_client import encode
@@ -266,7 +267,7 @@ def test_the_end_of_input_ends_a_session_once_all_is_answered(rig: Rig) -> None:
     rig.send(client, ["GET", rig.key(0)])
     (run,) = rig.shards[0].runs()
     session.end_input()
-    assert not session.wants_input
+    assert not wants_input(session)
     assert not session.ended
     rig.shards[0].answer(reply_to(run, b"$-1\r\n"))
     rig.tick()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.probes.methods import take_invalidations, track
 
 from persistence.migration.parcel import pack
 from protocol.slots import SLOTS
@@ -84,12 +85,12 @@ def test_a_watched_key_counts_as_changed() -> None:
 def test_who_has_read_a_key_is_told() -> None:
     tracking = Shard().executor.tracking
     keys = [b"k%d" % number for number in range(5000)]
-    tracking.track(1, 0, keys)
+    track(tracking, 1, 0, keys)
     leaving = mask(*keys[::2])
     tracking.leave_slots(leaving)
     left = {*keys} - {key for key in keys if leaving[slot(key)]}
     assert tracking.tracked().keys() == left
-    assert {entry[3] for entry in entries(tracking.take(0))} == {*keys} - left
+    assert {entry[3] for entry in entries(take_invalidations(tracking, 0))} == {*keys} - left
     tracking.check()
 
 
