@@ -47,10 +47,14 @@ FLAGS = {
         "-fsanitize=address,undefined",
     ],
     "trace": ["-O0", "-g", "-DSHARDIS_DEBUG=1", "-DCYTHON_TRACE=1"],
-}[MODE] + shlex.split(os.environ.get("SHARDIS_CFLAGS", ""))
+}[MODE]
+USER_FLAGS = shlex.split(os.environ.get("SHARDIS_CFLAGS", ""))
 # Sanitized tests spend much of their time walking and digesting the keyspace.
 DIGESTING = ("shards.inspect.digest_parts", "shards.inspect.contract", "shards.keyspace.store")
-MODULE_FLAGS = {name: ["-O1"] for name in DIGESTING} if MODE == "asan" else {}
+MODULE_FLAGS = {
+    "release": {"shards.kernels.hll": ["-O3"]},  # without unrolling, PFCOUNT takes twice as long
+    "asan": {name: ["-O1"] for name in DIGESTING},
+}.get(MODE, {})
 LINK = ["-fsanitize=address,undefined"] if MODE == "asan" else []
 CHECKED = MODE != "release"
 JOBS = int(os.environ.get("SHARDIS_JOBS", "0")) or len(os.sched_getaffinity(0))
@@ -107,6 +111,7 @@ def kernels() -> list[Extension]:
             extra_compile_args=[
                 *FLAGS,
                 *MODULE_FLAGS.get(name, ()),
+                *USER_FLAGS,
                 "-DCYTHON_COMPRESS_STRINGS=0",  # or each extension compiles a decompressor
                 "-fno-strict-aliasing",
                 "-Wno-unreachable-code",
