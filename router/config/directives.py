@@ -109,6 +109,8 @@ OWN: Final = (
     Directive("worker-stuck-timeout", Integer(0, STUCK_SECONDS_MAX), "10"),
     Directive("shard-stuck-timeout", Integer(0, STUCK_SECONDS_MAX), "0"),
     Directive("health-grace-period", Integer(0, STUCK_SECONDS_MAX), "5"),
+    Directive("min-sync-replicas", Integer(0, 1), "0"),
+    Directive("sync-replicas-timeout", Integer(100, 3_600_000), "3000"),
     Directive("waitaof-forces-fsync", Bool(), "yes"),
     Directive("search-wait-on-load", Bool(), "yes"),
     Directive("rdb-merged-copy", Bool(), "yes"),
