@@ -48,6 +48,8 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, bool]:
     if settings["replica-announce-ip"]:
         options.append([b"ip-address", _raw(settings["replica-announce-ip"])])
     options.append([b"capa", b"eof", b"capa", b"psync2"])
+    if settings.get("sentinel-group") or settings.get("min-sync-replicas"):
+        options[-1] += [b"capa", b"sync"]  # other servers ignore an unknown capability
     for option in options:
         reply = yield encode([b"REPLCONF", *option])
         if reply.startswith(b"-"):

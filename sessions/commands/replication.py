@@ -29,6 +29,7 @@ class Handshake:
     port: int = 0
     eof: bool = False  # it accepts an RDB of unknown length
     psync2: bool = False
+    sync: bool = False  # its acknowledgements count for min-sync-replicas
     rdb_only: bool = False
     only_functions: bool = False
     is_backup: bool = False  # shardctl backup --follow
@@ -67,6 +68,7 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
             case b"capa":
                 handshake.eof |= value.lower() == b"eof"
                 handshake.psync2 |= value.lower() == b"psync2"
+                handshake.sync |= value.lower() == b"sync"
             case b"version":
                 pass  # accepting it tells a replica that we are newer than 0.2.0
             case b"ack" | b"getack":
