@@ -1,8 +1,9 @@
 """Key groups: rules that give keys an implied hash tag.
 
 The rule `bull: 2` hashes a key that starts with `bull:` up to its second colon, so `bull:mail:7`
-shares a slot with `{bull:mail}`. An explicit tag wins, then the longest prefix. A key with too few
-colons is hashed whole.
+shares a slot with `{bull:mail}`. `user_ 2x_` does the same up to the second underscore. A key with
+too few separators is hashed whole. `celery {jobs}` gives every key that starts with `celery` the
+tag `jobs`. An explicit tag wins, then the longest prefix.
 
 This module is pure Python because shardctl uses it. `protocol.slots` has the native equivalent.
 """
@@ -13,7 +14,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from protocol.words import bytes_of, quote_word, text_of
@@ -25,12 +26,58 @@ ENCODED_BYTES_MAX: Final = 900
 NONE: Final = "none"
 UNQUOTED: Final = re.compile(rb"[!#-&(-\[\]-~]+")
 
-Rule = tuple[bytes, int]
-"""A prefix and a number of colons."""
+COLON: Final = b":"
 
 
 class RuleError(ValueError):
     """The rules are invalid; the message says why."""
+
+
+class Rule(NamedTuple):
+    """Hashes the keys with a prefix up to separator number `depth`, or else as a fixed `tag`."""
+
+    prefix: bytes
+    depth: int = 0
+    separator: bytes = COLON
+    tag: bytes = b""
+
+    @classmethod
+    def parse(cls, prefix: bytes, form: bytes) -> Rule:
+        """The inverse of `form`. Raises RuleError."""
+        if tagged := re.fullmatch(rb"\{(.+)\}", form, re.DOTALL):
+            return cls(prefix, tag=tagged[1])
+        if counted := re.fullmatch(rb"([0-9]{1,9})(?:x(.))?", form, re.DOTALL):
+            return cls(prefix, int(counted[1]), counted[2] or COLON)
+        raise RuleError(
+            f"the number of colons must be an integer between 1 and {COLONS_MAX}; the other forms "
+            "are a number with a separator, such as 2x_, and a tag, such as {jobs}"
+        )
+
+    def form(self) -> bytes:
+        """The word that follows the prefix: `2`, `2x_` or `{jobs}`."""
+        if self.tag:
+            return b"{%b}" % self.tag
+        return b"%d" % self.depth + (b"" if self.separator == COLON else b"x" + self.separator)
+
+    def hashed_part(self, key: bytes) -> bytes:
+        """What this rule hashes for a key that has its prefix and no explicit tag. O(key)"""
+        segments = key.split(self.separator, self.depth)[: self.depth]
+        return self.tag or self.separator.join(segments) or key
+
+    def validate(self) -> None:
+        """Raises RuleError."""
+        if not self.prefix:
+            raise RuleError("a key group prefix can't be empty")
+        if self.tag:
+            if self.depth or self.separator != COLON:
+                raise RuleError("a key group has either a tag or a number of separators")
+            if b"}" in self.tag:
+                raise RuleError("a key group tag can't contain '}'")
+        elif len(self.separator) != 1:
+            raise RuleError("a key group separator must be one byte")
+        elif not 1 <= self.depth <= COLONS_MAX:
+            counted = "colons" if self.separator == COLON else "separators"
+            raise RuleError(f"the number of {counted} must be between 1 and {COLONS_MAX}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,14 +93,11 @@ class KeyGroups:
         return " ".join(self.arguments()) or NONE
 
     @classmethod
-    def of(cls, rules: Iterable[Rule]) -> KeyGroups:
+    def of(cls, rules: Iterable[Rule | tuple[bytes, int]]) -> KeyGroups:
         """Validate rules. The last one wins if two have the same prefix. Raises RuleError."""
-        groups = cls(tuple(sorted(dict(rules).items())))
-        for prefix, colons in groups.rules:
-            if not prefix:
-                raise RuleError("a key group prefix can't be empty")
-            if not 1 <= colons <= COLONS_MAX:
-                raise RuleError(f"the number of colons must be between 1 and {COLONS_MAX}")
+        groups = cls(tuple(sorted({rule[0]: Rule(*rule) for rule in rules}.values())))
+        for rule in groups.rules:
+            rule.validate()
         if len(groups.rules) > RULES_MAX:
             raise RuleError(f"at most {RULES_MAX} key groups are allowed")
         if len(groups.encode()) > ENCODED_BYTES_MAX:
@@ -62,20 +106,26 @@ class KeyGroups:
 
     @classmethod
     def from_words(cls, words: Sequence[str]) -> KeyGroups:
-        """Parse PREFIX N pairs, or the single word "none". Raises RuleError."""
+        """Parse pairs of a prefix and a form, or the single word "none". Raises RuleError."""
         if len(words) == 1 and words[0].lower() in ("", NONE):
             return cls()
         if not words or len(words) % 2:
             raise RuleError(f"expected a prefix and a number of colons, or '{NONE}'")
-        return cls.of(zip(map(bytes_of, words[::2]), map(_colons, words[1::2]), strict=True))
+        return cls.of(map(Rule.parse, map(bytes_of, words[::2]), map(bytes_of, words[1::2])))
+
+    def words(self) -> list[str]:
+        """The inverse of `from_words`."""
+        pairs = ((rule.prefix, rule.form()) for rule in self.rules)
+        return [text_of(word) for pair in pairs for word in pair] or [NONE]
 
     def arguments(self) -> list[str]:
         """Each rule as the arguments of a `key-group` line."""
-        return [f"{_quoted(prefix)} {colons}" for prefix, colons in self.rules]
+        return [f"{_quoted(rule.prefix)} {_quoted(rule.form())}" for rule in self.rules]
 
     def encode(self) -> str:
-        """One ASCII word, such as `bull:=2,my%20app:=3`, for data files and INFO."""
-        words = (f"{quote_from_bytes(prefix, ':/')}={colons}" for prefix, colons in self.rules)
+        """One ASCII word, such as `bull:=2,celery={jobs},my%20app.=3x.`, for files and INFO."""
+        pairs = ((rule.prefix, rule.form()) for rule in self.rules)
+        words = (f"{quote_from_bytes(a, ':/')}={quote_from_bytes(b, ':/{}')}" for a, b in pairs)
         return ",".join(words) or NONE
 
     @classmethod
@@ -83,22 +133,27 @@ class KeyGroups:
         """The inverse of `encode`. Raises RuleError."""
         if word == NONE:
             return cls()
-        pairs = (rule.partition("=") for rule in word.split(","))
-        return cls.of((unquote_to_bytes(bytes_of(prefix)), _colons(n)) for prefix, _, n in pairs)
+        pairs = (rule.partition(b"=")[::2] for rule in bytes_of(word).split(b","))
+        return cls.of(Rule.parse(*map(unquote_to_bytes, pair)) for pair in pairs)
+
+    def rule_for(self, key: bytes) -> Rule | None:
+        """The rule with the longest prefix of a key, whether or not that has a tag. O(rules)"""
+        for rule in reversed(self.rules):  # a prefix sorts before its extensions
+            if key.startswith(rule.prefix):
+                return rule
+        return None
 
     def hashed_part(self, key: bytes) -> bytes:
-        """The part of a key that determines its slot. O(key + rules)"""
+        """The bytes that determine a key's slot. O(key + rules)"""
         tag, closed, _ = key.partition(b"{")[2].partition(b"}")
         if closed and tag:
             return tag
-        for prefix, colons in reversed(self.rules):  # a prefix sorts before its extensions
-            if key.startswith(prefix):
-                return b":".join(key.split(b":", colons)[:colons]) or key
-        return key
+        rule = self.rule_for(key)
+        return rule.hashed_part(key) if rule else key
 
 
 NO_GROUPS: Final = KeyGroups()
-BUILT_IN: Final = KeyGroups.of([(b"bull:", 2)])
+BUILT_IN: Final = KeyGroups.of([Rule(b"bull:", 2)])
 """The rules of a new data directory. Bull and BullMQ name their keys bull:QUEUE:..."""
 
 
@@ -108,11 +163,5 @@ def shared_segments(names: Iterable[bytes]) -> list[bytes]:
     return [column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns)]
 
 
-def _colons(word: str) -> int:
-    if not re.fullmatch(r"[0-9]{1,9}", word):
-        raise RuleError(f"the number of colons must be an integer between 1 and {COLONS_MAX}")
-    return int(word)
-
-
-def _quoted(prefix: bytes) -> str:
-    return prefix.decode() if UNQUOTED.fullmatch(prefix) else quote_word(text_of(prefix))
+def _quoted(word: bytes) -> str:
+    return word.decode() if UNQUOTED.fullmatch(word) else quote_word(text_of(word))

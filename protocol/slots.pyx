@@ -12,6 +12,9 @@ it forks, so that all processes of a server agree on every key's slot.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t
 from libc.string cimport memchr, memcmp, memcpy, memset
 
+from itertools import pairwise
+from os.path import commonprefix
+
 from protocol.key_groups import NO_GROUPS
 
 cdef enum:
@@ -19,17 +22,32 @@ cdef enum:
     PREFIX_BYTES_MAX = 1024     # of all rules together
 
 
+cdef extern from *:
+    int leading_zeros "__builtin_clz"(unsigned int) noexcept nogil
+
+
 cdef struct Rule:
     uint16_t offset             # of its prefix in Rules.prefixes
     uint16_t length
-    uint8_t colons
-    uint8_t next                # the next shorter rule with the same first byte; 0: none
+    uint16_t slot               # of its tag
+    uint8_t depth               # 0: it has a tag
+    char separator
+
+
+# Sets of rules are bit masks. A probe is a position at which two prefixes first differ, so a few
+# probes leave one candidate, however many rules there are and however much their prefixes share.
+cdef struct Probe:
+    uint32_t position
+    uint32_t ended              # the rules whose prefix ends before this position
+    uint32_t allowed[256]       # by the key's byte here, the rules that may still match
 
 
 cdef struct Rules:
-    uint8_t first[256]          # by a key's first byte, the longest rule to try; 0: none
-    Rule rules[RULES_MAX + 1]   # from index 1
+    uint32_t first[256]         # by a key's first byte, the rules that may match
+    Rule rules[RULES_MAX]
     char prefixes[PREFIX_BYTES_MAX]
+    uint32_t probe_count
+    Probe probes[RULES_MAX]
 
 
 cdef Rules active
@@ -76,38 +94,73 @@ cdef inline uint32_t crc16(const uint8_t *p, size_t n) noexcept nogil:
 
 
 cdef int compile_rules(Rules *table, groups) except -1:
-    cdef bytes prefix
+    cdef bytes prefix, tag
     cdef size_t used = 0
-    cdef uint8_t index = 0
-    if len(groups.rules) > RULES_MAX or sum([len(p) for p, _ in groups.rules]) > PREFIX_BYTES_MAX:
+    cdef uint32_t index, byte
+    cdef Probe *probe
+    prefixes = [rule.prefix for rule in groups.rules]
+    if len(prefixes) > RULES_MAX or sum(map(len, prefixes)) > PREFIX_BYTES_MAX:
         raise ValueError("too many key groups")
     memset(table, 0, sizeof(Rules))
-    for prefix, colons in groups.rules:     # sorted, so a prefix ends up behind its extensions
-        index += 1
+    for index, rule in enumerate(groups.rules):     # sorted: a prefix precedes its extensions
+        prefix, tag = rule.prefix, rule.tag
         memcpy(table.prefixes + used, <const char *>prefix, len(prefix))
-        table.rules[index] = Rule(used, len(prefix), colons, table.first[<uint8_t>prefix[0]])
-        table.first[<uint8_t>prefix[0]] = index
+        table.rules[index] = Rule(
+            used, len(prefix), crc16(tag, len(tag)) & (SLOTS - 1), rule.depth,
+            <char><uint8_t>rule.separator[0])
+        table.first[<uint8_t>prefix[0]] |= 1U << index
         used += len(prefix)
+    for position in sorted({len(commonprefix(pair)) for pair in pairwise(prefixes)} - {0}):
+        probe = &table.probes[table.probe_count]
+        table.probe_count += 1
+        probe.position = position
+        for index, prefix in enumerate(prefixes):
+            if len(prefix) > position:
+                probe.allowed[<uint8_t>prefix[probe.position]] |= 1U << index
+            else:
+                probe.ended |= 1U << index
+        for byte in range(256):
+            probe.allowed[byte] |= probe.ended
     return 0
 
 
-cdef size_t grouped_length(const Rules *table, const char *key, size_t n) noexcept nogil:
-    """How many leading bytes of an untagged key are hashed."""
+cdef inline const Rule *rule_for(const Rules *table, const char *key, size_t n) noexcept nogil:
+    """The rule with the longest prefix of the key, or NULL. O(probes + prefix)"""
+    cdef uint32_t candidates = table.first[<uint8_t>key[0]]
+    cdef uint32_t index = 0
+    cdef const Probe *probe
     cdef const Rule *rule
-    cdef uint8_t index = table.first[<uint8_t>key[0]]
-    cdef uint8_t colons = 0
-    cdef size_t at
-    while index:
+    while candidates & (candidates - 1) and index < table.probe_count:
+        probe = &table.probes[index]
+        if probe.position >= n:
+            candidates &= probe.ended
+            break
+        candidates &= probe.allowed[<uint8_t>key[probe.position]]
+        index += 1
+    while candidates:
+        index = 31 - leading_zeros(candidates)
         rule = &table.rules[index]
         if rule.length <= n and memcmp(key, table.prefixes + rule.offset, rule.length) == 0:
-            for at in range(n):
-                if key[at] == c":":
-                    colons += 1
-                    if colons == rule.colons:
-                        return at if at else n
-            break
-        index = rule.next
-    return n
+            return rule
+        candidates ^= 1U << index
+    return NULL
+
+
+cdef uint32_t grouped_slot(const Rules *table, const char *key, size_t n) noexcept nogil:
+    """The slot of a key without a tag."""
+    cdef const Rule *rule = rule_for(table, key, n)
+    cdef uint8_t seen = 0
+    cdef size_t at
+    if rule != NULL:
+        if not rule.depth:
+            return rule.slot
+        for at in range(n):
+            if key[at] == rule.separator:
+                seen += 1
+                if seen == rule.depth:
+                    n = at if at else n
+                    break
+    return crc16(<const uint8_t *>key, n) & (SLOTS - 1)
 
 
 cdef inline uint32_t slot_under(const Rules *table, const char *key, size_t n) noexcept nogil:
@@ -122,7 +175,7 @@ cdef inline uint32_t slot_under(const Rules *table, const char *key, size_t n) n
         if closing != NULL and closing > opening:
             return crc16(<const uint8_t *>opening, <size_t>(closing - opening)) & (SLOTS - 1)
     if table.first[<uint8_t>key[0]]:
-        n = grouped_length(table, key, n)
+        return grouped_slot(table, key, n)
     return crc16(<const uint8_t *>key, n) & (SLOTS - 1)
 
 

@@ -76,11 +76,11 @@ def advise(target: Target, text: str) -> list[Advice]:
     frequent = {_last_field(info[name], "key") for name in info if name.startswith("cross_key")}
     return [
         Advice(
-            printable(text_of(rule.rules[0][0])),
+            printable(text_of(rule.rules[0].prefix)),
             requests,
             _size(target, rule, frequent),
             f"key-group {rule}",
-            f"shardctl key-groups add {_shell_word(rule.rules[0][0])} {rule.rules[0][1]}",
+            f"shardctl key-groups add {_shell_word(rule.rules[0].prefix)} {rule.rules[0].depth}",
         )
         for requests, rule in sorted(candidates(info), key=lambda one: -one[0])[:ADVICE_MAX]
     ]
@@ -124,7 +124,7 @@ def _shell_word(prefix: bytes) -> str:
 
 def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
     """Scan for the rule's keys in all databases."""
-    prefix = rule.rules[0][0]
+    prefix = rule.rules[0].prefix
     hot = {key for key in frequent if key.startswith(prefix)}
     keys = size = groups = largest = 0.0
     total = 0

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from protocol.key_groups import COLONS_MAX, NONE, KeyGroups, RuleError
+from protocol.key_groups import COLON, COLONS_MAX, NONE, KeyGroups, Rule, RuleError
 from protocol.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import print_json, refuse, server_command
@@ -79,20 +79,19 @@ def _status(client: Client) -> dict[str, Any]:
 
 def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, colons: int | None) -> KeyGroups:
     """The stored rules with this one added, or without it if there is no number."""
-    rules = dict(stored.rules)
+    rules = {rule.prefix: rule for rule in stored.rules}
     if colons is not None:
-        rules[prefix] = colons
-    elif rules.pop(prefix, None) is None and prefix not in dict(active.rules):
+        rules[prefix] = Rule(prefix, colons)
+    elif rules.pop(prefix, None) is None and all(r.prefix != prefix for r in active.rules):
         refuse(f"There is no key group with the prefix '{text_of(prefix)}'.")
     try:
-        return KeyGroups.of(rules.items())
+        return KeyGroups.of(rules.values())
     except RuleError as error:
         raise click.UsageError(str(error)) from None
 
 
 def _store(client: Client, groups: KeyGroups) -> None:
-    words = [word for prefix, colons in groups.rules for word in (text_of(prefix), str(colons))]
-    client.call("SHARDIS", "SET-KEY-GROUPS", *(words or [NONE]))
+    client.call("SHARDIS", "SET-KEY-GROUPS", *groups.words())
 
 
 def _restart(target: Target, grace: int) -> dict[str, Any]:
@@ -118,4 +117,12 @@ def _lines(groups: KeyGroups) -> str:
 
 
 def _as_json(groups: KeyGroups) -> list[dict[str, Any]]:
-    return [{"prefix": text_of(prefix), "colons": colons} for prefix, colons in groups.rules]
+    return [{"prefix": text_of(rule.prefix), **_form_as_json(rule)} for rule in groups.rules]
+
+
+def _form_as_json(rule: Rule) -> dict[str, Any]:
+    if rule.tag:
+        return {"tag": text_of(rule.tag)}
+    if rule.separator == COLON:
+        return {"colons": rule.depth}
+    return {"separator": text_of(rule.separator), "separators": rule.depth}
