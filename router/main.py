@@ -18,10 +18,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from actors.system.descriptors import TooFewDescriptors, clients_at_start
+from actors.system.descriptors import (
+    TooFewDescriptors,
+    clients_at_start,
+    reserved_descriptors,
+    router_descriptors,
+)
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
 from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
+from persistence.files.mode_file import Mode
 from persistence.files.ownership import DirectoryInUse
 from protocol.cluster_mode import is_cluster_node
 from protocol.version import REPORTED
@@ -34,7 +40,7 @@ from router.common.listeners import ListenError, Listeners, check_backlog
 from router.common.log import logger
 from router.common.system import startup_obstacle
 from router.config import Config
-from router.config.sizing import resolve_sizing
+from router.config.sizing import default_shards
 from router.control.durability.log_place import LogPlace
 from router.control.lifecycle.runtime_state import RuntimeState
 from router.control.lifecycle.succession import REPLACED, VARIABLE, Predecessor, UpgradeError
@@ -42,9 +48,9 @@ from router.control.process.banner import log_startup, show_logo
 from router.control.process.supervision import Supervision
 from router.control.process.titles import name_router
 from router.control.program import Program
+from router.control.shape.mode import ShardMode
 from router.control.topology.key_groups import choose_key_groups
 from router.control.topology.members import Members
-from router.control.topology.stored import stored_shards
 from router.control.topology.striping import stripe_new_node
 from sessions.net.tls_reload import CertificateWatcher
 
@@ -160,7 +166,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         predecessor.wait_for_turn(config)
         place.find()
         choose_key_groups(config, place)
-        _keep_stored_shards(config, place)
+        mode = _choose_shape(config, place)
         stripe_new_node(config, place)
         slots = first_slots(place.path, config["shards"])
         members.open(config, slots)
@@ -204,6 +210,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
                 early,
                 predecessor,
                 pidfile,
+                mode,
             )
             code = asyncio.run(serve(config, program, acl, startup))
     finally:
@@ -246,13 +253,17 @@ def _inherit(
     return program, acl
 
 
-def _keep_stored_shards(config: Config, place: LogPlace) -> None:
-    """With `shards 0`, use the count of the data directory. Raises TooFewDescriptors."""
-    default = config["shards"]
-    resolve_sizing(config, stored_shards(config, place))
-    if config["shards"] != default:
-        logger.info("Keeping the shard count of the data directory: %d", config["shards"])
-        config.values["maxclients"] = clients_at_start(config["maxclients"], config.values)
+def _choose_shape(config: Config, place: LogPlace) -> ShardMode:
+    """Take the shard count and mode from the data directory. Raises OSError, TooFewDescriptors."""
+    before = reserved_descriptors(config.values), router_descriptors(config.values)
+    mode = ShardMode(config, place)
+    mode.choose()
+    settings = config.snapshot()
+    if mode.current is Mode.AUTO:  # a split must not have to lower maxclients
+        settings["shards"] = max(config["shards"], default_shards())
+    if (reserved_descriptors(settings), router_descriptors(settings)) != before:
+        config.values["maxclients"] = clients_at_start(config["maxclients"], settings)
+    return mode
 
 
 def _tls_context(config: Config) -> Any:

@@ -43,6 +43,7 @@ from persistence.files.copying import clone_file
 from persistence.files.disk import truncate_to
 from persistence.files.group_file import GROUP_FILE
 from persistence.files.layout import LayoutError, is_number, shard_folders
+from persistence.files.mode_file import MODE_FILE
 from persistence.files.rdb_header import created, has_signature
 from persistence.files.slot_files import (
     LOGGED_MAP,
@@ -55,7 +56,7 @@ from persistence.rdb.merging import MergeError, verify
 
 TIME_FILE = "backup-time"
 """The Unix time at which a backup was taken."""
-SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, GROUP_FILE)
+SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, GROUP_FILE, MODE_FILE)
 STATE_FILES = (*SLOT_FILES, BEGINS, BEGUN, ENDED, ELSEWHERE, COUNTS)
 """These describe the current AOF, and would be wrong for a restored one."""
 

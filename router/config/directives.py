@@ -21,6 +21,7 @@ from router.config.kinds import (
     Addresses,
     Bool,
     Choice,
+    CountOrAuto,
     Directory,
     Events,
     Integer,
@@ -97,7 +98,7 @@ SCORERS: Final = Choice(
 OWN: Final = (
     # Only this server has these; configs/shardis.conf explains each.
     Directive("io-workers", Integer(0, PROCESSES_MAX), "0", clamp=(0, WORKERS_MAX)),
-    Directive("shards", Integer(0, PROCESSES_MAX), "0"),
+    Directive("shards", CountOrAuto(PROCESSES_MAX), "0"),
     Directive("redis-version", Text(check=redis_version), REDIS_VERSION, IMMUTABLE),
     Directive("native-lane", Bool(), "yes"),
     Directive("pipeline-order", Choice(("concurrent", "strict")), "concurrent"),

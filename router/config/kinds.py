@@ -188,6 +188,20 @@ class Integer:
 
 
 @dataclass(frozen=True, slots=True)
+class CountOrAuto(TextValue):
+    """An integer from 0 to `high`, or the word "auto"."""
+
+    high: int
+    several: bool = False
+    accumulates: bool = False
+
+    def parse(self, arguments: Sequence[str], current: Any) -> int | str:
+        if arguments[0].lower() == "auto":
+            return "auto"
+        return Integer(0, self.high).parse(arguments, current)
+
+
+@dataclass(frozen=True, slots=True)
 class Probability(TextValue):
     """A number strictly between 0 and 1. Values above `cap` are clamped to it."""
 

@@ -1,4 +1,4 @@
-"""Default process counts: what `shards 0`, `io-workers 0` and `sched-batch auto` resolve to."""
+"""Default process counts: what `shards`, `io-workers 0` and `sched-batch auto` resolve to."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ from actors.system.container import processors
 from protocol.cluster_mode import has_shard_ports, is_cluster_node
 from router.config.values import Config
 
+AUTO: Final = "auto"
 SHARD_CPU_SHARE: Final = 1 / 3
 """Shards use about a fifth of the server's CPU time for plain commands and transactions, and up to
 two fifths for pipelines and scripts. Each further shard also makes the workers' batches smaller."""
 CPUS_PER_SPARE: Final = 10
 """One in this many CPUs is left for the kernel's network work, the replicator and the router."""
+WORKERS_PER_SHARD_MAX: Final = 7
+"""One shard gains nothing from more workers, whose messages only get smaller."""
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
-    """The shard count for a new data directory.
+    """The shard count that uses the whole machine, and the most that `shards auto` chooses.
 
     In cluster mode clients connect to the shards directly, so there is one per CPU.
     """
@@ -24,22 +27,42 @@ def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
 
 
-def default_workers(*, cpus: int = 0) -> int:
-    """One worker for each CPU that is neither a shard's nor spare."""
+def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
+    """One worker for each CPU that is neither a shard's nor spare.
+
+    Connections stay with their worker, so with `auto` the count must suit one shard as well.
+    """
     cpus = cpus or processors()
-    return max(1, cpus - default_shards(cpus=cpus) - cpus // CPUS_PER_SPARE)
+    beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0
+    return max(1, beside_one, cpus - default_shards(cpus=cpus) - cpus // CPUS_PER_SPARE)
 
 
-def resolve_sizing(config: Config, stored_shards: int = 0) -> None:
-    """Resolve the automatic values. Call it again once the shard count on disk is known."""
-    if not config.requested("shards"):
-        config.derive(
-            "shards", stored_shards or default_shards(cluster=has_shard_ports(config.values))
-        )
+def has_explicit_shards(config: Config) -> bool:
+    return config.requested("shards") not in (0, AUTO)
+
+
+def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True) -> None:
+    """Resolve the automatic values. Call it again once the count and the mode on disk are known."""
+    auto = auto and not has_explicit_shards(config) and not config["cluster-enabled"]
+    if not has_explicit_shards(config):
+        first = 1 if auto else default_shards(cluster=has_shard_ports(config.values))
+        config.derive("shards", stored_shards or first)
     if is_cluster_node(config.values):
         config.derive("databases", 1)
     if not config.requested("io-workers"):
-        config.derive("io-workers", default_workers())
-    if config.requested("sched-batch") == "auto":
+        config.derive("io-workers", default_workers(auto=auto))
+    resolve_scheduling(config)
+
+
+def resolve_scheduling(config: Config) -> None:
+    if config.requested("sched-batch") == AUTO:
         oversubscribed = config["shards"] + config["io-workers"] > processors()
         config.derive("sched-batch", "yes" if oversubscribed else "no")
+
+
+def note_shards(config: Config, count: int) -> None:
+    """Record the count after a resize. CONFIG REWRITE writes it only in place of another count."""
+    if has_explicit_shards(config):
+        config.commit({"shards": count})
+    else:
+        config.derive("shards", count)

@@ -30,6 +30,7 @@ from protocol.reply import Reply
 from replication.status import SyncStats
 from router.acl.users import Acl
 from router.config import Config, SetError, is_sensitive, set_failed
+from router.config.sizing import AUTO, note_shards
 from router.control.clients.feed import MonitorFeed
 from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
@@ -42,10 +43,12 @@ from router.control.lifecycle.workers import Workers
 from router.control.replication.failover import Failover
 from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
+from router.control.shape.reshaper import Reshaper
 from router.control.stats.ledger import Ledgers
 from router.control.stats.resident import ResidentMemory
 from router.control.stats.samples import Freshness, Samples
 from router.control.supervisor.child import Child
+from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.claims import Claims
 from router.control.topology.growth import Growth, GrowthError
@@ -134,6 +137,7 @@ class Admin:
     replication: Replication
     resync: Resync
     failover: Failover
+    reshaper: Reshaper
     bus: Bus | None = None  # with cluster-member server
     supervised_by: str = "no"  # or the init system that answered at startup
 
@@ -187,11 +191,11 @@ class Admin:
         self.monitor.apply({name: config[name] for name in DIRECTIVES})
         self.histograms = Histograms(len(table))
         self._apply = apply
-        self._changing = asyncio.Lock()
+        self.configuring = asyncio.Lock()  # one CONFIG SET at a time
 
     @property
     def is_configuring(self) -> bool:
-        return self._changing.locked()
+        return self.configuring.locked()
 
     async def ask_shards(self, request: Message) -> list[Any]:
         """Send a request to every shard. Return the replies in order, with None if one is down."""
@@ -254,7 +258,7 @@ class Admin:
         on this machine. `in_exec`: the client's EXEC is holding locks.
         """
         for may_wait in (True, False):
-            async with self._changing:
+            async with self.configuring:
                 changes = self._check(pairs, local, in_exec)
                 if not (may_wait and self.growth.has_to_wait(changes)):
                     await self._change(changes, in_exec)
@@ -267,7 +271,7 @@ class Admin:
 
         Unlike CONFIG SET, it marks no directive as changed, which an upgrade would carry over.
         """
-        async with self._changing:
+        async with self.configuring:
             same = {"tls-cert-file": self.config["tls-cert-file"]}
             try:
                 if self.bus is not None:
@@ -283,7 +287,7 @@ class Admin:
 
     async def remove_shard(self, number: int, in_exec: bool) -> None:
         """Remove the given shard. Raises GrowthError, SetError."""
-        async with self._changing:
+        async with self.configuring:
             count = self.growth.choose(number)
             try:
                 changes = self._check([(b"shards", b"%d" % count)], False, in_exec)
@@ -300,7 +304,7 @@ class Admin:
             self.supervisor.is_loading or self.resync.is_active or self.restarts.is_reloading_shard
         )
         changes = self.config.prepare(pairs, local, is_loading)
-        self.workers.check(changes, in_exec)
+        self.workers.check(changes, in_exec, auto=self.reshaper.active)
         self.growth.check(changes, in_exec)
         if self.bus is not None:
             self.bus.check(changes)
@@ -320,6 +324,8 @@ class Admin:
                 "Crash recovery still needs the AOF. Retry once all processes are up.",
             )
         shards = self.config["shards"]
+        if turns_auto := changes.get("shards") == AUTO:
+            changes["shards"] = shards
         fit_maxclients(changes, self.config.values)
         staged = self.endpoint.stage(changes)
         try:
@@ -343,6 +349,8 @@ class Admin:
         self.monitor.apply({name: self.config[name] for name in DIRECTIVES})
         if "requirepass" in changes:
             await self.tell_users(self.acl.set_password(changes["requirepass"]))
+        if "shards" in changes:
+            await self.reshaper.configured(auto=turns_auto)
         self.acl.log.trim(self.config["acllog-max-len"])
         await self.broadcast({"op": "config", "changes": changes})
         await self.endpoint.hand_over(staged)
@@ -357,6 +365,7 @@ class Admin:
             await DATA_DISK.drain()
         if "io-workers" in changes:
             await self.workers.resize(changes["io-workers"])
+            follow_process_count(self.config, self.supervisor)
         if changes.get("shards", shards) != shards:
             await self._resize_shards(changes["shards"])
         if switched and changes["appendonly"]:
@@ -378,7 +387,7 @@ class Admin:
             await self.growth.resize(count)
         except GrowthError as error:
             present = {"shards": len(self.supervisor.shards)}
-            self.config.commit(present)
+            note_shards(self.config, present["shards"])
             await self.broadcast({"op": "config", "changes": present})
             raise set_failed("shards", str(error)) from None
 
@@ -496,6 +505,7 @@ class Admin:
         self.commands.clear()
         self.errors.clear()
         self.denials.reset()
+        self.reshaper.decisions.clear()
         self.histograms.clear()
         self.worker_ledgers.reset()
         self.shard_ledgers.reset()

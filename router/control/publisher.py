@@ -88,5 +88,6 @@ class Publisher:
             (rewriter.failed, rewriter.rewrites, rewriter.place.unloaded),
             (resync.is_active, admin.replication.damaged, admin.shutdown.continuity.deadline),
             bus is not None and bus.is_up,
+            admin.reshaper.phase,
             [(shard.epoch, shard.state) for shard in admin.supervisor.shards],
         )

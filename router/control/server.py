@@ -61,6 +61,9 @@ from router.control.sentinels.stalls import StallFence
 from router.control.sentinels.standing import StandingQuery
 from router.control.sentinels.stepping_down import StepDown
 from router.control.settings import RouterSettings
+from router.control.shape.mode import ShardMode
+from router.control.shape.obstacles import Obstacles
+from router.control.shape.reshaper import Reshaper
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
@@ -100,6 +103,7 @@ class Startup:
     early_signals: list[signal.Signals]
     predecessor: Predecessor
     pidfile: str
+    mode: ShardMode
 
 
 async def serve(config: Config, program: Program, acl: Acl, startup: Startup) -> int:
@@ -248,6 +252,23 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         replication.data_replaced,
     )
     admin.replication, admin.failover = replication, Failover(replication)
+    obstacles = Obstacles(
+        config,
+        supervisor,
+        saver,
+        rewriter,
+        refusals,
+        moves,
+        growth,
+        admin.restarts,
+        shutdown,
+        replication,
+        admin.resync,
+        admin.failover,
+    )
+    admin.reshaper = Reshaper(
+        config, supervisor, moves, growth, startup.mode, obstacles, admin.configuring
+    )
 
     async def set_primary_port(is_open: bool) -> bool:
         async with admin.restarts.turn:  # drained workers must not start accepting again
@@ -427,6 +448,7 @@ async def _run_until(
             admin.rewriter.run(),
             admin.endpoint.certificates.run(admin.reload_certificates),
             Rebalancing(config, supervisor, admin.moves).run(),
+            admin.reshaper.run(),
         )
         tasks = [showing, *map(asyncio.ensure_future, upkeep)]
         await stopping

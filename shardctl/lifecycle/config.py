@@ -89,7 +89,7 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
     found = {
         name: {"value": _redacted(name, value), "expected": _redacted(name, expected[name])}
         for name, value in sorted(running.items())
-        if value != expected[name] and expected[name] != DERIVED.get(name)
+        if value != expected[name] and expected[name] not in DERIVED.get(name, ())
     }
     if as_json:
         print_json(found)
@@ -99,7 +99,12 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
     click.get_current_context().exit(EXIT_NO if file and found else 0)
 
 
-DERIVED: Final = {"shards": "0", "io-workers": "0", "sched-batch": "auto", "key-group": ""}
+DERIVED: Final = {
+    "shards": ("0", "auto"),
+    "io-workers": ("0",),
+    "sched-batch": ("auto",),
+    "key-group": ("",),
+}
 """Automatic values, for which the server reports what it resolved them to."""
 LOCAL: Final = re.compile(r"^\s*dir\s.*$", re.IGNORECASE | re.MULTILINE)
 """Matches `dir` lines, which would change our own working directory if loaded."""

@@ -62,6 +62,8 @@ HELP: Final = (
     b"    * NOSAVE: load the existing snapshot without saving first.",
     b"REPLICATE <command> [<argument> ...]",
     b"    Send a command to the replicas without executing it.",
+    b"RESHAPE <shards>",
+    b"    Split or merge as 'shards auto' would, and keep that count for a minute.",
     b"SET-DISABLE-DENY-SCRIPTS <0|1>",
     b"    If 1, scripts may call commands flagged noscript, such as DEBUG.",
     b"REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>",
@@ -81,6 +83,7 @@ IN_ROUTER: Final = {
     b"LOADAOF": 2,
     b"LOG": 3,
     b"PAUSE-CRON": 3,
+    b"RESHAPE": 3,
     b"SET-DISABLE-DENY-SCRIPTS": 3,
 }  # subcommand -> arity
 """Subcommands that the router runs. Any not listed in this file run on all shards, with one OK."""

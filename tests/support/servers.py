@@ -142,7 +142,7 @@ def uses_stand_in() -> bool:
 class Configuration:
     """The options of our server that tests vary."""
 
-    shards: int = 2
+    shards: int = 2  # 0: as by default, which for new data is `shards auto`
     workers: int = 2
     extra: tuple[str, ...] = ()
     transport: str = "tcp"  # of TRANSPORTS: what `client` connects by

@@ -90,6 +90,10 @@ class Refusals:
         return had_long_load and not self._announced_loaded
 
     @property
+    def has_disk_error(self) -> bool:
+        return bool(self._writes)
+
+    @property
     def has_aof_error(self) -> bool:
         return any(reason.startswith("aof") for reason in self._writes)
 

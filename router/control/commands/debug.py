@@ -8,13 +8,16 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError, quoted
+from protocol.words import bytes_of
 from replication import orders
 from replication.history import new_id
 from router.common.log import logger
+from router.config.directives import PROCESSES_MAX
 from router.control.commands.config import rewrite_config
 from router.control.durability import reloading
 from router.control.durability.errors import SaveError
 from router.control.replication.stepping_aside import could_be_deposed
+from router.control.topology.growth import GrowthError
 from shards.arguments.options import word
 
 if TYPE_CHECKING:
@@ -44,6 +47,16 @@ async def reload(admin: Admin, options: set[bytes]) -> None:
         raise CommandError(NOT_RELOADED) from None
 
 
+async def reshape(admin: Admin, count: bytes) -> None:
+    """DEBUG RESHAPE: resize as `shards auto` would, and reply when all slots have moved."""
+    if not (count.isdigit() and len(count) < 10 and 1 <= int(count) <= PROCESSES_MAX):
+        raise CommandError(b"ERR The shard count must be between 1 and %d" % PROCESSES_MAX)
+    try:
+        await admin.reshaper.force(int(count))
+    except GrowthError as error:
+        raise CommandError(bytes_of(f"ERR Can't reshape now: {error}")) from None
+
+
 @command(
     "SHARDIS.DEBUG",
     arity=-2,
@@ -53,7 +66,7 @@ async def reload(admin: Admin, options: set[bytes]) -> None:
 async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Run a server-wide DEBUG subcommand. The worker has already checked its arity."""
     subcommand = word(args[1])
-    if subcommand in (b"LOADAOF", b"RELOAD") and caller.get("exec"):
+    if subcommand in (b"LOADAOF", b"RELOAD", b"RESHAPE") and caller.get("exec"):
         raise CommandError(INSIDE % subcommand)  # they would wait for this EXEC
     if subcommand in (b"LOADAOF", b"RELOAD") and could_be_deposed(admin.config, admin.replication):
         raise CommandError(STALLS_PRIMARY % subcommand)
@@ -90,6 +103,8 @@ async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
         number = LEADING_INTEGER.match(args[2])
         allowed = number is not None and int(number[1]) != 0
         await admin.broadcast({"op": "config", "changes": {"disable-deny-scripts": allowed}})
+    elif subcommand == b"RESHAPE":
+        await reshape(admin, args[2])
     elif subcommand == b"RELOAD":
         await reload(admin, {word(option) for option in args[2:]})
     else:

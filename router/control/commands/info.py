@@ -637,6 +637,7 @@ def shards(figures: Figures) -> Fields:
     children = supervisor.shards if figures.node is None else [supervisor.shards[figures.node]]
     found = list(zip(children, figures.shards, strict=False))  # a resize may be in progress
     fields: Fields = [("shards", len(found) if figures.node is None else len(supervisor.shards))]
+    fields += [(f"shape_{name}", value) for name, value in figures.admin.reshaper.figures().items()]
     for child, answer in found:
         figure = answer or {}
         keys = sum(entry[0] for entry in figure.get("databases", {}).values())

@@ -82,7 +82,9 @@ async def shardis_move(admin: Admin, caller: Caller, args: list[bytes], reply: R
     except ValueError:
         raise CommandError(SYNTAX) from None
     with _as_command_error():
-        reply.integer(admin.moves.begin(slots, _integer(args[2]), **pace).id)
+        shard = _integer(args[2])
+        await admin.reshaper.before_placing(slots, shard, in_exec=bool(caller.get("exec")))
+        reply.integer(admin.moves.begin(slots, shard, **pace).id)
 
 
 @command("SHARDIS|MOVES", arity=2, flags=DATA, **SERVER)
@@ -108,7 +110,7 @@ async def shardis_slot_keys(admin: Admin, caller: Caller, args: list[bytes], rep
 @command("SHARDIS|SHARDS", arity=2, flags=DATA, **SERVER)
 async def shardis_shards(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Return the shard count and the progress of a resize as JSON."""
-    _reply_json(reply, admin.growth.figures())
+    _reply_json(reply, {**admin.growth.figures(), "shape": admin.reshaper.figures()})
 
 
 @command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA, **SERVER)

@@ -43,6 +43,7 @@ from persistence.directory import Names, validate
 from persistence.files.durable import replace_file
 from persistence.files.group_file import remember_groups
 from persistence.files.layout import LayoutError, ranges_of
+from persistence.files.mode_file import remember_mode
 from persistence.files.renaming import Rename
 from persistence.files.save_stamp import new_save_id
 from persistence.files.slot_files import (
@@ -265,6 +266,7 @@ class Rewriter:
         def write() -> None:
             replace_file(directory / SLOT_MAP, slot_map(slots))
             remember_groups(directory)
+            remember_mode(directory)
             with contextlib.suppress(FileNotFoundError):
                 shutil.copy(self._directory / MOVED_SLOTS, directory)
 
@@ -351,6 +353,7 @@ class Rewriter:
             log_layout.let_begin(directory)
             log_layout.finish_beginning(directory)
             copy_slot_map(self._directory, directory)
+            remember_mode(directory)
             self.place.move(directory)
 
         async with self.map_stays, self.committing:

@@ -21,6 +21,7 @@ from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, merged_copy, snapshot_set
+from persistence.files.mode_file import remember_mode
 from persistence.files.rdb_header import Position
 from persistence.files.renaming import Rename
 from persistence.files.save_stamp import new_save_id
@@ -472,6 +473,7 @@ class Saver:
         if shards == 1:
             snapshot_set.replace_with_plain(directory / temporary, directory / name)
             return
+        remember_mode(directory)
         before = layout.read_manifest(directory)
         others = merged_copy.lines_for_commit(directory, name, before, number)
         manifest = layout.Manifest(self._slots, number, others, active_groups())

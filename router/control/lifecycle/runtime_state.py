@@ -40,7 +40,7 @@ class RuntimeState:
         """Everything that differs from the files."""
         state = cls(has_temporary_link=config.has_temporary_link)
         for name in sorted(config.changed):
-            loaded, current = config.loaded[name], config[name]
+            loaded, current = config.loaded[name], config.requested(name)
             if current != loaded and (is_carried(name) or name == "replicaof"):
                 state.directives[name] = as_text(name, loaded), as_text(name, current)
         if config["sentinel-group"]:

@@ -27,14 +27,14 @@ class Workers:
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
 
-    def check(self, changes: dict[str, Any], in_exec: bool) -> None:
+    def check(self, changes: dict[str, Any], in_exec: bool, *, auto: bool = False) -> None:
         """Validate a change of io-workers. Raises SetError.
 
         0 means this machine's default. Inside an EXEC, the change would wait for the EXEC itself.
         """
         if "io-workers" not in changes:
             return
-        changes["io-workers"] = changes["io-workers"] or default_workers()
+        changes["io-workers"] = changes["io-workers"] or default_workers(auto=auto)
         if in_exec and changes["io-workers"] != len(self._supervisor.workers):
             raise set_failed("io-workers", "can't be changed inside a transaction")
 

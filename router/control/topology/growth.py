@@ -32,12 +32,13 @@ from persistence.aof.log_layout import log_directory
 from protocol.cluster_mode import has_shard_ports, is_cluster_node
 from router.common.listeners import ListenError
 from router.config import Config, set_failed
-from router.config.sizing import default_shards
+from router.config.sizing import AUTO, default_shards, note_shards
 from router.control.durability.errors import SaveError
 from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
 from router.control.supervisor.child import Child
+from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
 from router.control.topology.job import Job
 from router.control.topology.members import Members
@@ -90,9 +91,14 @@ class Growth:
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Validate a CONFIG SET of `shards`. Raises SetError.
 
-        0 selects this machine's default. It is refused in EXEC, which the resize would wait for.
+        0 selects the count that uses the whole machine. A resize is refused in EXEC, which it
+        would wait for.
         """
         if "shards" not in changes:
+            return
+        if changes["shards"] == AUTO:
+            if self._config["cluster-enabled"]:
+                raise set_failed("shards", "'auto' is not supported in cluster mode")
             return
         if not changes["shards"]:
             changes["shards"] = default_shards(cluster=has_shard_ports(self._config.values))
@@ -109,7 +115,8 @@ class Growth:
 
     def has_to_wait(self, changes: dict[str, Any]) -> bool:
         """Whether adding a shard would first have to wait for a save, which may take long."""
-        return self._saver.is_busy and changes.get("shards", 0) > len(self._supervisor.shards)
+        count = changes.get("shards", AUTO)
+        return self._saver.is_busy and count != AUTO and count > len(self._supervisor.shards)
 
     def choose(self, number: int) -> int:
         """Choose the next shard to remove, and return the resulting count. Raises GrowthError."""
@@ -125,20 +132,39 @@ class Growth:
         """Undo the last `choose`."""
         del self._chosen[-1:]
 
+    @property
+    def is_changing(self) -> bool:
+        return self._task is not None and not self._task.done()
+
+    @property
+    def wanted(self) -> int:
+        return self._wanted or len(self._supervisor.shards)
+
+    @property
+    def error(self) -> str:
+        """Why the last resize left slots or shards behind, or ""."""
+        return self._error or next((job.error for job in self._jobs if job.error), "")
+
+    @property
+    def longest_pause(self) -> float:
+        """Of the last resize, in seconds."""
+        return max((pause for job in self._jobs for pause in job.pauses), default=0.0)
+
     def figures(self) -> dict[str, Any]:
         """Return the shard count and the progress of a resize, for shardctl."""
         return {
             "shards": len(self._supervisor.shards),
-            "wanted": self._wanted or len(self._supervisor.shards),
-            "changing": self._task is not None and not self._task.done(),
+            "wanted": self.wanted,
+            "changing": self.is_changing,
             "error": self._error,  # from the last resize
             "moves": [job.id for job in self._jobs],
         }
 
-    async def resize(self, count: int) -> None:
+    async def resize(self, count: int, *, is_patient: bool = True) -> None:
         """Start any shards needed to reach `count`. Raises GrowthError.
 
-        Slots then move, and surplus shards are removed, in the background.
+        Slots then move, and surplus shards are removed, in the background. Unless `is_patient`, a
+        failed move ends the resize.
         """
         await self.stop()
         self._jobs, self._error = [], ""
@@ -146,11 +172,18 @@ class Growth:
         del self._chosen[: max(0, len(self._chosen) - max(0, len(shards) - count))]
         for shard in shards:
             shard.leaving = shard.index >= count
+        await self.start_shards(count)
+        self._ended.clear()
+        self._task = asyncio.get_running_loop().create_task(self._deal_out(count, is_patient))
+
+    async def start_shards(self, count: int) -> None:
+        """Add shards without slots until there are `count`. Raises GrowthError."""
+        shards = self._supervisor.shards
         try:
             while len(shards) < count:
                 await self._add()
         except (ListenError, MoveError, OSError, StartError) as error:
-            self._wanted = len(shards)
+            self._set_count(len(shards))
             is_port = isinstance(error, ListenError)
             reason = (
                 "can't listen on the new shard's port. Check server logs."
@@ -158,15 +191,22 @@ class Growth:
                 else str(error)
             )
             raise GrowthError(reason) from None
-        self._config.commit({"shards": count})
+        self._set_count(count)
+
+    def _set_count(self, count: int) -> None:
         self._wanted = count
-        self._ended.clear()
-        self._task = asyncio.get_running_loop().create_task(self._deal_out(count))
+        note_shards(self._config, count)
+        follow_process_count(self._config, self._supervisor)
+
+    async def wait(self, seconds: float) -> bool:
+        """Wait at most this long for the resize to end, and return whether it has."""
+        if self._task is not None:
+            await asyncio.wait([self._task], timeout=seconds)
+        return not self.is_changing
 
     async def stop(self) -> None:
         """Cancel the resize. Unmoved slots stay where they are, and so do their shards."""
-        task, self._task = self._task, None
-        if task is not None:
+        if (task := self._task) is not None:
             self._ended.set()
             for job in self._jobs:
                 self._moves.cancel(job.id)
@@ -220,11 +260,13 @@ class Growth:
 
     # Rebalancing and removing shards
 
-    async def _deal_out(self, count: int) -> None:
+    async def _deal_out(self, count: int, is_patient: bool) -> None:
         """Spread the slots over the first `count` shards, and remove the others."""
         shards = self._supervisor.shards
         try:
             while not await self._move(count):
+                if not is_patient:
+                    raise MoveError(self.error or "slots were moved to a departing shard")
                 await self._rest(RETRY_SECONDS)
             while len(shards) > count:
                 await self._rest(0)
@@ -238,8 +280,7 @@ class Growth:
             self._chosen.clear()
         for shard in shards:
             shard.leaving = False
-        self._wanted = len(shards)
-        self._config.commit({"shards": len(shards)})
+        self._set_count(len(shards))
 
     async def _rest(self, seconds: float) -> None:
         """Sleep, and raise GivenUp if the resize is stopped."""

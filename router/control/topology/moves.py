@@ -129,14 +129,7 @@ class Moves:
         if shards[target].leaving:
             raise MoveError(f"shard {target} is being removed")
         wanted = sorted(set(slots))
-        if not wanted or wanted[0] < 0 or wanted[-1] >= SLOTS:
-            raise MoveError(f"slots must be between 0 and {SLOTS - 1}")
-        for slot in wanted:
-            if self.ownership.is_open(slot):
-                raise MoveError(
-                    f"slot {slot} is being migrated manually. Finish with MIGRATE and CLUSTER "
-                    "SETSLOT NODE first"
-                )
+        self.require_movable(wanted)
         if len(self._waiting) >= WAITING_MAX:
             raise MoveError(f"{WAITING_MAX} moves are already queued; wait for them or cancel some")
         owners = self.owners
@@ -158,6 +151,17 @@ class Moves:
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._run())
         return job
+
+    def require_movable(self, slots: Sequence[int]) -> None:
+        """Raises MoveError."""
+        if not slots or min(slots) < 0 or max(slots) >= SLOTS:
+            raise MoveError(f"slots must be between 0 and {SLOTS - 1}")
+        for slot in slots:
+            if self.ownership.is_open(slot):
+                raise MoveError(
+                    f"slot {slot} is being migrated manually. Finish with MIGRATE and CLUSTER "
+                    "SETSLOT NODE first"
+                )
 
     async def bring(self, slots: Iterable[int], target: int) -> None:
         """Move these slots to a shard, and wait until they arrive. Raises MoveError."""

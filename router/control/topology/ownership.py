@@ -19,6 +19,7 @@ from actors.system.disk_queue import DATA_DISK
 from cluster.slot_map import Slots, owners_of, ranges_of
 from persistence.aof.annotations import map_checksum
 from persistence.files import durable, layout, slot_files
+from persistence.files.mode_file import remember_mode
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.log_place import LogPlace
@@ -246,6 +247,7 @@ class Change:
         """Write the new map to a temporary file, if the AOF is on. Raises MoveError."""
         if self._logged:
             try:
+                await DATA_DISK.run(remember_mode, self._path.parent)
                 text = self._text(self.slots)
                 self._beside = await DATA_DISK.run(durable.write_beside, self._path, text)
             except OSError as error:
@@ -291,6 +293,7 @@ class Change:
         """Do the disk writes that can wait until after the pause."""
         try:
             if self._beside is None:
+                await DATA_DISK.run(remember_mode, self._path.parent)
                 await DATA_DISK.run(durable.replace_file, self._path, self._text(self.slots))
             elif self._moved:
                 await DATA_DISK.run(slot_files.sync_moved, self._path.parent)

@@ -38,7 +38,9 @@ def _from_aof(config: Config, place: LogPlace) -> int:
         return _from_slot_map(config, place)
     read = partial(manifest.read, name=config["appendfilename"])
     count = log_layout.shards_of_logs(place.path, config["appenddirname"], 0, read)
-    return count if count > 1 else 0
+    if count == 1:  # after a merge, the snapshot may still have the old count
+        return int(_from_slot_map(config, place) == 1)
+    return count
 
 
 def _from_nodes_file(config: Config, place: LogPlace) -> int:

@@ -347,7 +347,7 @@ def test_a_rewritten_file_keeps_comments_and_order(tmp_path: Path) -> None:
 def test_processes_chosen_by_the_machine_are_not_written_down(tmp_path: Path) -> None:
     (tmp_path / "a.conf").write_text("io-workers 3\nshards 0\n")
     config = read_command_line(["a.conf"])
-    assert config["shards"] == sizing.default_shards()
+    assert config["shards"] == 1
     config.rewrite()
     assert "io-workers 3\nshards 0\n" in (tmp_path / "a.conf").read_text()
 

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock, PropertyMock
 
 import pytest
 
+from router.config import Config
 from router.control.admin import Admin
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
@@ -42,7 +43,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
     )
     members = AsyncMock(remove=AsyncMock(side_effect=lambda _: told.append("remove")))
     growth = Growth(
-        Mock(),
+        Config(values={"sched-batch": "no"}),
         supervisor,
         Mock(busy=asyncio.Lock()),
         Mock(begin_era=begin_era),
@@ -83,7 +84,7 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
         saver = Mock(busy=busy)
         type(saver).is_busy = PropertyMock(side_effect=busy.locked)
         admin: Any = Admin.__new__(Admin)
-        admin._changing, admin.saver = asyncio.Lock(), saver
+        admin.configuring, admin.saver = asyncio.Lock(), saver
         admin.growth = Growth(Mock(), Mock(shards=[1, 2]), saver, *[Mock()] * 4)
         admin._check = lambda pairs, local, in_exec: dict(pairs)
         done: list[dict[str, int]] = []

@@ -1,0 +1,1 @@
+"""`shards auto`: the server chooses its own shard count."""

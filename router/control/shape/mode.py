@@ -1,0 +1,67 @@
+"""Whether the policy chooses the shard count: decided at startup, and changed by an operator."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from actors.system.disk_queue import DATA_DISK
+from persistence.files.mode_file import Mode, ModeRecord, read_mode, remember_mode, use_mode
+from router.common.log import logger
+from router.config import Config
+from router.config.sizing import AUTO, has_explicit_shards, resolve_sizing
+from router.control.durability.log_place import LogPlace
+from router.control.topology.stored import stored_shards
+
+
+class ShardMode:
+    """The mode of a running server, and its record in the data directory."""
+
+    def __init__(self, config: Config, place: LogPlace) -> None:
+        self._config = config
+        self._place = place
+        self.record: ModeRecord | None = None  # None: configured, or kept from older data
+
+    @property
+    def current(self) -> Mode:
+        return self.record.mode if self.record else Mode.FIXED
+
+    def choose(self) -> None:
+        """At startup: set the mode, and the process counts that follow from it. Raises OSError."""
+        config = self._config
+        count = stored_shards(config, self._place)
+        stored = next(filter(None, map(read_mode, self._directories())), None)
+        self.record = self._first_record(stored, count)
+        use_mode(self.record)
+        # A record without a count means one shard, whose files are in Redis's format.
+        resolve_sizing(config, count or int(bool(self.record)), auto=self.current is Mode.AUTO)
+        if self.record != stored and (stored or count):
+            self._write()
+
+    def _first_record(self, stored: ModeRecord | None, count: int) -> ModeRecord | None:
+        config = self._config
+        is_asked_for = config.requested("shards") == AUTO
+        if is_asked_for and config["cluster-enabled"]:
+            logger.warning("Ignoring 'shards auto': in cluster mode the shard count is fixed")
+        if has_explicit_shards(config) or config["cluster-enabled"]:
+            return None
+        if stored is None:
+            return ModeRecord(Mode.AUTO) if is_asked_for or not count else None
+        if is_asked_for and stored.mode is not Mode.AUTO and not stored.overrides:
+            return ModeRecord(Mode.AUTO)
+        return stored
+
+    async def change(self, record: ModeRecord) -> None:
+        """Takes effect at once, and is on disk on return unless the disk has failed."""
+        self.record = record
+        use_mode(record)
+        await DATA_DISK.run(self._write)
+
+    def _directories(self) -> list[Path]:
+        return list(dict.fromkeys((Path(self._config["dir"]), self._place.path)))
+
+    def _write(self) -> None:
+        for directory in self._directories():
+            try:
+                remember_mode(directory)
+            except OSError as error:  # the next slot move or sharded snapshot retries it
+                logger.warning("Cannot store the shard mode in %s: %s", directory, error.strerror)

@@ -1,0 +1,115 @@
+"""The reasons why the server must not change its shape now."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from actors.system.container import memory_bytes
+from actors.system.disk_queue import DATA_DISK
+from protocol.slots import SLOTS
+from router.config import Config
+from router.control.clients.refusals import Refusals
+from router.control.durability.rewriting import Rewriter
+from router.control.durability.saving import Saver
+from router.control.lifecycle.restarting import Restarts
+from router.control.lifecycle.shutdown import Shutdown
+from router.control.replication.failover import Failover
+from router.control.replication.resync import Resync
+from router.control.replication.role import Replication
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.growth import Growth
+from router.control.topology.moves import SLOTS_AT_ONCE, SMALL_SHARD_BYTES, Moves
+
+PROCESS_BYTES: Final = 24 << 20
+"""The private memory of a process without data."""
+MEMORY_SHARE_MAX: Final = 0.9
+"""A resize may fill this much of the machine or container."""
+SHARD_DISK_BYTES: Final = 8 << 20
+"""What each shard preallocates for its AOF."""
+
+
+@dataclass(slots=True)
+class Obstacles:
+    """Each method returns a reason for the log and INFO, or None."""
+
+    config: Config
+    supervisor: Supervisor
+    saver: Saver
+    rewriter: Rewriter
+    refusals: Refusals
+    moves: Moves
+    growth: Growth
+    restarts: Restarts
+    shutdown: Shutdown
+    replication: Replication
+    resync: Resync
+    failover: Failover
+
+    def emergency(self) -> str | None:
+        """What also interrupts a resize in flight."""
+        replication = self.replication
+        if self.shutdown.begun.is_set() or self.saver.is_ending or replication.is_leaving:
+            return "the server is shutting down"
+        if self.restarts.turn.locked():
+            return "a restart or an upgrade is in progress"
+        if self.failover.is_running or not replication.is_settled or replication.is_asking:
+            return "a failover is in progress"
+        if replication.damaged:
+            return "the dataset is damaged"
+        if self.refusals.has_disk_error:
+            return "the disk is full or failing"
+        if self.resync.is_active:
+            return "a full sync is in progress"
+        return None
+
+    def activity(self) -> str | None:
+        """Other work on the processes or the whole dataset, which a resize must not delay."""
+        status = self.replication.replicator.status
+        if self.supervisor.is_loading:
+            return "the dataset is loading"
+        for child in self.supervisor.everyone:
+            if not child.leaving and (not child.ready or child.is_stuck):
+                return f"{child.name} is {child.state}"
+        if status.sends_snapshot or any(one.state != "online" for one in status.replicas):
+            return "a replica is syncing"
+        if self.growth.is_changing or self.moves.is_busy:
+            return "slots are being moved"
+        if self.rewriter.in_background or not self.rewriter.is_whole.is_set():
+            return "the AOF is being rewritten"
+        if self.saver.is_busy:
+            return "a save is in progress"
+        if self.saver.barrier.client_pause.is_held:
+            return "writes are paused"
+        return None
+
+    async def shortage(self, count: int) -> str | None:
+        """Whether memory and disk allow a resize to `count` shards."""
+        used = self.supervisor.plan.page.total("used_memory")
+        added = max(count - len(self.supervisor.shards), 0)
+        batch = max(used * SLOTS_AT_ONCE // SLOTS, min(used, SMALL_SHARD_BYTES))
+        needed = added * PROCESS_BYTES + batch
+        occupied = used + len(self.supervisor.everyone) * PROCESS_BYTES
+        if needed > min(MEMORY_SHARE_MAX * memory_bytes() - occupied, _available_memory()):
+            return "there is not enough free memory"
+        # Moved keys are appended to their new shard's AOF, and a sharded snapshot is stored twice.
+        needed = 2 * used + added * SHARD_DISK_BYTES if self.rewriter.is_on else 0
+        needed += 2 * used if added and self.config["save"] else 0
+        if needed:
+            try:
+                usage = await DATA_DISK.run(shutil.disk_usage, self.rewriter.place.path)
+            except OSError:
+                return "the data directory is unavailable"
+            if usage.free < needed:
+                return "there is not enough free disk space"
+        return None
+
+
+def _available_memory() -> float:
+    """What the kernel can provide without swapping, given the machine's other programs."""
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        return int(Path("/proc/meminfo").read_text().split("MemAvailable:")[1].split()[0]) << 10
+    return float("inf")

@@ -1,0 +1,308 @@
+"""Carries out the decisions of `shards auto`, and gives way to the operator.
+
+A resize is recorded before it starts. If a crash, a failover or a full disk interrupts it, every
+slot still has one owner (router/control/topology/growth), and `run` finishes it later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final
+
+from actors.system.container import processors
+from actors.system.descriptors import allow_clients
+from persistence.files.mode_file import Mode, ModeRecord
+from router.common.log import logger
+from router.config import Config
+from router.config.sizing import AUTO, default_shards, has_explicit_shards
+from router.control.shape.mode import ShardMode
+from router.control.shape.obstacles import Obstacles
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.growth import Growth, GrowthError
+from router.control.topology.moves import Moves
+
+CHECK_SECONDS: Final = 1.0
+WATCH_SECONDS: Final = 0.05
+"""How often a resize in flight looks for a reason to stop."""
+RETRY_SECONDS: Final = 2.0
+RETRY_SECONDS_MAX: Final = 300.0
+FORCED_SECONDS: Final = 60.0
+"""The policy leaves a count from DEBUG RESHAPE alone for this long."""
+FORCED: Final = "forced by DEBUG RESHAPE"
+TURN_ON: Final = "CONFIG SET shards auto lets the server choose"
+DECISIONS: Final = ("splits", "merges", "regroupings", "postponed", "failed")
+
+
+class Reshaper:
+    """What the policy sees of the server, and how it acts on it."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        moves: Moves,
+        growth: Growth,
+        mode: ShardMode,
+        obstacles: Obstacles,
+        configuring: asyncio.Lock,
+    ) -> None:
+        """`configuring` excludes CONFIG SET."""
+        self._config = config
+        self._supervisor = supervisor
+        self._moves = moves
+        self._growth = growth
+        self._mode = mode
+        self._obstacles = obstacles
+        self._configuring = configuring
+        self._is_resizing = False
+        self._setback = ""  # why the last resize did not start or finish
+        self._retry_at = self._forced_until = 0.0
+        self._retry_seconds = RETRY_SECONDS
+        self._reason = self._outlook = ""
+        self.shards_max = default_shards()  # the most that this machine should have
+        self.decisions: Counter[str] = Counter()  # by the names in DECISIONS
+        self.changed_at = time.monotonic()  # the start, or the end of the last resize
+
+    # For the policy
+
+    @property
+    def active(self) -> bool:
+        """Whether the policy is on."""
+        return self._mode.current is Mode.AUTO
+
+    @property
+    def shards(self) -> int:
+        return len(self._supervisor.shards)
+
+    def obstacle(self) -> str | None:
+        """Why the policy may change nothing now, or None. Does no I/O."""
+        if self.active and self._obstacles.replication.primary is not None:
+            return "a replica takes its primary's shape"
+        if self.active and time.monotonic() < self._forced_until:
+            return "DEBUG RESHAPE has set the count"
+        if hindrance := self.hindrance():
+            return hindrance
+        if self._target or time.monotonic() < self._retry_at:
+            return self._setback or "the last resize has yet to finish"
+        return None
+
+    def explain(self, reason: str, outlook: str) -> None:
+        """Set why the server has this shape, and what would change it. "" restores the default."""
+        self._reason, self._outlook = reason, outlook
+
+    async def resize(self, count: int, reason: str) -> bool:
+        """Change to `count` shards, and return when all slots have moved.
+
+        False: it could not start or finish, and `obstacle` says why. The policy should check
+        `obstacle` first; this checks only what no caller may override.
+        """
+        if self._is_resizing:
+            return False
+        problem = self.hindrance()
+        self._is_resizing = True
+        try:
+            problem = problem or await self._obstacles.shortage(count)
+            if problem:
+                self._postpone("postponed", count, problem)
+            elif problem := await self._resize(count, reason):
+                self._postpone("failed", count, problem)
+        finally:
+            self._is_resizing = False
+        return not problem
+
+    def hindrance(self) -> str | None:
+        """The obstacles that also apply to a replica, and to DEBUG RESHAPE."""
+        if not self.active:
+            return "shards auto is off"
+        if self._is_resizing:
+            return "a resize is in progress"
+        return self._obstacles.emergency() or self._obstacles.activity()
+
+    # Resizing
+
+    @property
+    def _target(self) -> int:
+        return self._mode.record.target if self._mode.record else 0
+
+    async def _resize(self, count: int, reason: str) -> str:
+        """Return what kept it from finishing, or ""."""
+        before, began, growth = self.shards, time.monotonic(), self._growth
+        async with self._configuring:
+            if not self.active:
+                return "shards auto was turned off"
+            verb = "merging" if count < before else "splitting"
+            if count == before:
+                logger.info("shards auto: spreading the slots over %s: %s", _shards(count), reason)
+            else:
+                logger.info("shards auto: %s %s into %d: %s", verb, _shards(before), count, reason)
+            if count != self._target and count != before:
+                self.decisions["merges" if count < before else "splits"] += 1
+            self._reason = self._outlook = ""
+            await self._mode.change(ModeRecord(Mode.AUTO, count, reason))
+            try:
+                await self._announce(count)
+                await growth.resize(count, is_patient=False)
+            except GrowthError as error:
+                await self._announce(self.shards)
+                return str(error)
+        problem = ""
+        while not await growth.wait(WATCH_SECONDS):
+            if self._target != count:
+                return "an operator took over"
+            if problem := self._obstacles.emergency() or "":
+                await growth.stop()
+        self.changed_at = time.monotonic()
+        if problem := problem or growth.error:
+            return problem
+        if self._target == count:
+            await self._mode.change(ModeRecord(Mode.AUTO, 0, reason))
+        self._setback, self._retry_at, self._retry_seconds = "", 0.0, RETRY_SECONDS
+        logger.info(
+            "shards auto: now %s, after %.1f seconds; longest pause %.1f ms",
+            *(_shards(self.shards), self.changed_at - began, growth.longest_pause * 1000),
+        )
+        return ""
+
+    async def _announce(self, count: int) -> None:
+        """Let every process raise its open file limit, as CONFIG SET does."""
+        allow_clients(self._config["maxclients"], {**self._config.values, "shards": count})
+        message = {"op": "config", "changes": {"shards": count}}
+        await self._supervisor.ask(self._supervisor.everyone, message, patient=False)
+
+    def _postpone(self, decision: str, count: int, problem: str) -> None:
+        if not self.active:
+            return
+        self.decisions[decision] += 1
+        if problem != self._setback:
+            logger.info("shards auto: the change to %s has to wait: %s", _shards(count), problem)
+        self._setback = problem
+        self._retry_at = time.monotonic() + self._retry_seconds
+        self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
+
+    async def force(self, count: int) -> None:
+        """DEBUG RESHAPE. Raises GrowthError."""
+        if hindrance := self.hindrance():
+            raise GrowthError(hindrance)
+        self._forced_until = float("inf")
+        try:
+            if not await self.resize(count, FORCED):
+                raise GrowthError(self._setback or "shards auto was turned off")
+        finally:
+            self._forced_until = time.monotonic() + FORCED_SECONDS
+
+    async def run(self) -> None:
+        """Finish interrupted resizes, for the lifetime of the server."""
+        logger.info("%s (%s): %s. %s", _shards(self.shards), self._mode.current, *self.texts())
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            record = self._mode.record
+            is_due = record and record.target and time.monotonic() >= self._retry_at
+            if record and is_due and not self.hindrance():
+                await self.resize(record.target, record.reason)
+
+    # The operator
+
+    async def configured(self, *, auto: bool) -> None:
+        """Apply a CONFIG SET of `shards`."""
+        if auto:
+            self._config.derived["shards"] = AUTO
+            self._forced_until = self._retry_at = 0.0
+        if auto and not self.active:
+            logger.info("shards auto is on")
+            await self._mode.change(ModeRecord(Mode.AUTO))
+        elif not auto and self._mode.record is not None:
+            if self.active:
+                logger.info("shards auto is off, because a count was set. %s again", TURN_ON)
+            await self._mode.change(ModeRecord(Mode.FIXED))
+
+    @property
+    def shards_on_demand(self) -> int:
+        """A slot move may name this many shards, as it could when they all started at once."""
+        is_fixed = self._mode.current is Mode.FIXED
+        return self.shards if is_fixed else max(self.shards, self.shards_max, processors())
+
+    async def before_placing(self, slots: Sequence[int], shard: int, *, in_exec: bool) -> None:
+        """Turn the policy off for an operator's slot move, and start the shards that it needs.
+
+        Raises GrowthError, MoveError.
+        """
+        if self._mode.current is Mode.FIXED or not 0 <= shard < self.shards_on_demand:
+            return
+        self._moves.require_movable(slots)
+        if in_exec and (shard >= self.shards or self._is_resizing):
+            raise GrowthError("the shard count can't be changed inside a transaction")
+        if self.active:
+            logger.warning(
+                "shards auto is off, because slots were placed by hand. %s again", TURN_ON
+            )
+            overrides = self._config.requested("shards") == AUTO
+            if overrides:
+                self._config.commit({"shards": self.shards})
+            await self._mode.change(ModeRecord(Mode.MANUAL, overrides=overrides))
+        if self._is_resizing or shard >= self.shards:
+            async with self._configuring:
+                await self._growth.stop()
+                if shard >= self.shards:
+                    await self._announce(shard + 1)
+                    await self._growth.start_shards(shard + 1)
+
+    # Status
+
+    @property
+    def phase(self) -> object:
+        """Differs whenever cached INFO texts must not be reused."""
+        return self._mode.record, self._is_resizing
+
+    def texts(self) -> tuple[str, str]:
+        """Why the server has this shape, and what would change it."""
+        record, config = self._mode.record, self._config
+        if config["cluster-enabled"]:
+            return "cluster mode has a fixed count", "CONFIG SET shards changes it"
+        if record is None and not has_explicit_shards(config):
+            return "the data directory has this count", TURN_ON
+        if record is None or record.mode is Mode.FIXED:
+            return "the count is configured", TURN_ON
+        if record.mode is Mode.MANUAL:
+            return "slots were placed by hand", TURN_ON
+        first = (
+            "a new server starts with one shard" if self.shards == 1 else "the data has this count"
+        )
+        reason = self._reason or record.reason or first
+        if record.target:
+            waits = "" if self._is_resizing else f", once possible ({self.obstacle()})"
+            return reason, f"It is changing to {_shards(record.target)}{waits}"
+        if self._obstacles.replication.primary is not None:
+            return reason, "A replica takes its primary's shape"
+        if self._outlook:
+            return reason, self._outlook
+        if self.shards > 1:
+            return reason, "It merges if cross-shard work costs more than the shards bring"
+        if self.shards_max == 1:
+            return reason, "It would need a second CPU to split"
+        return reason, "It splits when the shard is the limit, or the dataset is large"
+
+    def figures(self) -> dict[str, Any]:
+        """The fields of INFO shards and SHARDIS SHARDS."""
+        reason, outlook = self.texts()
+        return {
+            "mode": str(self._mode.current),
+            "max": self.shards_max,
+            "on_demand": self.shards_on_demand,
+            "target": self._target or self._growth.wanted,
+            "reason": _as_field(reason),
+            "outlook": _as_field(outlook),
+            "obstacle": _as_field(self.obstacle() or "") if self.active else "",
+            **{name: self.decisions[name] for name in DECISIONS},
+        }
+
+
+def _shards(count: int) -> str:
+    return f"{count} shard{'s' * (count != 1)}"
+
+
+def _as_field(text: str) -> str:
+    """One line without "=", which makes INFO parsers expect a list of pairs."""
+    return " ".join(text.replace("=", " ").split())

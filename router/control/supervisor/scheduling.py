@@ -1,0 +1,27 @@
+"""Keeps `sched-batch auto` in line with the number of processes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+from router.config import Config
+from router.config.sizing import resolve_scheduling
+from router.control.supervisor.supervisor import Supervisor
+
+
+def follow_process_count(config: Config, supervisor: Supervisor) -> None:
+    """Call after a resize. New processes read the directive; running ones are switched here."""
+    before = config["sched-batch"]
+    resolve_scheduling(config)
+    if config["sched-batch"] == before:
+        return
+    old, new = os.SCHED_OTHER, os.SCHED_BATCH
+    if before == "yes":
+        old, new = new, old
+    for pid in supervisor.pids():
+        with contextlib.suppress(OSError):  # it has just exited
+            for thread in map(int, os.listdir(f"/proc/{pid}/task")):
+                with contextlib.suppress(OSError):
+                    if os.sched_getscheduler(thread) == old:  # else it has a policy of its own
+                        os.sched_setscheduler(thread, new, os.sched_param(0))
