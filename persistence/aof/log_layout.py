@@ -29,6 +29,9 @@ with its slot map (`commit_detached`).
 CONFIG SET dir leaves the AOFs in place, and the next rewrite moves them
 (router/control/durability/log_place). In a directory without them, dir/log-elsewhere points to
 their location (`place_of`).
+
+With `shards auto`, all of the above is under dir/appendonlydir/shards instead of `dir` once the
+server has split (nesting.py).
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
 from persistence.aof.manifest import Manifest, write
-from persistence.aof.signpost import has_only_signposts, leave_signpost
+from persistence.aof.signpost import has_only_signposts, is_signpost, leave_signpost
 from persistence.files.disk import make_directory, rename_file
 from persistence.files.disk import replace_file as replace_bytes
 from persistence.files.durable import note_step, replace_file, sync_directory
@@ -64,6 +67,9 @@ BEFORE: Final = "before-resharding"
 BEGINS: Final = "log-begins"
 BEGUN: Final = "log-begun"
 ELSEWHERE: Final = "log-elsewhere"
+NESTED: Final = "shards"
+OWN_NOTE: Final = "."
+"""The origin of a pointer file that only leads earlier releases to the nested root."""
 OWNER: Final = re.compile(r"shard \d+ of (\d+)(?: key-groups (\S+))?")
 
 
@@ -99,19 +105,47 @@ def groups_of_logs(
     return found.pop() if found else NO_GROUPS
 
 
+def nested_root(directory: Path, folder: str) -> Path:
+    return directory / folder / NESTED
+
+
+def has_shard_logs(directory: Path, folder: str) -> bool:
+    return any(any((one / folder).glob("*.manifest")) for one in shard_folders(directory))
+
+
+def root_in(directory: Path, folder: str = "") -> Path:
+    """The nested root if `directory` has one and no other AOF, or else `directory` itself.
+
+    Tools do not know `folder`, which is appenddirname.
+    """
+    for root in [nested_root(directory, folder)] if folder else directory.glob(f"*/{NESTED}"):
+        manifests = list(root.parent.glob("*.manifest")) if root.is_dir() else []
+        is_sealed = all(map(is_signpost, manifests)) if manifests else (root / SLOT_MAP).exists()
+        if is_sealed and not has_shard_logs(directory, root.parent.name):
+            return root
+    return directory
+
+
 def place_of(directory: Path) -> Path:
     """Return where the AOFs are for a server with this `dir`. Raises LayoutError, OSError."""
+    return root_in(base_of(directory))
+
+
+def base_of(directory: Path) -> Path:
+    """Follow the pointer files from this `dir`. Raises LayoutError, OSError."""
     note = directory / ELSEWHERE
     try:
         origin, _, name = os.fsdecode(note.read_bytes()).removesuffix("\n").partition(" ")
     except FileNotFoundError:
+        return directory
+    if origin == OWN_NOTE:
         return directory
     if _is_copy(directory, origin):  # two servers would write to the same AOFs
         problem = f"This directory is a copy and needs its own AOF files. Copy them from {name}"
     elif not Path(name).is_dir():
         problem = "That directory does not exist. Restore it"
     else:
-        return place_of(Path(name))
+        return base_of(Path(name))
     raise LayoutError(
         f"{note} points to AOF files in {name}. {problem}, or delete {note} to start with the "
         "data in this directory"
@@ -130,6 +164,13 @@ def note_place(directory: Path, place: Path) -> None:
     """Write a pointer file in `directory` to the AOFs in `place`. Raises OSError."""
     note = b"%b %b\n" % (quote(os.fsencode(directory.resolve())).encode(), os.fsencode(place))
     replace_bytes(directory / ELSEWHERE, note)
+
+
+def note_nested(directory: Path, folder: str) -> None:
+    """Earlier releases would otherwise start empty. Raises OSError."""
+    note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
+    if not (directory / ELSEWHERE).exists():
+        replace_bytes(directory / ELSEWHERE, note)
 
 
 def forget_place(directory: Path) -> None:
@@ -243,7 +284,7 @@ def finish_beginning(directory: Path) -> None:
     for folder in {log.name for log in logs}:
         for log in (directory / folder, *directory.glob(f"shard-*/{folder}")):
             if log.is_dir() and log not in logs:  # from another shard count
-                _retire(directory, log)
+                retire(directory, log)
         leave_signpost(directory / folder, directory / BEFORE / folder)
     slots = next_of(directory / LOGGED_MAP)
     if slots.exists():  # copied, because this step may be repeated after a crash
@@ -266,7 +307,7 @@ def strays(log: Path, manifest: Manifest) -> list[Path]:
     return [path.readlink() for path in paths if path.is_symlink()]
 
 
-def _retire(directory: Path, log: Path) -> None:
+def retire(directory: Path, log: Path) -> None:
     """Move an obsolete AOF aside. The slot map that makes it look obsolete may be the wrong one."""
     kept = directory / BEFORE / log.relative_to(directory)
     if has_only_signposts(log):  # it must not replace the AOF that it stands for
@@ -290,7 +331,7 @@ def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -
     shards = len(slots)
     source, target = (log_directory(directory, folder, 0, count) for count in (began, shards))
     if source != target and source.is_dir():
-        _retire(directory, target)  # left over from an earlier server
+        retire(directory, target)  # left over from an earlier server
         _move(source, target)
     for log in (place / folder for place in shard_folders(directory)):
         index = int(log.parent.name.removeprefix("shard-"))
@@ -298,7 +339,7 @@ def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -
             continue
         manifest = read(log)
         if manifest.owner == owner_of(index, began, groups_of(manifest)):
-            _retire(directory, log)  # all its keys are in other shards
+            retire(directory, log)  # all its keys are in other shards
     for index in range(shards):
         log = log_directory(directory, folder, index, shards)
         manifest = read(log)

@@ -61,6 +61,11 @@ def use_mode(record: ModeRecord | None) -> None:
     _active = record
 
 
+def has_mode() -> bool:
+    """Whether this server's data began with `shards auto`, or has opted in."""
+    return _active is not None
+
+
 def read_mode(directory: Path) -> ModeRecord | None:
     """None if there is no file. Raises OSError."""
     try:

@@ -381,7 +381,10 @@ async def _run_until(
         return 1
     try:
         logged = admin.rewriter.settle()
+        shutdown.continuity.read_marker()
         admin.saver.settle(admin.rewriter.place.path, logged=logged)
+        if len(supervisor.shards) == 1:
+            admin.rewriter.place.unnest()
         shutdown.continuity.restore(from_aof=logged)
     except (OSError, LayoutError) as error:
         logger.critical("Fatal error loading the DB: %s. Exiting.", error)

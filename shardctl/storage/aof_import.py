@@ -12,6 +12,7 @@ from typing import Final
 
 from persistence.aof import manifest as manifests
 from persistence.aof.backup import BackupError, mapped
+from persistence.aof.signpost import is_signpost
 from persistence.aof.stored import MANIFEST_ENDING
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.definitions import definitions_in, libraries_in, search_fields
@@ -62,6 +63,8 @@ def _listed(path: Path) -> list[Path]:
         raise BackupError(f"{path}: {error}") from None
     if manifest.owner:
         raise BackupError(f"{path} holds only {manifest.owner}. Use shardctl restore")
+    if is_signpost(path):
+        raise BackupError(f"{path.parent} is the AOF of several shards. Use shardctl restore")
     if not manifest.parts:
         raise BackupError(f"{path} lists no files")
     return [path.parent / part.name for part in manifest.parts]

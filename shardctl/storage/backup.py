@@ -211,7 +211,7 @@ def restore(
     shard count may differ from the backup's. To repair a running server or group, use `undo`.
     """
     from persistence.aof.backup import STATE_FILES, files_of_logs, rename_aof
-    from persistence.aof.log_layout import ELSEWHERE
+    from persistence.aof.log_layout import ELSEWHERE, nested_root
     from persistence.aof.stored import AofName, choose_name, stored_names
     from persistence.files import layout, replacement, unloaded
     from shardctl.storage.point_in_time import is_archive
@@ -237,7 +237,7 @@ def restore(
         name = choose_name(directory, original, appenddirname, appendfilename)
         rename_aof(staged, name)
         unloaded.DataFiles(staged, unloaded.AOF, name.folder).mark()
-        old = files_of_logs(directory, *name)
+        old = [*files_of_logs(directory, *name), nested_root(directory, name.folder)]
         states = *STATE_FILES, layout.MEMBER_FILE
         replacement.commit(directory, [*old, *(directory / one for one in states)])
     if summary:

@@ -34,6 +34,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from persistence.aof.log_layout import root_in
 from persistence.aof.recency import aof_ends
 from persistence.files.layout import ranges_in
 from persistence.files.rdb_header import Position, position_fields
@@ -186,7 +187,7 @@ class Saving:
         index, shards = message["index"], message["shards"]
         folder, name = self.values["appenddirname"], self.values["appendfilename"]
         self.flush_aof()
-        ends = aof_ends(Path(message["directory"]), folder, name, index, shards)
+        ends = aof_ends(root_in(Path(message["directory"]), folder), folder, name, index, shards)
         return stamp_fields(message["id"], index, shards, ends)
 
     def save(

@@ -24,11 +24,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.system.disk_queue import DATA_DISK
-from persistence.aof import log_layout
+from persistence.aof import log_layout, nesting
 from persistence.aof.recency import Newer, note_end, which_is_newer
 from persistence.aof.signpost import is_signpost
 from persistence.aof.stored import AofName, stored_names
 from persistence.files import layout, replacement, slot_files, snapshot_set
+from persistence.files.mode_file import has_mode
 from persistence.files.ownership import POLL_SECONDS, DirectoryInUse, DirectoryLocks, Patterns
 from persistence.files.renaming import Rename
 from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
@@ -55,19 +56,68 @@ class LogPlace:
         self._config = config
         self._is_inherited = is_successor  # an upgrade must not fail over a lock
         self._elsewhere: Path | None = None
+        self._nested: set[Path] = set()  # directories whose AOF is nested (persistence/aof/nesting)
         self._starts: set[Path] = set()  # directories in which the server may restart
         self._locks = DirectoryLocks()
         self.is_loaded = False  # startup loads the AOF
         self._unloaded: tuple[DataFiles, str] | None = None  # with their fingerprint at the start
 
     @property
-    def path(self) -> Path:
-        """The AOF's directory, or the one in which it would be created."""
+    def base(self) -> Path:
+        """The data directory that has the AOF, or in which it would be created."""
         return self._elsewhere or Path(self._config["dir"])
+
+    @property
+    def path(self) -> Path:
+        """The root of the AOF layout: `base`, or the nested root in it."""
+        base = self.base
+        return log_layout.nested_root(base, self._name.folder) if base in self._nested else base
+
+    @property
+    def home(self) -> Path:
+        """The root in `dir`, to which a rewrite moves the AOF."""
+        directory = Path(self._config["dir"])
+        if self._nested.isdisjoint((self.base, directory)):
+            return directory
+        return log_layout.nested_root(directory, self._name.folder)
+
+    @property
+    def _name(self) -> AofName:
+        return AofName(self._config["appenddirname"], self._config["appendfilename"])
+
+    @property
+    def awaits_nesting(self) -> bool:
+        """Whether `nest` must run before several shards write an AOF."""
+        return has_mode() and self.base not in self._nested
+
+    def nest(self) -> None:
+        """A disk job. The shards must then be told the new `path`. Raises OSError."""
+        base = self.base
+        if self.awaits_nesting and nesting.can_nest(base, self._name):
+            try:
+                nesting.nest(base, self._name)
+            finally:  # it may have failed after the commit
+                self._find_nested(base)
+            _log.info("The AOF files of all shards are now in %s", self.path)
+
+    def unnest(self) -> None:
+        """Before the one shard of a server starts. If that fails, the AOF stays where it is."""
+        if self.is_loaded and (base := self.base) in self._nested:
+            with contextlib.suppress(OSError):
+                nesting.unnest(base, self._name)
+            self._find_nested(base)
+
+    def _find_nested(self, base: Path) -> None:
+        if log_layout.root_in(base, self._name.folder) == base:
+            self._nested.discard(base)
+        else:
+            self._nested.add(base)
+            nesting.tidy(base, self._name)
 
     def follow_rename(self, rename: Rename) -> None:
         self._elsewhere = self._elsewhere and rename(self._elsewhere)
         self._starts = set(map(rename, self._starts))
+        self._nested = set(map(rename, self._nested))
         if self._unloaded is not None:
             files, fingerprint = self._unloaded
             self._unloaded = replace(files, directory=rename(files.directory)), fingerprint
@@ -88,6 +138,8 @@ class LogPlace:
         if "dir" in changes or changes.get("appendonly") or changes.get("save"):
             names, exclusive = self._patterns(changes), self._persists(changes)
             self._locks.claim(directory, names, exclusive=exclusive, may_wait=False)
+        if "dir" in changes and log_layout.root_in(directory, self._name.folder) != directory:
+            self._nested.add(directory)
 
     def _persists(self, changes: Mapping[str, Any]) -> bool:
         return any(changes.get(name, self._config[name]) for name in ("appendonly", "save"))
@@ -98,7 +150,7 @@ class LogPlace:
 
     def hold(self) -> bool:
         """Lock `dir` and the AOF's directory, and no others. False: another process has one."""
-        directories = {Path(self._config["dir"]), self.path}
+        directories = {Path(self._config["dir"]), self.base}
         locked = [self._locks.lock(one, exclusive=self._persists({})) for one in directories]
         self._locks.keep_only(directories)
         return all(locked)
@@ -112,7 +164,7 @@ class LogPlace:
         deadline = time.monotonic() + TAKE_BACK_SECONDS_MAX
         while not self.hold():
             if time.monotonic() > deadline:
-                _log.warning(SHARED, self.path)
+                _log.warning(SHARED, self.base)
                 return
             await asyncio.sleep(POLL_SECONDS)
 
@@ -129,6 +181,7 @@ class LogPlace:
         settle_copy(Path(self._config["dir"]), str(self._config["dbfilename"]))
         if self.is_loaded:
             self._find_elsewhere()
+        self._find_nested(self.base)
         log_layout.finish_beginning(self.path)
         if self.is_loaded:
             self.is_loaded = self._counts()
@@ -151,7 +204,7 @@ class LogPlace:
 
     def _require_restored_name(self) -> None:
         """A restore into an empty directory cannot know the server's names. Raises LayoutError."""
-        own = AofName(self._config["appenddirname"], self._config["appendfilename"])
+        own = self._name
         if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
             for name in names:
                 if DataFiles(self.path, AOF, name.folder).is_marked():
@@ -171,7 +224,7 @@ class LogPlace:
             ):  # the AOF loads without that file
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
         else:
-            skipped = DataFiles(directory, AOF, str(self._config["appenddirname"]))
+            skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
             newer = self._which_is_newer() if self._has_logs(self.path) else Newer.SNAPSHOT
             is_wanted = newer is Newer.AOF
             if newer is Newer.UNKNOWN:
@@ -197,7 +250,7 @@ class LogPlace:
 
     def _find_elsewhere(self) -> None:
         directory = Path(self._config["dir"])
-        place = log_layout.place_of(directory)
+        place = log_layout.base_of(directory)
         self._elsewhere = place if place != directory else None
         if place != directory:
             try:
@@ -249,7 +302,7 @@ class LogPlace:
 
     def stay(self, directory: Path) -> None:
         """Keep the open AOF where it is, as `dir` is about to change to `directory`."""
-        place = self.path
+        place = self.base
         if Path(self._config["dir"]) != directory:
             self._forget_note()
         self._elsewhere = place if place != directory else None
@@ -265,7 +318,7 @@ class LogPlace:
                     log_layout.forget_place(directory)
 
         directory = Path(self._config["dir"])
-        if directory not in (self.path, *self._starts):
+        if directory not in (self.base, *self._starts):
             DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
@@ -291,10 +344,13 @@ class LogPlace:
         if self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists():
             slot_files.keep_logged_map(place)
 
-    def move(self, directory: Path) -> None:
-        """Switch to the complete copy of the AOF in `directory`. Raises OSError."""
-        before = self.path
+    def move(self, root: Path) -> None:
+        """Switch to the complete copy of the AOF in `root`, an earlier `home`. Raises OSError."""
+        before, directory = self.base, root
+        if root.parts[-2:] == (self._name.folder, log_layout.NESTED):
+            nesting.seal(directory := root.parent.parent, self._name)
         log_layout.forget_place(directory)
+        self._find_nested(directory)
         self._elsewhere = directory if directory != Path(self._config["dir"]) else None
         self.hold()
         _log.info("Moved the AOF to %s. The AOF files in %s are obsolete", directory, before)

@@ -40,6 +40,7 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
 from persistence.directory import Names, validate
+from persistence.files.disk import make_directory
 from persistence.files.durable import replace_file
 from persistence.files.group_file import remember_groups
 from persistence.files.layout import LayoutError, ranges_of
@@ -73,6 +74,10 @@ BACKUPS: Final = "backups"
 """The subdirectory of `dir` that holds AOF backups."""
 UNFINISHED: Final = "temp-"
 """Name prefix of a backup that is still to be copied elsewhere, and then deleted."""
+NOT_NESTED: Final = (
+    "Cannot keep the AOF files of all shards inside %s: %s. A backup of that directory alone will "
+    "be incomplete; use 'shardctl backup'"
+)
 P = ParamSpec("P")
 _log = logging.getLogger("shardis")
 
@@ -116,7 +121,7 @@ class Rewriter:
 
     def settle(self) -> bool:
         """Clean up at startup, and return whether to load the AOF."""
-        for left in (self._directory / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
+        for left in (self.place.base / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
             shutil.rmtree(left, ignore_errors=True)
         if self.is_on and not self.place.is_loaded:
             self._begin_anew()
@@ -162,8 +167,10 @@ class Rewriter:
         self.rewrites += 1
         switched, second = self._switched, int(time.time())
         self._supervisor.plan.locate_files()
-        directory = self._target = Path(self._config["dir"]) if self.has_base else self._directory
         try:
+            if len(self._supervisor.shards) > 1:
+                await self.nest(is_required=False)
+            directory = self._target = self.place.home if self.has_base else self._directory
             if not self.has_base or directory != self._directory:
                 await self._note_beginning(directory)
             elif not self.is_on:
@@ -218,6 +225,28 @@ class Rewriter:
         if switched != self._switched:
             raise SaveError("appendonly was changed during the rewrite")
 
+    async def nest(self, *, is_required: bool) -> None:
+        """Before several shards write an AOF (persistence/aof/nesting). Needs `busy`.
+
+        Raises SaveError if it `is_required`.
+        """
+        if not self.place.awaits_nesting:
+            return
+        async with self.map_stays, self.committing:
+            before = self._directory
+            try:
+                # One that is loading would miss its files. One that dies now waits for the job.
+                if not all(shard.ready for shard in self._supervisor.shards):
+                    raise SaveError("a shard is restarting")
+                await _on_disk(self.place.nest)
+            except SaveError as error:
+                if is_required:
+                    raise
+                _log.warning(NOT_NESTED, self._config["appenddirname"], error)
+            finally:
+                message = {"op": "log-renamed", "old": str(before), "new": str(self._directory)}
+                self._supervisor.notify(self._supervisor.shards, message)
+
     async def begin_era(self) -> None:
         """Start a new AOF generation, if the AOF is on. Needs `busy`. Raises SaveError."""
         if self._config["appendonly"]:
@@ -245,7 +274,7 @@ class Rewriter:
         async with self.when_complete(), self.map_stays:
             if not self.is_on:
                 raise SaveError("AOF is disabled")
-            directory = _new_backup(self._directory)
+            directory = _new_backup(self.place.base)
             await self._cut(self._directory, base=False)
             try:
                 await self._link_logs(directory)
@@ -450,6 +479,9 @@ class Rewriter:
         """Mark the AOF in `directory` as not yet valid, for the next start. Raises SaveError."""
 
         def note(paths: list[Path], has_stale_aof: bool) -> None:
+            if directory.name == log_layout.NESTED:
+                make_directory(directory.parent)
+                make_directory(directory)
             log_layout.finish_beginning(directory)  # a shard died before finishing it
             if has_stale_aof:  # slots can move after a failed rewrite, and a start may load it
                 self.place.keep_logged_map(directory)

@@ -45,11 +45,16 @@ class Continuity:
         self._saver = saver
         self._rewriter = rewriter
         self._final: Status | None = None
+        self._marked: Position | None = None  # where the AOF ended
         self.deadline: float | None = None  # while it waits for replicas; monotonic
 
     @property
     def is_damaged(self) -> bool:
         return self._replication.damaged
+
+    def read_marker(self) -> None:
+        """Call before a start renames the AOFs of a resized server. Raises OSError."""
+        self._marked = take_position(self._rewriter.place.path, self._config)
 
     def restore(self, *, from_aof: bool) -> None:
         """Resume the stored replication position. Raises OSError.
@@ -58,7 +63,7 @@ class Continuity:
         """
         replication = self._replication
         self._final = None
-        position = take_position(self._rewriter.place.path, self._config)
+        position, self._marked = self._marked, None
         if not from_aof:
             stored = self._saver.loaded_position
             position = None if stored is None else Position(*stored)

@@ -28,14 +28,16 @@ class ShardMode:
     def choose(self) -> None:
         """At startup: set the mode, and the process counts that follow from it. Raises OSError."""
         config = self._config
-        count = stored_shards(config, self._place)
         stored = next(filter(None, map(read_mode, self._directories())), None)
+        count = stored_shards(config, self._place, plain_is_one=stored is not None)
         self.record = self._first_record(stored, count)
         use_mode(self.record)
         # A record without a count means one shard, whose files are in Redis's format.
         resolve_sizing(config, count or int(bool(self.record)), auto=self.current is Mode.AUTO)
-        if self.record != stored and (stored or count):
+        if stored or (self.record and count):
             self._write()
+        if config["appendonly"] and config["shards"] > 1:
+            self._place.nest()
 
     def _first_record(self, stored: ModeRecord | None, count: int) -> ModeRecord | None:
         config = self._config

@@ -144,7 +144,7 @@ class Reshaper:
             await self._mode.change(ModeRecord(Mode.AUTO, count, reason))
             try:
                 await self._announce(count)
-                await growth.resize(count, is_patient=False)
+                await growth.resize(count, is_automatic=True)
             except GrowthError as error:
                 await self._announce(self.shards)
                 return str(error)

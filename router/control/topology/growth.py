@@ -160,11 +160,11 @@ class Growth:
             "moves": [job.id for job in self._jobs],
         }
 
-    async def resize(self, count: int, *, is_patient: bool = True) -> None:
+    async def resize(self, count: int, *, is_automatic: bool = False) -> None:
         """Start any shards needed to reach `count`. Raises GrowthError.
 
-        Slots then move, and surplus shards are removed, in the background. Unless `is_patient`, a
-        failed move ends the resize.
+        Slots then move, and surplus shards are removed, in the background. A failed move ends the
+        resize if it `is_automatic`.
         """
         await self.stop()
         self._jobs, self._error = [], ""
@@ -172,17 +172,17 @@ class Growth:
         del self._chosen[: max(0, len(self._chosen) - max(0, len(shards) - count))]
         for shard in shards:
             shard.leaving = shard.index >= count
-        await self.start_shards(count)
+        await self.start_shards(count, is_automatic=is_automatic)
         self._ended.clear()
-        self._task = asyncio.get_running_loop().create_task(self._deal_out(count, is_patient))
+        self._task = asyncio.get_running_loop().create_task(self._deal_out(count, is_automatic))
 
-    async def start_shards(self, count: int) -> None:
+    async def start_shards(self, count: int, *, is_automatic: bool = False) -> None:
         """Add shards without slots until there are `count`. Raises GrowthError."""
         shards = self._supervisor.shards
         try:
             while len(shards) < count:
-                await self._add()
-        except (ListenError, MoveError, OSError, StartError) as error:
+                await self._add(is_automatic)
+        except (ListenError, MoveError, OSError, SaveError, StartError) as error:
             self._set_count(len(shards))
             is_port = isinstance(error, ListenError)
             reason = (
@@ -214,13 +214,15 @@ class Growth:
 
     # Adding a shard
 
-    async def _add(self) -> None:
+    async def _add(self, is_automatic: bool) -> None:
         """Start a shard and add it to the slot map.
 
-        Raises ListenError, MoveError, OSError, StartError.
+        Raises ListenError, MoveError, OSError, SaveError, StartError.
         """
         supervisor = self._supervisor
         async with self._saver.busy:
+            if self._config["appendonly"]:
+                await self._rewriter.nest(is_required=is_automatic)
             number = len(supervisor.shards)
             await self._members.add(self._config, supervisor.plan)
             try:
@@ -260,12 +262,12 @@ class Growth:
 
     # Rebalancing and removing shards
 
-    async def _deal_out(self, count: int, is_patient: bool) -> None:
+    async def _deal_out(self, count: int, is_automatic: bool) -> None:
         """Spread the slots over the first `count` shards, and remove the others."""
         shards = self._supervisor.shards
         try:
             while not await self._move(count):
-                if not is_patient:
+                if is_automatic:
                     raise MoveError(self.error or "slots were moved to a departing shard")
                 await self._rest(RETRY_SECONDS)
             while len(shards) > count:

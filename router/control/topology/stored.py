@@ -15,13 +15,15 @@ from router.config import Config
 from router.control.durability.log_place import LogPlace
 
 
-def stored_shards(config: Config, place: LogPlace) -> int:
+def stored_shards(config: Config, place: LogPlace, *, plain_is_one: bool = False) -> int:
     """The count recorded on disk, or 0 if there is none.
 
-    A plain RDB or AOF records no count: it may come from Redis, and is spread over the shards.
+    A plain RDB or AOF records no count: it may come from Redis. With `plain_is_one`, such an AOF
+    counts as one shard, whatever an older snapshot had.
     The slot map comes last because it can outlive a restart with another count.
     """
-    for source in (_from_aof, _from_nodes_file, _from_snapshot, _from_slot_map):
+    from_aof = partial(_from_aof, plain_is_one=plain_is_one)
+    for source in (from_aof, _from_nodes_file, _from_snapshot, _from_slot_map):
         # Damaged files are reported by the code that loads them.
         with contextlib.suppress(
             OSError, layout.LayoutError, manifest.ManifestError, NodesFileError
@@ -31,16 +33,14 @@ def stored_shards(config: Config, place: LogPlace) -> int:
     return 0
 
 
-def _from_aof(config: Config, place: LogPlace) -> int:
+def _from_aof(config: Config, place: LogPlace, *, plain_is_one: bool) -> int:
     if not place.is_loaded:
         return 0
     if slot_files.read_began(place.path):  # resized online: the AOF manifests have the old count
         return _from_slot_map(config, place)
     read = partial(manifest.read, name=config["appendfilename"])
     count = log_layout.shards_of_logs(place.path, config["appenddirname"], 0, read)
-    if count == 1:  # after a merge, the snapshot may still have the old count
-        return int(_from_slot_map(config, place) == 1)
-    return count
+    return count if count > 1 or plain_is_one else 0
 
 
 def _from_nodes_file(config: Config, place: LogPlace) -> int:

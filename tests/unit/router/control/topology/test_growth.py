@@ -46,7 +46,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         Config(values={"sched-batch": "no"}),
         supervisor,
         Mock(busy=asyncio.Lock()),
-        Mock(begin_era=begin_era),
+        AsyncMock(begin_era=begin_era),
         Mock(),
         Mock(ownership=Mock(resize=resize)),
         members,

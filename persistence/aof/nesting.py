@@ -1,0 +1,108 @@
+"""Keeps the whole AOF inside dir/appendonlydir when a server that began with one shard splits.
+
+A backup job that copies that directory cannot know that the server has split. So before the first
+shard is added, the root of the AOF layout moves from `dir` to dir/appendonlydir/shards, with its
+slot map. A start with one shard moves it back, so that Redis can load it again.
+
+Both moves hard-link the files, which leaves an open incr file in use, and commit by replacing the
+manifest in dir/appendonlydir: with a signpost, or with the real one. `log_layout.root_in` decides
+by that alone, so a copy of appendonlydir means the same as the original.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+from persistence.aof import log_layout, manifest
+from persistence.aof.recency import ENDED
+from persistence.aof.signpost import SIGNPOST, is_signpost
+from persistence.aof.stored import AofName
+from persistence.files.disk import make_directory, replace_file
+from persistence.files.durable import put_in_place, sync_directory
+from persistence.files.layout import shard_folders
+from persistence.files.mode_file import remember_mode
+from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, read_slot_map
+
+STATE: Final = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, ENDED, log_layout.BEGINS, log_layout.BEGUN)
+"""The files beside an AOF that describe it."""
+
+
+def can_nest(directory: Path, name: AofName) -> bool:
+    """An AOF that is already spread over dir/shard-N stays there, as its backup jobs expect."""
+    return not (
+        log_layout.has_shard_logs(directory, name.folder) or (directory / name.file).exists()
+    )
+
+
+def nest(directory: Path, name: AofName) -> None:
+    """Move the AOF of at most one shard. No manifest may change meanwhile. Raises OSError.
+
+    If the move is committed, which `log_layout.root_in` shows, `tidy` must follow.
+    """
+    log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
+    make_directory(log)
+    log_layout.retire(directory, root)  # one that is not in force
+    staged = root.with_name(f"temp-{root.name}")
+    shutil.rmtree(staged, ignore_errors=True)
+    try:
+        make_directory(staged)
+        if files := _files_of(log, name):
+            make_directory(staged / name.folder)
+            _link(files, staged / name.folder)
+        _link([path for one in STATE if (path := directory / one).exists()], staged)
+        remember_mode(staged)
+        put_in_place(staged, root)
+    except OSError:
+        shutil.rmtree(staged, ignore_errors=True)
+        raise
+    seal(directory, name)
+
+
+def seal(directory: Path, name: AofName) -> None:
+    """Put the nested root in force, in place of any other AOF in `directory`. Raises OSError."""
+    for folder in shard_folders(directory):
+        log_layout.retire(directory, folder / name.folder)
+    replace_file(manifest.path_of(directory / name.folder, name.file), SIGNPOST)
+
+
+def tidy(directory: Path, name: AofName) -> None:
+    """Remove the old names of a nested AOF. Idempotent, and a failure only wastes space."""
+    root = log_layout.nested_root(directory, name.folder)
+    with contextlib.suppress(OSError):
+        for path in _files_of(directory / name.folder, name):
+            twin = root / name.folder / path.name
+            if twin.exists() and path.samefile(twin):
+                path.unlink()
+        for one in STATE:
+            (directory / one).unlink(missing_ok=True)
+        log_layout.note_nested(directory, name.folder)
+
+
+def unnest(directory: Path, name: AofName) -> None:
+    """At startup, move a settled AOF of one shard back to `directory`. Raises OSError."""
+    log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
+    source = manifest.path_of(root / name.folder, name.file)
+    if len(read_slot_map(root) or (0,)) != 1 or not source.exists() or is_signpost(source):
+        return
+    parts = [path for path in _files_of(root / name.folder, name) if path != source]
+    for path in parts:
+        (log / path.name).unlink(missing_ok=True)  # from an interrupted attempt
+    _link(parts, log)
+    replace_file(log / source.name, source.read_bytes())
+    log_layout.forget_place(directory)
+    shutil.rmtree(root, ignore_errors=True)
+
+
+def _files_of(log: Path, name: AofName) -> list[Path]:
+    paths = sorted(log.iterdir())
+    return [path for path in paths if path.name.startswith(name.file) and not is_signpost(path)]
+
+
+def _link(paths: list[Path], target: Path) -> None:
+    for path in paths:
+        os.link(path, target / path.name, follow_symlinks=False)
+    sync_directory(target)

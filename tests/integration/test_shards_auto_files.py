@@ -1,0 +1,112 @@
+"""What a backup job copies is complete before and after `shards auto` splits or merges."""
+
+import shutil
+
+import pytest
+
+from tests.support.patience import until
+from tests.support.replicas import OK, await_info, call, info
+from tests.support.servers import Configuration, Oracle, Shardis
+from tests.support.shapes import reshape, restart, summary
+from tests.support.shardctl import shardctl
+
+AOF = ("--appendonly", "yes")
+
+
+@pytest.fixture
+def started():
+    servers = []
+
+    def start(server, source=None):
+        servers.append(server)
+        if source is not None:
+            copy = shutil.copytree if source.is_dir() else shutil.copy
+            copy(source, server.directory / source.name)
+        return server.start()
+
+    yield start
+    for server in servers:
+        server.kill()
+
+
+def auto(*extra):
+    return Shardis(Configuration(shards=0, workers=1, extra=extra))
+
+
+def write(server, name):
+    with server.client() as client:
+        assert set(client.pipeline(("SET", f"{name}:{at}", at) for at in range(300))) == {OK}
+    return call(server, "DEBUG", "DIGEST")
+
+
+def rewrite(server):
+    rewrites = int(info(server, "persistence")["aof_rewrites"])
+    until(
+        lambda: call(server, "BGREWRITEAOF").startswith(
+            b"+Background append only file rewriting st"
+        )
+    )
+    await_info(server, "persistence", aof_rewrites=rewrites + 1, aof_rewrite_in_progress=0)
+    assert info(server, "persistence")["aof_last_bgrewrite_status"] == "ok"
+
+
+def test_a_copy_of_appendonlydir_has_all_keys_in_every_shape(started):
+    server = started(auto(*AOF))
+    write(server, "first")
+    for step, count in enumerate((3, 2, 1)):
+        reshape(server, count)
+        if count == 2:
+            rewrite(server)
+            restart(server)
+        digest = write(server, step)
+        copy = started(auto(*AOF), server.directory / "appendonlydir")
+        assert (call(copy, "DEBUG", "DIGEST"), summary(copy)) == (digest, ("auto", count))
+        copy.kill()
+    restart(server)
+    redis = started(Oracle(*AOF), server.directory / "appendonlydir")
+    assert call(redis, "DEBUG", "DIGEST") == digest
+
+
+def test_dump_rdb_is_current_in_every_shape(started):
+    server = started(auto())
+    for count in (2, 1):
+        reshape(server, count)
+        digest = write(server, count)
+        assert call(server, "SAVE") == OK
+        redis = started(Oracle(), server.directory / "dump.rdb")
+        assert call(redis, "DEBUG", "DIGEST") == digest
+
+
+def test_an_aof_enabled_after_the_split_and_then_moved_stays_in_one_directory(started, tmp_path):
+    server = started(auto("--enable-protected-configs", "yes"))
+    reshape(server, 2)
+    write(server, "before")
+    assert call(server, "CONFIG", "SET", "appendonly", "yes") == OK
+    await_info(server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+    for directory in (server.directory, tmp_path):
+        if directory == tmp_path:
+            assert call(server, "CONFIG", "SET", "dir", str(directory)) == OK
+            rewrite(server)
+        digest = write(server, directory.name)
+        copy = started(auto(*AOF), directory / "appendonlydir")
+        assert call(copy, "DEBUG", "DIGEST") == digest
+    restart(server, extra=AOF)  # in the old directory, which points to the new one
+    assert call(server, "DEBUG", "DIGEST") == digest
+
+
+def test_backup_and_restore_keep_the_mode_and_the_shape(started, tmp_path):
+    server = started(auto(*AOF))
+    digests = {}
+    for count in (1, 2):
+        reshape(server, count)
+        digests[count] = write(server, count)
+        assert shardctl(server, "backup", tmp_path / str(count)).returncode == 0
+    for count, digest in digests.items():
+        write(server, "later")
+        server.process.terminate()
+        assert server.process.wait(30) == 0
+        assert shardctl(None, "restore", tmp_path / str(count), server.directory).returncode
+        done = shardctl(None, "restore", tmp_path / str(count), server.directory, "--force")
+        assert done.returncode == 0, done
+        server.start()
+        assert (call(server, "DEBUG", "DIGEST"), summary(server)) == (digest, ("auto", count))
