@@ -11,13 +11,6 @@ from protocol.requests import encode
 TTL_IN_SECONDS: Final = "EXPIRE", "HEXPIRE", "SETEX"
 TTL_IN_MILLISECONDS: Final = "PEXPIRE", "HPEXPIRE", "PSETEX", "RESTORE"
 TTL_IN_OPTION: Final = "SET", "GETEX", "MSETEX", "HSETEX", "HGETEX", "INCREX"
-MAY_START_TTL: Final = frozenset(
-    TTL_IN_SECONDS
-    + TTL_IN_MILLISECONDS
-    + TTL_IN_OPTION
-    + ("EVAL", "EVALSHA", "FCALL")
-    + ("SHARDIS.LOCK", "SHARDIS.PROBE", "SHARDIS.COPIES")  # their commands are not known yet
-)
 LOCK_WAIT_MS_MAX: Final = 50
 """A script that has waited longer for its keys starts over, at a later position and time."""
 

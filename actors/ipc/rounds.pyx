@@ -98,10 +98,6 @@ cdef class Rounds:
             if swap_if(latest, before, after):
                 return after
 
-    @property
-    def latest_time(self):
-        return load(&shared_state(self.base).time_us)
-
     def skip_to(self, int64_t position):
         """Take a future position, skipping those before it. False if it is taken already."""
         cdef int64_t latest = self.latest()

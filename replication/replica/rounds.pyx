@@ -16,9 +16,10 @@ from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardLost
 
 cimport cython
-from libc.stdint cimport int64_t, uint16_t, uint32_t
+from libc.stdint cimport uint16_t, uint32_t
 
 from protocol.envelope cimport RUN_AT_ONCE, RUN_LOCKS, RUN_NO_TOUCH, RUN_QUIET, RUN_UNDO
+from protocol.timestamps cimport latest
 from replication.replica.round cimport Round
 from router.worker.transactions.transaction cimport Caller, Transaction, queue_of
 from sessions.core.session cimport Session
@@ -156,7 +157,7 @@ cdef dict take_replies(RoundRunner runner):
             clock = (<list>some).pop(0)
             if not (<bytes>clock).startswith(b":"):
                 raise ShardLost
-            runner.time_ms = max(runner.time_ms, <int64_t>integer(clock))
+            runner.time_ms = latest(runner.time_ms, integer(clock))
         pass_locks(runner)
     return found
 

@@ -10,8 +10,8 @@ from protocol.native cimport likely
 from protocol.numbers cimport parse_int64, parse_long_double
 from protocol.reply cimport reply_error
 from shards.commands.common_native cimport is_word
-from shards.lane cimport ttl_delay
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, Shard
+from shards.lane.wall_clock cimport wall_ms
 
 cdef extern from "<math.h>" nogil:
     long double ceill(long double)
@@ -150,7 +150,7 @@ cdef ExpiryKind expiry_kind(const Arg *arg) noexcept nogil:
 
 
 cdef bint expiry_to_ms(const Shard *shard, ExpiryKind kind, int64_t *value) noexcept nogil:
-    cdef int64_t start_ms = shard.store.now_ms + (ttl_delay.ttl_delay_ms if value[0] > 0 else 0)
+    cdef int64_t start_ms = wall_ms(shard.store) if value[0] > 0 else shard.store.now_ms
     if kind == EXPIRY_EX or kind == EXPIRY_EXAT:
         if value[0] > INT64_MAX // 1000 or value[0] < INT64_MIN // 1000:
             return False

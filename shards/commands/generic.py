@@ -360,7 +360,7 @@ def keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def has_expired(ctx: Context, key: bytes) -> bool:
     """Whether a key that was just listed has expired. This does not count as a read."""
     expire_ms = ctx.keyspace.expire_ms(ctx.database, key)
-    return expire_ms is None or (expire_ms != EXPIRE_NONE and expire_ms < ctx.now_ms)
+    return expire_ms is None or (expire_ms != EXPIRE_NONE and expire_ms < ctx.keyspace.now_ms)
 
 
 def choose_key(args: list[bytes], replies: list[bytes]) -> bytes:

@@ -24,6 +24,7 @@ from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_delete, store_read,
     store_set_expire, store_write,
 )
+from shards.lane.wall_clock cimport wall_ms
 from shards.types.registry cimport type_name
 
 cdef extern from "<string.h>" nogil:
@@ -191,7 +192,7 @@ cdef int ttl_in(Shard *shard, const Argv *argv, Buffer *out, bint seconds, bint 
     if when == EXPIRE_NONE:
         return reply_count(out, -1)
     if not absolute:
-        when -= shard.store.now_ms
+        when -= wall_ms(shard.store)
         if when < 0:
             when = 0
     # Unsigned, as redis-server's compiler has it: the greatest time of all does not overflow.

@@ -29,6 +29,7 @@ from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs, shard_notify,
 )
+from shards.lane.wall_clock cimport wall_ms
 from shards.types.field_ttls cimport DEADLINE_MAX
 from shards.types.hash cimport (
     Hash, hash_deadline, hash_delete, hash_has, hash_length, hash_make, hash_set_deadline,
@@ -480,7 +481,7 @@ cdef int reply_times(Shard *shard, const Argv *argv, Buffer *out, int64_t since_
     cdef Request request
     cdef Hash hash
     cdef const Arg *field
-    cdef int64_t deadline
+    cdef int64_t deadline, left_ms
     cdef uint32_t i
     memset(&request, 0, sizeof(request))
     cdef Opened opened = open_to_read(shard, argv, out, &hash)
@@ -493,16 +494,17 @@ cdef int reply_times(Shard *shard, const Argv *argv, Buffer *out, int64_t since_
             reply_integer(out, NO_FIELD)
             continue
         deadline = hash_deadline(&hash, field.data, field.length)
-        reply_integer(out, (deadline - since_ms + unit_ms - 1) // unit_ms if deadline else NO_TTL)
+        left_ms = max(deadline - since_ms, 0)
+        reply_integer(out, (left_ms + unit_ms - 1) // unit_ms if deadline else NO_TTL)
     return NATIVE_DONE
 
 
 cdef int httl(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return reply_times(shard, argv, out, shard.store.now_ms, 1000)
+    return reply_times(shard, argv, out, wall_ms(shard.store), 1000)
 
 
 cdef int hpttl(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return reply_times(shard, argv, out, shard.store.now_ms, 1)
+    return reply_times(shard, argv, out, wall_ms(shard.store), 1)
 
 
 cdef int hexpiretime(Shard *shard, const Argv *argv, Buffer *out) noexcept:

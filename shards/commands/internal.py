@@ -32,6 +32,7 @@ from protocol.commands import F, Keys, command
 from protocol.errors import NO_SUCH_KEY, CommandError
 from protocol.reply import Reply
 from protocol.slots import key_slot
+from protocol.timestamps import timestamp_of
 from shards.commands.generic import swap_databases
 from shards.commands.stream import shown
 from shards.inspect.digest import of_database
@@ -52,7 +53,7 @@ GIVEN_BYTES_MAX = 192 << 10
 
 @command("SHARDIS.LOCK", arity=-3, flags=READS)
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Lock keys for a transaction, and return the time at which the locks were granted.
+    """Lock keys for a transaction, and return the timestamp of the grant (protocol/timestamps).
 
     Arguments: `try` or `wait`, a mode, then each key with `w` (exclusive) or `r` (shared). The mode
     `keys` locks only the keys. `reads` also locks the whole shard against writes, and `alone` locks
@@ -61,7 +62,7 @@ def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     The executor takes the locks before it calls this handler. With `try`, it answers the whole run
     with -REFUSED instead of waiting. RELEASE frees the locks.
     """
-    reply.integer(ctx.now_ms)
+    reply.integer(timestamp_of(ctx.keyspace.now_ms, ctx.now_ms))
 
 
 @command("SHARDIS.LEND", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))

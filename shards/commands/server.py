@@ -152,7 +152,7 @@ def describe(ctx: Context, key: bytes) -> bytes:
     if encoding is None:
         raise CommandError(NO_SUCH_KEY)
     idle_seconds = keyspace.idle_seconds(database, key) or 0
-    lru = (ctx.now_ms // 1000 - idle_seconds) & 0xFFFFFF
+    lru = (ctx.keyspace.now_ms // 1000 - idle_seconds) & 0xFFFFFF
     with unseen(ctx):
         value = ctx.write_string(key) if encoding in (b"int", b"embstr", b"raw") else None
     # Report a hash of the key as the address. Callers use it to see whether a value changed in

@@ -27,6 +27,7 @@ from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs, shard_notify,
 )
+from shards.lane.wall_clock cimport wall_ms
 from shards.memory.allocation cimport Pool
 from shards.types.idtree cimport Id, id_compare
 from shards.types.listpack cimport Element
@@ -327,7 +328,7 @@ cdef int xadd(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -
             shard_changed(shard, &argv.key, EVENT_GROUP_STATE, 1)
             reply_id(out, Id(original[0], original[1]))
             return NATIVE_DONE
-    if not choose_id(stream, shard.store.now_ms, options.id_kind, &options.id):
+    if not choose_id(stream, wall_ms(shard.store), options.id_kind, &options.id):
         raise CommandError(EXHAUSTED if stream != NULL and is_highest(stream.last_id) else LOW_ID)
 
     stream = append(shard, argv, stream, &options)

@@ -28,6 +28,7 @@ from shards.lane.handler cimport (
     NATIVE_BLOCKS, NATIVE_DONE, WANTS_STREAM, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
     shard_log, shard_log_arg, shard_log_number, shard_logs, shard_notify,
 )
+from shards.lane.wall_clock cimport wall_ms
 from shards.memory.allocation cimport Pool
 from shards.types.idtree cimport (
     SEEK_GREATER_OR_EQUAL, Id, IdCursor, IdTree, id_compare, idcursor_entry, idcursor_next,
@@ -234,7 +235,8 @@ cdef void see_consumer(Shard *shard, const Reading *reading, Source *source) noe
     source.consumer = group_consumer(source.group, name.data, name.length)
     if source.consumer == NULL:
         source.consumer = stream_add_consumer(
-            source.pool, source.stream, source.group, name.data, name.length, shard.store.now_ms)
+            source.pool, source.stream, source.group, name.data, name.length,
+            wall_ms(shard.store))
         shard_changed(shard, &source.key, EVENT_XGROUP_CREATECONSUMER, 1)
         if reading.no_ack and shard_logs(shard):
             shard_log(shard, 5, b"XGROUP", 6)
@@ -242,14 +244,14 @@ cdef void see_consumer(Shard *shard, const Reading *reading, Source *source) noe
             log_group(shard, source)
             shard_log_arg(shard, name)
     before_consumer(source.pool, source.stream, source.group, source.consumer)
-    source.consumer.seen_ms = shard.store.now_ms
+    source.consumer.seen_ms = wall_ms(shard.store)
 
 
 cdef void claim(Shard *shard, Source *source, Id id, int64_t deliveries) noexcept nogil:
     """Make an entry pending for the consumer, and log that as an idempotent XCLAIM."""
     cdef Consumer *consumer = source.consumer
     cdef Pending *pending = stream_assign(source.pool, source.stream, source.group, id, consumer)
-    pending.delivered_ms = consumer.active_ms = shard.store.now_ms
+    pending.delivered_ms = consumer.active_ms = wall_ms(shard.store)
     pending.deliveries = <uint64_t>deliveries
     if shard_logs(shard):
         shard_log(shard, 14, b"XCLAIM", 6)
@@ -286,7 +288,7 @@ cdef int64_t deliver_idle(Shard *shard, Source *source, list idle, Buffer *out) 
         claim(shard, source, id, min(deliveries + 1, INT64_MAX))
         stream_seek(source.stream, id, id, False, &entry)
         stream_next(&entry)
-        reply_claimed(out, &entry, min(shard.store.now_ms - delivered_ms, INT64_MAX), deliveries)
+        reply_claimed(out, &entry, min(wall_ms(shard.store) - delivered_ms, INT64_MAX), deliveries)
     shard_changed(shard, &source.key, EVENT_GROUP_STATE, len(idle))
     return len(idle)
 
@@ -335,7 +337,7 @@ cdef uint64_t deliver_history(Shard *shard, Source *source, uint64_t count, Buff
         if stream_next(&entry):
             reply_entry(out, &entry)
             before_pending(source.pool, source.stream, source.group, id)
-            pending.delivered_ms = shard.store.now_ms
+            pending.delivered_ms = wall_ms(shard.store)
             pending.deliveries += 1
         else:
             reply_header(out, c"*", 2)

@@ -72,5 +72,5 @@ def calls() -> None:
     """Execute calls of a script or EXEC (protocol/calls.pxd). O(calls)
 
     Arguments: the calls; a limit in bytes for their replies and growth, or 0; the reply to ANCHOR,
-    or CALLS_WITH_LOCKS; keys to lock first.
+    or CALLS_WITH_LOCKS. If keys are to be locked first: the TIME that it has read, or 0; the keys.
     """

@@ -51,6 +51,7 @@ from shards.lane.effects cimport (
     AUDIENCE_AOF, Consumer, EffectsState, Record, effects_attach, effects_detach, logical_database,
 )
 from shards.lane.events cimport EVENT_GROUP_STATE, EVENT_XGROUP_CREATECONSUMER, Event
+from shards.lane.wall_clock cimport wall_ms
 from shards.types.list cimport List, list_count, list_peek
 from shards.types.listpack cimport Element, element_text
 from shards.types.idtree cimport (
@@ -429,7 +430,7 @@ cdef class Following:
             while more:
                 pending = <const Pending *>idcursor_entry(&cursor).value
                 id = idcursor_entry(&cursor).id
-                if pending.delivered_ms == self.keyspace.store.now_ms and stream_has(stream, id):
+                if pending.delivered_ms == wall_ms(self.keyspace.store) and stream_has(stream, id):
                     commands.append([
                         b"XCLAIM", key, name, consumer, b"0", b"%d-%d" % (id.ms, id.sequence),
                         b"TIME", b"%d" % pending.delivered_ms,

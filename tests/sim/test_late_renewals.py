@@ -1,15 +1,18 @@
-"""Known faults: a read can see half of a pair of keys that expire together.
-
-A request that sets a TTL, and has waited for a busy shard, catches up with the clock and finds its
-key expired. A read that is queued behind it keeps its earlier time on the other shards.
-"""
+"""Keys expire while requests that set TTLs wait for busy shards and for locks."""
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 
+from protocol.replies import replies
+from tests.sim.clock import START_MS
+from tests.sim.sharers import calm_world, each_seed
+from tests.sim.test_batching import CALM, direct
 from tests.sim.test_shared_state import (
     RENEW,
+    WHERE,
     A,
     B,
     C,
@@ -17,11 +20,12 @@ from tests.sim.test_shared_state import (
     behind_a_busy_shard,
     encode,
     live,
+    script,
     together,
     world,  # noqa: F401
 )
+from tests.support.resp_client import parse
 
-pytestmark = pytest.mark.xfail(raises=AssertionError, reason="stale reads are not retried")
 PAIR = "MSETEX", 2, A, 1, C, 1, "PX", 500
 
 
@@ -43,3 +47,161 @@ def test_a_read_behind_a_write_that_waits_for_a_lock_sees_one_instant(world, hol
     world.clock.after(20_000, lambda: reader.send(("MGET", A, C)))
     live(world, [])
     assert reader.replies == encode(1, 1) or reader.replies.endswith(b"$-1\r\n")
+
+
+def block(*calls):
+    return [("MULTI",), *calls, ("EXEC",)]
+
+
+def behind_a_pin(world, calls):  # noqa: F811
+    """The replies to calls that keep their position, and run three seconds after its time."""
+    client, _ = behind_a_busy_shard(world, [*calls, ("GET", C)], ("MGET", B, C))
+    return [parse(reply).value for reply in replies(client.replies)][:-1]
+
+
+def test_a_delayed_exec_reports_times_that_agree_with_its_ttls(world):  # noqa: F811
+    calls = block(("SET", A, 1, "PX", 1500), ("INCR", B), ("TIME",), ("PTTL", A))
+    *_, now, left = behind_a_pin(world, calls)[-1]
+    now_ms = int(now.value[0].value) * 1000 + int(now.value[1].value) // 1000
+    assert now_ms >= START_MS + 3000
+    assert (int(left.value), int(direct(world, "PEXPIRETIME", A))) == (1500, now_ms + 1500)
+
+
+def test_a_key_whose_deadline_passed_during_the_wait_has_no_time_left(world):  # noqa: F811
+    field = "FIELDS", 1, "f"
+    together(world, ("HSETEX", A, "PX", 500, *field, 1), ("PEXPIRE", A, 500))
+    left, (field_left,) = behind_a_pin(world, [("PTTL", A), ("HPTTL", A, *field)])
+    assert (left, field_left.value) == (b"0", b"0")
+
+
+def test_a_delayed_delivery_does_not_start_out_idle(world):  # noqa: F811
+    together(world, ("XGROUP", "CREATE", A, "g", 0, "MKSTREAM"))
+    read = "XREADGROUP", "GROUP", "g", "mine", "STREAMS", A, ">"
+    id, _ = behind_a_pin(world, [("XADD", A, "*", "f", 1), read])
+    assert int(id.partition(b"-")[0]) >= START_MS + 3000
+    assert direct(world, "XCLAIM", A, "g", "theirs", 1000, id) == []
+
+
+# Random histories
+
+GET_BOTH = "return {redis.call('GET', ARGV[1]), redis.call('GET', ARGV[2])}"
+TAKE = "return redis.call('SET', ARGV[1], 1, 'NX', 'PX', 10000)"
+LEASE_MS = 10_000
+LAG_MS_MAX = 20
+
+
+class History:
+    """Pairs of keys expire together. Clients renew the first of a pair, and take new leases."""
+
+    def __init__(self, seed):
+        self.world = calm_world(seed, CALM)
+        self.draw = draw = self.world.random
+        logged, batches = draw.random() < 0.3, draw.random() < 0.7
+        for worker in self.world.workers:
+            worker.host.coordinator.logged, worker.host.batcher.is_enabled = logged, batches
+        self.numbers = count(100)
+        self.pairs = [self.new_keys(2) for _ in range(4)]
+        for first, second in self.pairs:
+            ttl = draw.randrange(50, 1000)
+            together(self.world, ("MSETEX", 2, first, 1, second, 1, "PX", ttl))
+        self.busy_until_ms = dict.fromkeys((A, B, C), 0)
+        self.expired = set()  # as some client has been told
+        self.leases = []  # keys with one deadline, and the earliest that it may be
+
+    def new_keys(self, count):
+        return [b"{%b}%d" % (tag, next(self.numbers)) for tag in self.draw.sample((A, B, C), count)]
+
+    def stall(self):
+        shard, now_us = self.draw.randrange(3), self.world.clock.now_us
+        if self.world.shards[shard].stopped_until_us <= now_us:
+            stall_ms = self.draw.randrange(30, 900)
+            self.world.shards[shard].stop(now_us + stall_ms * 1000)
+            self.busy_until_ms[(A, B, C)[shard]] = self.world.clock.now_ms() + stall_ms
+
+    def expire(self):
+        for shard in self.world.shards:
+            if shard.stopped_until_us <= self.world.clock.now_us:
+                shard.expire_keys()
+
+    # Each of these returns calls, and the keys whose existence the last reply shows.
+
+    def read(self):
+        pair = first, second = self.draw.choice(self.pairs)
+        where = self.draw.choice(list(WHERE))
+        ways = [[("MGET", *pair)], block(("GET", first), ("GET", second))]
+        ways += [[("EVAL", GET_BOTH, 2, *pair, *pair)], [script(where, GET_BOTH, A, *pair)]]
+        return self.draw.choice([*ways, ways[0]]), pair
+
+    def read_one(self):
+        key = self.draw.choice(self.draw.choice(self.pairs))
+        return [("GET", key)], [key]
+
+    def renew(self):
+        key, _ = self.draw.choice(self.pairs)
+        renew, text = ("PEXPIRE", key, 20_000), RENEW.replace("1500", "20000")
+        ways = [[renew], [("GETEX", key, "PX", 20_000)], block(renew), block(renew, ("DEL", B, C))]
+        ways += [block(renew, ("DEL", C)), [script(self.draw.choice(list(WHERE)), text, key)]]
+        return self.draw.choice(ways), [key]
+
+    def lock(self):
+        key = self.draw.choice(self.draw.choice(self.pairs))
+        return [self.draw.choice([("SUNIONSTORE", B, key), ("RENAMENX", C, key)])], []
+
+    def bystand(self):
+        return [self.draw.choice([("MGET", *self.draw.sample((A, B, C), 2)), ("DBSIZE",)])], []
+
+    def lease(self):
+        keys = first, second = self.new_keys(2)
+        takes = [("SET", key, 1, "NX", "PX", LEASE_MS) for key in keys]
+        ways = [(1, takes[:1]), (1, block(takes[0])), (1, block(takes[0], ("GET", second)))]
+        ways += [(1, [script(where, TAKE, first, first)]) for where in WHERE]
+        ways += [(2, block(*takes)), (2, block(*takes, ("SUNION", B, C)))]
+        ways += [(2, [("MSETEX", 2, first, 1, second, 1, "PX", LEASE_MS)])]
+        taken, calls = self.draw.choice(ways)
+        starts = [self.busy_until_ms[key[1 : key.index(b"}")]] for key in keys[:taken]]
+        start_ms = max(*starts, self.world.clock.now_ms()) - LAG_MS_MAX
+        self.leases.append((keys[:taken], start_ms + LEASE_MS))
+        return calls, []
+
+    def connect(self):
+        kinds = [self.read, self.read_one, self.renew, self.lock, self.bystand, self.lease]
+        requests = [kind() for kind in self.draw.choices(kinds, k=self.draw.choice([1, 1, 2, 4]))]
+        Observer(self, requests)
+
+    def run(self):
+        for event in [self.stall] * 4 + [self.expire] * 6 + [self.connect] * 40:
+            self.world.clock.after(self.draw.randrange(1_000_000), event)
+        live(self.world, [])
+        for keys, earliest_ms in self.leases:
+            (deadline,) = {int(direct(self.world, "PEXPIRETIME", key)) for key in keys}
+            assert earliest_ms <= deadline <= self.world.clock.now_ms() + LEASE_MS, keys
+
+
+class Observer(Connection):
+    """Sends one pipeline, and checks what its replies show."""
+
+    def __init__(self, history, requests):
+        super().__init__(history.world, next(history.numbers), history.draw.randrange(2))
+        self.history, self.gone = history, set(history.expired)
+        self.shown = [some for calls, keys in requests for some in [[]] * (len(calls) - 1) + [keys]]
+        self.send(*(call for calls, _ in requests for call in calls))
+
+    def flush_session(self, session):
+        for reply in replies(session.take_output()):
+            if keys := self.shown.pop(0):
+                self.check(keys, parse(reply).value)
+
+    def check(self, keys, found):
+        values = [one.value for one in found] if isinstance(found, list) else [found]
+        assert {*values[: len(keys)]} <= {b"1", b"0", None}
+        exists = [value == b"1" for value in values[: len(keys)]]
+        assert exists != [False, True], f"half of {keys} has expired"
+        for key, is_there in zip(keys, exists, strict=True):
+            assert not (is_there and key in self.gone), f"{key} has reappeared"
+            if not is_there:
+                self.gone.add(key)
+                self.history.expired.add(key)
+
+
+def test_pairs_expire_whole_keys_stay_expired_and_ttls_start_on_execution():
+    each_seed(120, lambda seed: History(seed).run())

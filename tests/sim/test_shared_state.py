@@ -125,6 +125,44 @@ def test_times_increase_on_undeclared_keys_that_are_locked_one_after_another(wor
         assert found == sorted(set(found))
 
 
+STAMP_NAMED_BY_TIME = """local now = redis.call('TIME')
+local time = now[1] .. string.format('%06d', now[2])
+assert(#redis.call('LRANGE', KEYS[1], 0, 0) == 0)
+return redis.call('RPUSH', ARGV[1] .. time, time)"""
+
+
+@pytest.mark.parametrize("where", ["shard", "worker"])
+def test_times_increase_on_undeclared_keys_that_differ_in_every_attempt(world, monkeypatch, where):
+    """Whenever the script has read TIME, an earlier request stamps the key that it uses next."""
+    prefix, keys, executor = b"{%b}" % C, [], world.shards[2].executor
+    call = "EVAL", UNBATCHABLE + STAMP_NAMED_BY_TIME, 1, B, prefix
+    text = "ARGV[1] = redis.call('GET', KEYS[1]) " + STAMP
+    ask(world, call, call)
+    world.workers[1].host.batcher.is_enabled = False
+    gates = {b"{%b}gate%d" % (C, number): None for number in range(4)}
+    for number, gate in enumerate(gates, 20):
+        gates[gate] = executor.lock_keys({gate: True}, None)
+        declared = (1, gate) if where == "shard" else (2, gate, b"{%b}%d" % (A, number))
+        Connection(world, number, 1).send(("EVAL", text, *declared))
+    read_time = Shards.read_time
+
+    def release_a_rival(shards):
+        time_us = read_time(shards)
+        if shards.client_id == 7 and gates:
+            gate, ticket = gates.popitem()
+            keys.append(b"%b%d" % (prefix, time_us))
+            direct(world, "SET", gate, keys[-1])
+            world.shards[1].stop(world.clock.now_us + 5000)
+            executor.unlock(ticket)
+            executor.service()
+        return time_us
+
+    monkeypatch.setattr(Shards, "read_time", release_a_rival)
+    world.clock.after(2000, lambda: Connection(world, 7).send(call))
+    rest(world)
+    assert [len(stamps(world, key)) for key in keys] == [1] * 4  # only the rivals'
+
+
 def test_a_script_that_names_keys_after_the_time_does_not_lock_the_server(world, monkeypatch):
     text = "return redis.call('SET', 'id:' .. table.concat(redis.call('TIME')), 1)"
     ask(world, *[("EVAL", UNBATCHABLE + text, 1, B)] * 20)
@@ -137,7 +175,7 @@ def test_a_script_that_names_keys_after_the_time_does_not_lock_the_server(world,
 
     monkeypatch.setattr(Shards, "read_time", overtaken)
     assert ask(world, ("EVAL", UNBATCHABLE + text, 1, B)) == b"+OK\r\n"
-    assert modes == [KEYS_ONLY] * 3
+    assert modes == [KEYS_ONLY]
 
 
 @pytest.mark.parametrize("where", WHERE)
@@ -271,12 +309,13 @@ def test_a_delayed_ttl_that_is_not_positive_deletes_its_key(world, ttl):
     assert client.replies == b"$-1\r\n:1\r\n$-1\r\n$-1\r\n"
 
 
-def test_a_delayed_renewal_does_not_revive_a_key_that_was_seen_expired(world):
+def test_a_delayed_exec_and_the_renewal_behind_it_agree_that_a_key_exists(world):
     together(world, ("SET", A, 1, "PX", 500))
     block = ("MULTI",), ("GET", A), ("SET", D, 1, "PX", 900), ("EXEC",)
     calls = [("GET", B), *block, ("PEXPIRE", A, 1500), ("GET", C)]
     client, _ = behind_a_busy_shard(world, calls, ("MGET", B, C))
-    assert client.replies.endswith(b"*2\r\n$-1\r\n+OK\r\n:0\r\n$-1\r\n")
+    assert client.replies.endswith(b"*2\r\n$1\r\n1\r\n+OK\r\n:1\r\n$-1\r\n")
+    assert 1400 < int(direct(world, "PTTL", A)) <= 1500
 
 
 def test_a_key_that_a_delayed_script_finds_expired_does_not_come_back(world):

@@ -103,10 +103,26 @@ def test_ttls_follow_a_step_of_the_system_clock(world, step_ms, monkeypatch):
     ],
 )
 def test_a_short_ttl_in_an_exec_starts_when_the_slowest_shard_is_ready(world, write, left_s):
+    together(world, ("MGET", A, C))  # both shards have just answered
     world.shards[0].stop(world.clock.now_us + 2_000_000)
     Connection(world, 7).send(("MULTI",), ("INCR", C), write, ("EXEC",))
     live(world, [])
     assert int(direct(world, "TTL", A)) == left_s
+
+
+@pytest.mark.parametrize("silent_ms", [20, 21])
+def test_an_exec_with_long_ttls_locks_only_if_a_shard_may_be_busy(world, silent_ms):
+    dispatcher = world.workers[0].host.dispatcher
+    for keys, now_ms in (((A, B), 10**12), ((B, C), 10**12 + silent_ms)):
+        dispatcher.sweep(0, now_ms)
+        together(world, ("MGET", *keys))
+    world.shards[0].stop(world.clock.now_us + 2_000_000)
+    Connection(world, 7).send(("MULTI",), ("SETEX", A, 600, 1), ("SETEX", B, 600, 2), ("EXEC",))
+    run_for(world, 100_000)
+    assert direct(world, "GET", B) == (b"1" if silent_ms > 20 else b"2")
+    live(world, [])
+    assert int(direct(world, "TTL", A)) == (600 if silent_ms > 20 else 598)
+    assert direct(world, "PEXPIRETIME", A) == direct(world, "PEXPIRETIME", B)
 
 
 def test_a_commit_that_the_router_completes_keeps_its_time():

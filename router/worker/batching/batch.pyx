@@ -15,6 +15,7 @@ from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint16_t, uint64_t
 from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
+from protocol.timestamps cimport expiry_time, latest, wall_time
 from router.worker.batching.members cimport (
     Command, Member, command_count, joined, shard_of, unread_keys,
 )
@@ -162,14 +163,13 @@ cdef int lock(Batch batch, dict keys, int64_t position) except -1:
     return 0
 
 
-cdef list take_grants(Batch batch, dict keys, bint is_late, bint may_requeue=False):
+cdef list take_grants(Batch batch, dict keys, bint is_late, bint may_requeue):
     """The answers to whatever was sent after `lock`; None if a late lock has failed.
 
-    may_requeue: also None if the grants lie so far apart that requests with a much earlier time
-    may be waiting for these locks.
+    may_requeue: also None if the grants took so long that their time is outdated.
     """
     cdef list rest = [], answers, some
-    cdef int64_t first_ms = INT64_MAX
+    cdef int64_t first_ms = expiry_time(batch.time_ms) if is_late else INT64_MAX
     cdef bytes found
     cdef Py_ssize_t i
     for shard, some in keys.items():
@@ -178,8 +178,8 @@ cdef list take_grants(Batch batch, dict keys, bint is_late, bint may_requeue=Fal
             return None
         if len(answers) < 2 or answers[1] is None or len(answers[1]) < len(some):
             raise CommandError(LOADING)
-        batch.time_ms = max(batch.time_ms, <int64_t>answers[0])
-        first_ms = min(first_ms, <int64_t>answers[0])
+        batch.time_ms = latest(batch.time_ms, answers[0])
+        first_ms = min(first_ms, expiry_time(answers[0]))
         found = answers[1]
         for i in range(len(some)):
             if found[i]:
@@ -187,7 +187,7 @@ cdef list take_grants(Batch batch, dict keys, bint is_late, bint may_requeue=Fal
         if len(found) > len(some):
             batch.copies[shard] = batch.copies.get(shard, b"") + found[len(some):]
         rest += answers[2:]
-    return None if may_requeue and batch.time_ms - first_ms > LOCK_WAIT_MS_MAX else rest
+    return None if may_requeue and wall_time(batch.time_ms) - first_ms > LOCK_WAIT_MS_MAX else rest
 
 
 cdef list choose_home(Batch batch):
@@ -276,7 +276,7 @@ def run_independent(Batch batch):
     batch.set_writes(headers, raw)
     batch.prepare()
     yield
-    take_grants(batch, keys, False)
+    take_grants(batch, keys, False, False)
     # Blocked clients are served when the locks are released, which must be after each EXEC.
     awaited = {key for key, flags in batch.flags.items() if flags & AWAITED}
     if awaited:
@@ -347,7 +347,7 @@ def attempt(Batch batch, bint explores, bint is_first):
         if outcome is None:
             raise CommandError(LOADING)
         if outcome[0] == DONE:
-            if outcome[OUTCOME_TIME_AT] > watched_until_ms:
+            if expiry_time(outcome[OUTCOME_TIME_AT]) > watched_until_ms:
                 discard_speculation(batch)
                 return False        # the next attempt finds that a watched key has expired
             yield from commit(batch, members, outcome)
@@ -373,7 +373,7 @@ def attempt(Batch batch, bint explores, bint is_first):
         keys = by_shard(batch, lacking, [])
         lock(batch, keys, position)
         yield
-        if take_grants(batch, keys, True) is None:
+        if take_grants(batch, keys, True, is_first) is None:
             # Other workers' batches go first now. If the keys follow a counter, they advance it.
             following = successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
             if not read:

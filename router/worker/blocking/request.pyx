@@ -22,6 +22,7 @@ from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
+from protocol.timestamps cimport expiry_time, latest
 from router.worker.dispatch.flushing cimport send_round
 from router.worker.transactions.transaction cimport Transaction, queue_of
 from sessions.buffers.queue cimport CommandQueue, add_command
@@ -273,6 +274,10 @@ cdef int suspend(Request request, list granted) except -1:
     return 0
 
 
+cdef int64_t limited(int64_t timestamp, int64_t limit_ms) noexcept:
+    return limit_ms if limit_ms < expiry_time(timestamp) else timestamp
+
+
 def lock_and_read(Request request, dict keys, dict reads, bint checks_order, bint insists=True):
     """Lock keys, and run reads without side effects; their replies. All are by shard.
 
@@ -308,16 +313,18 @@ def lock_and_read(Request request, dict keys, dict reads, bint checks_order, bin
             return None
         suspend(request, granted)
         waits = True
+    cdef int64_t timestamp = 0
     times = {}
     for shard in keys:
         clock = grants[shard][0]
         if clock[0] != c":":
             raise ShardAbsent(LOADING)
         times[shard] = strtoll(<char *>clock + 1, NULL, 10)
-    request.time_ms = max(times.values()) if waits or checks_order else 0
+        timestamp = latest(timestamp, times[shard])
+    request.time_ms = timestamp if waits or checks_order else 0
     for shard in keys:
         if checks_order and not waits and (limit_ms := position_in(grants[shard][1], 2)):
-            request.time_ms = min(request.time_ms, limit_ms)
+            request.time_ms = limited(request.time_ms, limit_ms)
         del grants[shard][:1 + checks_order]
     stale = [shard for shard in keys if request.time_ms not in (0, times[shard])]
     if stale:

@@ -87,7 +87,8 @@ cdef CommandQueue request_of(Transport self, Outbox outbox, list options):
     cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
     cdef Buffer *raw = &queue.raw
     cdef bytes word
-    options += outbox.late_keys
+    if outbox.late_keys:
+        options += [b"%d" % self.shards.time_us, *outbox.late_keys]
     buffer_reserve(raw, outbox.calls.used + FIRST_BYTES)
     reply_header(raw, c"*", 2 + len(options))
     reply_bulk(raw, CALLS, len(CALLS))

@@ -86,6 +86,8 @@ class Block:
         transaction.locks_late = self._has_scripts and self.needs.mode != EXCLUSIVE
         check = [b"SHARDIS.UNCHANGED", b"%d" % session.id]
         unchanged = await transaction.look([(shard, check) for shard in self._watching])
+        if transaction.is_granted:
+            shards.check_grants()
         if (gate := shards.dispatcher.gate) is not None:
             await LockedRoute(gate, shards).admit_exec(self._queued, self.needs.keys)
         self._check_memory()

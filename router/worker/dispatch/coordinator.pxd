@@ -42,6 +42,7 @@ Contract
 
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 
+from actors.ipc.page cimport SHARDS_MAX
 from protocol.envelope cimport PartHeader
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport Batches
@@ -79,6 +80,7 @@ cdef class Coordinator:
     cdef public bint replicated         # the server is a primary with replicas, or a replica
     cdef public object debts            # persistence.commit.debts.Debts; None: there is no AOF
     cdef bytes ttl_syntaxes             # see short_ttls.pxd
+    cdef int64_t answered_ms[SHARDS_MAX]    # each shard's last message, by `batches.now_ms`
     cdef public object on_sample        # gets the keys of an EXEC; returns the next `until_sample`
     cdef uint32_t until_sample          # EXECs to skip
     cdef public uint64_t incarnation    # actors.boot.coordinator

@@ -36,11 +36,12 @@ from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport LOG_VERBATIM
+from protocol.timestamps cimport expiry_time, latest, wall_time
 from router.worker.dispatch.batches cimport await_replies, describe_client, share_time
 from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
 )
-from router.worker.dispatch.short_ttls cimport sets_short_ttl, ttl_syntaxes
+from router.worker.dispatch.short_ttls cimport sets_ttl, ttl_syntaxes
 from router.worker.dispatch.stream_reads cimport (
     add_stream_read, count_streams, list_streams, match_streams,
 )
@@ -60,6 +61,8 @@ cdef enum:
     SAMPLED_COMMANDS_MAX = 24           # of one EXEC
     SAMPLED_KEY_BYTES_MAX = 256
     NUMBERS_RESERVED = 1024             # transaction numbers taken from the shared page at a time
+    SHORT_TTL_MS_MAX = 30_000           # an EXEC that starts such a TTL always locks
+    SILENT_MS_MAX = 20                  # a shard that has not answered for longer may be busy
     CACHE_LINE = 64
     PREFETCH_BYTES_MAX = 1024           # of one buffer
 
@@ -413,7 +416,7 @@ cdef class Transaction:
         cdef bint locks = watches or self.needs_locks() or (self.is_planned and self.has_time())
         if self.writes and not locks and self.count > 1:
             self.journaled = coordinator.is_volatile() and self.fits_journal(length) and not (
-                is_exec and sets_short_ttl(session.waiting, coordinator.ttl_syntaxes))
+                is_exec and sets_ttl(session.waiting, coordinator.ttl_syntaxes, self.ttl_at_risk()))
             locks = not self.journaled
         if watches:
             self.writes = True      # nothing may run before all shards have checked their watches
@@ -449,6 +452,18 @@ cdef class Transaction:
         """Contract 4. A single shard is atomic by itself."""
         return not self.coordinator.orders_all and self.count > 1
 
+    cdef int64_t ttl_at_risk(self) noexcept:
+        """The longest TTL that needs locks, so that it does not start before a busy shard is ready.
+
+        Idle shards are silent too, but then the locks cost no throughput.
+        """
+        cdef Participant *participant
+        cdef int64_t since_ms = self.batches.now_ms - <int>SILENT_MS_MAX
+        for participant in self.participants[:self.count]:
+            if self.coordinator.answered_ms[participant.shard] < since_ms:
+                return INT64_MAX
+        return SHORT_TTL_MS_MAX
+
     cdef bint has_time(self) except -1:
         """Whether it contains TIME. Only grants tell the worker which time the shards use."""
         cdef Item *item
@@ -466,7 +481,7 @@ cdef class Transaction:
         for item in self.items[:self.item_count]:
             if self.is_time(item):
                 reply = reply or time_reply(
-                    self.batches.rounds.next_time(instant_us(self.label.time_ms)))
+                    self.batches.rounds.next_time(instant_us(wall_time(self.label.time_ms))))
                 self.merged.append(reply)
                 item.reply = Slice(reply, len(reply))
         return 0
@@ -612,10 +627,10 @@ cdef class Transaction:
         if self.phase == PHASE_LOCK:
             time_ms = read_number(&rest, c":")
             self.watch_failed |= time_ms < 0
-            self.label.time_ms = max(self.label.time_ms, time_ms)
+            self.label.time_ms = latest(self.label.time_ms, max(time_ms, 0))
             if participant.watches and rest.size:
                 self.watched_until_ms = min(self.watched_until_ms, read_number(&rest, c":"))
-            self.watch_failed |= self.label.time_ms > self.watched_until_ms
+            self.watch_failed |= expiry_time(self.label.time_ms) > self.watched_until_ms
             participant.prepared = self.writes or rest.size == 0
         participant.reply = rest
         if self.phase == PHASE_LOCK and participant.prepared:

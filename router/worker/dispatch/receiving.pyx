@@ -117,6 +117,7 @@ cdef int receive_main(WorkerState worker, int32_t shard, Link link) except -1:
     worker.shards[shard].due = False
     while link.receive(&message):
         worker.shards[shard].stuck = False    # before the supervisor has found out
+        worker.coordinator.answered_ms[shard] = worker.now_ms
         worker.shards[shard].bytes_read += message.size
         received += message.size
         try:

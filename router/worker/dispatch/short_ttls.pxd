@@ -1,10 +1,10 @@
-"""Finds the EXEC blocks that set a short TTL, as locks and rate limiters do.
+"""Finds the requests that start a TTL, as locks and rate limiters do.
 
 Without locks, a block runs at the time when its first shard reaches it. If another shard is busy,
-such a TTL could be over before the client has its reply. With locks, it starts at the last grant.
+a TTL could be over before the client has its reply. With locks, it starts at the last grant.
 """
 
-from libc.stdint cimport uint32_t
+from libc.stdint cimport int64_t, uint32_t
 
 from protocol.envelope cimport CommandHeader
 from protocol.table cimport NativeTable
@@ -12,7 +12,8 @@ from sessions.buffers.queue cimport CommandQueue
 
 # A byte per command ID, which says where the command has its relative TTL.
 cdef bytes ttl_syntaxes(NativeTable table)
-cdef bint sets_short_ttl(CommandQueue queue, const char *syntaxes) noexcept
+# Whether a command starts a TTL of at most `ms_max`.
+cdef bint sets_ttl(CommandQueue queue, const char *syntaxes, int64_t ms_max) noexcept
 # Whether these commands may start a TTL, and their effect may depend on which keys have expired.
 cdef bint needs_own_time(const CommandHeader *headers, uint32_t count, const char *raw,
                          const char *syntaxes) noexcept

@@ -1,1 +1,1 @@
-"""Finds the EXEC blocks that set a short TTL. It has no Python interface."""
+"""Finds the requests that start a TTL. It has no Python interface."""

@@ -11,9 +11,6 @@ from protocol.numbers cimport parse_int64
 from protocol.table cimport NativeTable
 from sessions.buffers.queue cimport CommandQueue
 
-cdef enum:
-    SHORT_TTL_MS_MAX = 30_000
-
 cdef enum Syntax:
     NO_TTL
     SECONDS                     # right after the key
@@ -39,7 +36,7 @@ cdef bytes ttl_syntaxes(NativeTable table):
     return bytes(syntaxes)
 
 
-cdef bint has_short_ttl(const char *raw, char syntax) noexcept:
+cdef bint has_ttl(const char *raw, char syntax, int64_t ms_max) noexcept:
     """`raw` is valid RESP. A value that looks like an option only causes needless locks."""
     cdef char *at = NULL
     cdef long index, length, count = strtol(raw + 1, &at, 10)
@@ -49,7 +46,7 @@ cdef bint has_short_ttl(const char *raw, char syntax) noexcept:
     for index in range(count if syntax == OPTION else min(count, 3)):
         length = strtol(at + 3, &at, 10)
         at += 2
-        if unit_ms and parse_int64(at, length, &ttl) and 0 < ttl <= SHORT_TTL_MS_MAX // unit_ms:
+        if unit_ms and parse_int64(at, length, &ttl) and 0 < ttl <= ms_max // unit_ms:
             return True
         unit_ms = 0
         if syntax != OPTION:
@@ -63,13 +60,13 @@ cdef bint has_short_ttl(const char *raw, char syntax) noexcept:
     return False
 
 
-cdef bint sets_short_ttl(CommandQueue queue, const char *syntaxes) noexcept:
+cdef bint sets_ttl(CommandQueue queue, const char *syntaxes, int64_t ms_max) noexcept:
     cdef const CommandHeader *header
     cdef const char *raw = queue.raw.data
     cdef char syntax
     for header in (<const CommandHeader *>queue.headers.data)[:queue.count]:
         syntax = syntaxes[header.id] & ~OVERWRITES
-        if syntax != NO_TTL and has_short_ttl(raw, syntax):
+        if syntax != NO_TTL and has_ttl(raw, syntax, ms_max):
             return True
         raw += header.length
     return False

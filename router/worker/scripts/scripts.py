@@ -187,7 +187,6 @@ class ScriptHost:
             replies = await run_in_fiber(
                 shards.host, self._evaluate, shards, log, command, group, source, profile
             )
-            shards.check_time_at_end()
             await shards.transaction.commit()
             load = max(map(truediv, log.cost, GROUP_COST)) / len(group)
             profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))

@@ -24,6 +24,7 @@ from protocol.knobs import knob
 from protocol.replies import replies as cut_up
 from protocol.run_flags import LOCKS, MULTI, NO_TOUCH, QUIET, RELEASE, REPLY_OFF, UNDO
 from protocol.strategies import Nondeterministic
+from protocol.timestamps import expiry_time, latest, wall_time
 from router.worker.transactions import transaction as native
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import bulk, integer, is_error, items
@@ -114,7 +115,7 @@ class Transaction:
 
     @property
     def time_ms(self) -> int:
-        """The time that all its commands see: that of the last grant."""
+        """The timestamp that all its commands see: that of the last grant."""
         return self._native.time_ms
 
     @property
@@ -294,8 +295,9 @@ class Transaction:
 
     @property
     def waited_ms(self) -> int:
-        """From its first grant to its last."""
-        return self.time_ms - min(self._granted_ms.values(), default=self.time_ms)
+        """From the expiry time of its first grant to the wall time of its last."""
+        first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
+        return wall_time(self.time_ms) - first_ms
 
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
         """Whether what ran with a shard's grant would have done the same at `time_ms`."""
@@ -349,7 +351,7 @@ class Transaction:
             if is_error(clock):
                 raise ShardAbsent(LOADING)
             self._granted_ms[shard] = time_ms = integer(clock)
-            self._native.time_ms = max(self._native.time_ms, time_ms)
+            self._native.time_ms = latest(self._native.time_ms, time_ms)
 
     @contextmanager
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:

@@ -14,6 +14,7 @@ from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS, key_slot
 from protocol.table import NativeTable
+from protocol.timestamps import wall_time
 from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.long_merges import LongMerges
@@ -71,7 +72,7 @@ class Shards(Caller):
         self.may_guess = True  # the replies to its scripts' calls
         self.sequence = 0  # of the last command replicated whole
         self.executed_ns = 0  # by shards and scripts; 0: unknown
-        self._has_renewed_time = self._has_repeated = self._was_granted = False
+        self._has_renewed_time = self._was_granted = False
         self.begin(Needs())
 
     # Transactions
@@ -82,7 +83,6 @@ class Shards(Caller):
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
         self.on_abort: list[Callable[[], None]] = []  # undo what a rollback does not
         self.time_us = 0  # see `read_time`
-        self._is_overtaken = False  # see `check_time`
         self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
         locks = needs.by_shard(self.shard_client)
         self.transaction = Transaction(self.context, locks, needs.mode, self)
@@ -118,34 +118,21 @@ class Shards(Caller):
     def read_time(self) -> int:
         """Return the time that TIME reports throughout this transaction. It must hold its locks."""
         if not self.time_us:
-            self.time_us = self.dispatcher.rounds.next_time(instant_us(self.transaction.time_ms))
+            time_us = instant_us(wall_time(self.transaction.time_ms))
+            self.time_us = self.dispatcher.rounds.next_time(time_us)
         return self.time_us
 
     def check_grants(self) -> None:
-        """Restart, once, if requests with a much earlier time may be waiting for these locks."""
+        """Restart, once, if the locks took so long that the transaction's time is outdated."""
         is_first, self._was_granted = not self._was_granted, True
         if is_first and self.transaction.waited_ms > LOCK_WAIT_MS_MAX:
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """Late locks were granted. Restart with them, once, if the transaction's time is outdated.
-
-        Its TTLs would be partly used up, or a request with a later TIME may have had these keys.
-        """
-        self._is_overtaken |= 0 < self.time_us < self.dispatcher.rounds.latest_time
-        if not self._has_renewed_time and (
-            self._is_overtaken or self.host.loop.time() - asked_at > LOCK_WAIT_MS_MAX / 1000
-        ):
+        """The same for late locks, which the next attempt takes from the start."""
+        waited_ms = (self.host.loop.time() - asked_at) * 1000
+        if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
             self._has_renewed_time = True
-            raise NeedsMore({})
-
-    def check_time_at_end(self) -> None:
-        """Restart a script that was overtaken again. Now all its keys are locked before TIME.
-
-        Only once: a script that names a new key in each run would end up locking the whole server.
-        """
-        if self._is_overtaken and not self._has_repeated:
-            self._has_repeated = True
             raise NeedsMore({})
 
     def retry_on_oom(self) -> None:

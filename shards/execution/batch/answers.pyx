@@ -735,7 +735,6 @@ cdef class Answers(Answerer):
         cdef uint32_t i
         if self.runner.begun >= self.runner.next_ms_ticks:
             self.runner.tick(self.runner.begun)
-            self.runner.catch_up_for(run.database, headers, run.commands, raw)
         self.runner.request_us = 0
         cdef uint64_t next_ms_ticks = self.runner.next_ms_ticks
         self.runner.next_ms_ticks = <uint64_t>-1

@@ -41,7 +41,7 @@ from shards.execution.batch.parked cimport (
     ParkedRuns, has_parked, is_pinned, is_untouched, should_defer,
 )
 from shards.execution.call.delegates cimport Delegates, has_offers, must_publish
-from shards.execution.call.runner cimport Runner, is_clock_stopped, keep_time, load_key
+from shards.execution.call.runner cimport Runner, is_clock_stopped, load_key
 from shards.execution.call.serving cimport has_notes
 from shards.execution.state.waiting cimport Transaction, commands_of, headers_of
 from shards.lane.channels cimport Channels
@@ -49,6 +49,7 @@ from shards.keyspace.keyspace cimport (
     Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
 from shards.keyspace.ttls cimport has_ttls
+from shards.lane.wall_clock cimport wall_ms
 
 cdef enum:
     WINDOW = 16
@@ -511,7 +512,7 @@ cdef class Executor:
         self.round_first = header.first
         if unlikely(is_clock_stopped(self.runner)):
             self.runner.move_to(max(position, self.locks.position), False)
-            if self.runner.is_late and has_ttls(self.store):
+            if wall_ms(self.store) != self.store.now_ms and has_ttls(self.store):
                 self.parked.started_ms = 0      # defer whatever may be deferred, at once
         self._execute_runs(link, data + sizeof(RequestHeader), data + n)
         if self.inbox.rounds is not None:
@@ -528,8 +529,10 @@ cdef class Executor:
             position += parts_left(run) - 1
         if position > self.runner.valid_until or (pins and not is_clock_stopped(self.runner)):
             self.runner.move_to(position, pins)
+        elif is_clock_stopped(self.runner):
+            self.runner.keep_time(position, pins)
         else:
-            keep_time(self.runner, position, pins)
+            self.runner.position = position
 
     cpdef void take_position(self) noexcept:
         """Order what this shard writes next, outside any round, after everything so far."""

@@ -10,7 +10,7 @@ A bulk run cannot do that, so its worker sends the client's next commands to no 
 
 A command runs at the time of its position (actors/ipc/timeline), however long it was parked. A slow
 pipeline whose clock a later request has stopped is *deferred*: the rest takes a new position.
-Other commands that fall far behind catch up with the system clock (docs/decisions/one-clock.md).
+See docs/decisions/one-clock.md.
 
 Without tickets, no command is checked for locks. With some, its slot's counter usually shows that a
 single-key command is free (`is_untouched`).

@@ -151,9 +151,7 @@ cdef void use_transaction_time(ParkedRuns parks, Transaction transaction,
         transaction.time_ms = label_of(run).time_ms
     elif run.flags & RUN_LOCKS or not transaction.time_ms:
         use_time_of(parks, run, transaction.ticket)
-        if run.flags & RUN_LOCKS and not run.flags & RUN_BULK:
-            parks.runner.catch_up_for(run.database, headers_of(run), run.commands, commands_of(run))
-        transaction.time_ms = parks.store.now_ms
+        transaction.time_ms = parks.runner.timestamp()
     parks.runner.freeze_time(transaction.time_ms)
 
 
@@ -531,7 +529,7 @@ cdef int write_grant(ParkedRuns parks, const RunHeader *run) except -1:
     cdef int64_t until_ms = INT64_MAX
     if run.watches:
         until_ms = watches_hold_until(parks.answers.watches, run.client_id)
-    reply_integer(&parks.answers.out, parks.store.now_ms if until_ms else -1)
+    reply_integer(&parks.answers.out, parks.runner.timestamp() if until_ms else -1)
     if 0 < until_ms < INT64_MAX:
         reply_integer(&parks.answers.out, until_ms)
     return 0

@@ -52,7 +52,6 @@ cdef enum Guard:                # bits of Runner.guards: what looks at each comm
     GUARD_SAMPLED = 16          # a survey wants to know the next keys
     GUARD_LAST_USE = 1 << 7     # scripts take undeclared keys late, and must know who has used them
     GUARD_CLUSTER = 1 << 8      # the server is a cluster node: `gate` may redirect a command
-    GUARD_CAUGHT_UP = 1 << 9    # a later request may have an earlier time, so reads expire nothing
 
 cdef enum Ran:                  # bits of what run_one returns
     RAN_BLOB = 1                # `shard.blob` is the rest of the reply
@@ -111,11 +110,9 @@ cdef class Runner:
     cdef int64_t position               # whose time `store.now_ms` is
     cdef int64_t valid_until            # and that of later ones up to this; INT64_MAX: the clock runs
     cdef int64_t stopped_ms             # while it is stopped: the time of these positions,
-    cdef uint64_t late_ticks            # and from when on commands may `catch_up`
-    cdef bint is_late                   # as of the last `tick`
-    cdef int64_t caught_up_ms           # the time of the last command that did
-    cdef bytes may_start_ttl            # by command id
-    cdef bint is_current                # `store.now_ms` came from the system clock, not from a pin
+    cdef uint64_t late_ticks            # and from when on the wall clock runs ahead of it
+    cdef int64_t last_wall_ms           # the last wall time that did
+    cdef bint is_current                # the wall time came from the system clock, not from a pin
     cdef int64_t request_us             # see `read_time`; 0: the running request has not asked
     cdef int64_t reported_us            # its last result
     # statistics by command id: four arrays in one allocation, which `calls` owns
@@ -158,13 +155,15 @@ cdef class Runner:
     cdef int truncate_slow_log(self, uint64_t slow_count) except -1
     cdef int start_batch(self) except -1
     cdef void move_to(self, int64_t position, bint pins) noexcept
+    # The same while the clock is stopped, for a position up to `valid_until`. It reads no clock.
+    cdef void keep_time(self, int64_t position, bint pins) noexcept
     cdef void tick(self, uint64_t now, bint pins=*) noexcept
-    # If `is_late`, use the system time instead; the second only if these commands allow it.
-    cdef int catch_up(self) except -1
-    cdef int catch_up_for(self, uint32_t database, const CommandHeader *headers, uint32_t count,
-                          const char *raw) except -1
+    # Both times of the running request, as in protocol/timestamps.
+    cpdef int64_t timestamp(self) noexcept
     cdef int64_t system_ms(self) except -1
-    cpdef void freeze_time(self, int64_t now_ms) noexcept
+    cpdef void freeze_time(self, int64_t timestamp) noexcept
+    # A transaction at this position is releasing its keys, and may have read TIME.
+    cdef void note_release(self, int64_t position) noexcept
 
 
 cdef inline bint owns_slot(Runner runner, uint32_t slot) noexcept:
@@ -173,16 +172,6 @@ cdef inline bint owns_slot(Runner runner, uint32_t slot) noexcept:
 
 cdef inline bint is_clock_stopped(Runner runner) noexcept:
     return runner.valid_until != INT64_MAX
-
-
-cdef inline void keep_time(Runner runner, int64_t position, bint pins) noexcept:
-    """`move_to` for a position up to `valid_until`, without reading the clock."""
-    runner.position = position
-    if is_clock_stopped(runner):
-        runner.shard.store.now_ms = runner.stopped_ms
-        runner.next_ms_ticks = <uint64_t>-1 if pins else runner.late_ticks
-        runner.guards &= ~<uint32_t>GUARD_CAUGHT_UP
-        runner.is_current = runner.is_late = False
 
 
 cdef inline int64_t lease_stamp(Runner runner) noexcept:

@@ -5,7 +5,7 @@ import logging
 from protocol.commands import F, Place
 from protocol.error_stats import add_error, error_code
 from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
-from protocol.instants import MAY_START_TTL, TTL_IN_OPTION, instant_us
+from protocol.instants import instant_us
 from protocol.requests import encode
 from shards.lane.context import NeedKeys
 
@@ -13,12 +13,14 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
-from libc.string cimport memcpy, memset, strncasecmp
+from libc.string cimport memcpy, memset
 
+from actors.ipc.delegations cimport shared_load
+from actors.ipc.rounds cimport Rounds
+from actors.ipc.shared_state cimport shared_state
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     RUN_ATOMIC, RUN_COMMIT, RUN_INTERNAL, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_TRANSACTION,
-    CommandHeader,
 )
 from protocol.histogram cimport Histograms, histogram_record
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, ticks, unlikely
@@ -26,17 +28,17 @@ from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable, has_one_key
+from protocol.timestamps cimport expiry_time, timestamp_of, wall_time
 from sessions.cluster.gate cimport Gate, gate_refresh, gate_serves
 from sessions.core.session cimport Session
 from shards.execution.state.last_use cimport LastUse
 from shards.execution.state.memory_limit cimport MemoryLimit
-from shards.keyspace.entry cimport FLAG_EXPIRES, TYPE_HASH, entry_expire_ms, entry_type
 from shards.keyspace.keyspace cimport (
     Entry, Key, Keyspace, Store, blob_release, store_find, store_hash, store_is_expired,
 )
 from shards.inspect.survey cimport Survey
 from shards.execution.state.tracking cimport LIMITED_AT_ONCE, TrackingTable, remember
-from shards.lane cimport ttl_delay
+from shards.lane cimport wall_clock
 from shards.lane.effects cimport effects_begin, effects_end
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport arg_list, context_handler
@@ -44,15 +46,13 @@ from shards.lane.handler cimport (
     NATIVE_BLOCKS, NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard, key_at,
     native_handler,
 )
-from shards.types.field_ttls cimport count_due
-from shards.types.hash cimport Hash
-from shards.views.hash_entry cimport hash_load
+from shards.lane.wall_clock cimport wall_ms
 
 cdef enum:
     SLOW_ARGUMENTS_MAX = 32             # of a slow command that are handed to the monitor,
     SLOW_ARGUMENT_BYTES_MAX = 256       # and of each so much
     DEPTH_MAX = 4                       # of commands that run others
-    LAG_MS_MAX = 20                     # of a stopped clock, before commands catch up
+    LAG_MS_MAX = 20                     # of a stopped clock, before the wall clock leaves it behind
 
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_READONLY = F.READONLY
@@ -89,7 +89,7 @@ cdef int run_with_context(Runner runner, const Call *call, Buffer *out) except -
     cdef size_t start = out.used
     cdef bytes message
     runner.user = call.user
-    context.now_ms = runner.shard.store.now_ms + ttl_delay.ttl_delay_ms
+    context.now_ms = wall_ms(runner.shard.store)
     context.database = call.database
     if runner.depth == 0:
         context.cluster = call.flags & CALL_PORT != 0 or (
@@ -140,106 +140,6 @@ cdef void set_guard(Runner runner, uint32_t guard, bint on) noexcept:
     runner.guards = runner.guards & ~guard | (guard if on else 0)
 
 
-# The latest time at which a request may have seen any key as expired, without deleting it.
-cdef int64_t hidden_until_ms = 0
-
-
-cdef void note_hiding(int64_t now_ms) noexcept:
-    global hidden_until_ms
-    hidden_until_ms = max(hidden_until_ms, now_ms)
-
-
-cdef bint expires_by(Runner runner, uint32_t database, const Arg *name, int64_t now_ms) noexcept:
-    """Whether a key or a field of it is alive at the stopped time, but not at this later one."""
-    cdef Store *store = runner.shard.store
-    cdef Key key
-    cdef Hash hash
-    key_at(&runner.shard, name, &key)
-    key.database = store.physical[database]
-    cdef Entry *entry = store_find(store, &key)
-    if entry == NULL:
-        return False
-    if entry.key_flags & FLAG_EXPIRES and store.now_ms <= entry_expire_ms(entry) <= now_ms:
-        return True
-    if entry_type(entry) != TYPE_HASH or store.databases[key.database].field_index == NULL:
-        return False
-    hash_load(store, &key, entry, &hash)
-    return count_due(hash.encoding, hash.value, now_ms + 1) != count_due(
-        hash.encoding, hash.value, store.now_ms)
-
-
-cdef bint any_expires_by(Runner runner, uint16_t id, uint32_t database, const Argv *argv,
-                         int64_t now_ms) noexcept:
-    cdef uint32_t i
-    for i in range(runner.find_keys(id, argv) if now_ms >= runner.shard.store.now_ms else 0):
-        if expires_by(runner, database, &argv.args[runner.key_indexes[i]], now_ms):
-            return True
-    return False
-
-
-cdef bint needs_stopped_time(Runner runner, uint16_t id, uint32_t database,
-                             const Argv *argv) noexcept:
-    """Whether a pinned request behind this command could tell if it ran at the system time."""
-    return any_expires_by(runner, id, database, argv, runner.system_ms())
-
-
-cdef bint has_word(const Argv *argv, uint32_t first, const char *word) noexcept:
-    """Whether an argument from this index on is this word of two letters."""
-    cdef uint32_t i
-    for i in range(first, argv.argc):
-        if argv.args[i].length == 2 and strncasecmp(argv.args[i].data, word, 2) == 0:
-            return True
-    return False
-
-
-cdef bint starts_ttl_anyway(Runner runner, uint16_t id, const Argv *argv) except -1:
-    """Whether a command that `needs_stopped_time` could start a TTL if it ran at that time."""
-    if not runner.may_start_ttl[id]:
-        return False
-    name = runner.table.table.by_id[id].name
-    if name == "SET" and has_word(argv, 3, b"NX"):
-        return False
-    return name not in TTL_IN_OPTION or has_word(argv, 2, b"EX") or has_word(argv, 2, b"PX")
-
-
-cdef int renew_time(Runner runner, const Call *call) except -1:
-    """The millisecond has ended, or the stopped clock may be late. 1: `run_with_later_ttl`."""
-    cdef const CommandSpec *spec = &runner.table.specs[call.id]
-    if runner.depth and is_clock_stopped(runner):
-        return 0
-    runner.tick(runner.begun)
-    if likely(not runner.is_late):
-        return 0
-    cdef bint names_all_keys = call.keyed and not (
-        runner.depth or spec.incomplete or spec.flags & (FLAG_SCRIPT | FLAG_INTERNAL))
-    if not needs_stopped_time(runner, call.id, call.database, &call.argv):
-        return use_system_time(runner) if names_all_keys else runner.catch_up()
-    if not starts_ttl_anyway(runner, call.id, &call.argv):
-        return 0
-    if names_all_keys and not any_expires_by(
-            runner, call.id, call.database, &call.argv, hidden_until_ms):
-        return 1
-    return runner.catch_up()    # a key that somebody has seen expired must not be renewed
-
-
-cdef int use_system_time(Runner runner) except -1:
-    runner.keyspace.store.now_ms = runner.caught_up_ms = runner.system_ms()
-    runner.guards |= GUARD_CAUGHT_UP
-    runner.is_current = True
-    return 0
-
-
-cdef int run_with_later_ttl(Runner runner, Call *call, Buffer *out) except -1:
-    """Run a command at the stopped time, but start its TTL at the system time."""
-    runner.caught_up_ms = runner.system_ms()
-    ttl_delay.ttl_delay_ms = max(runner.caught_up_ms - runner.shard.store.now_ms, 0)
-    runner.next_ms_ticks = <uint64_t>-1
-    try:
-        return runner.run_one(call, out)
-    finally:
-        ttl_delay.ttl_delay_ms = runner.next_ms_ticks = 0
-
-
 cdef double measured_ticks_per_ms = 0
 
 
@@ -265,9 +165,8 @@ cdef class Runner:
     """
 
     def __cinit__(self, NativeTable table, Keyspace keyspace, object context, NativeLane lane, clock=None):
-        global hidden_until_ms
         cdef size_t n = table.count
-        hidden_until_ms = 0     # each simulation has its own clock
+        wall_clock.expiry_lag_ms = 0    # an earlier simulation may have left one
         self.table = table
         self.keyspace = keyspace
         self.context = context
@@ -278,7 +177,6 @@ cdef class Runner:
         self.shard.channels = <void *>(<Context>context).channels
         self.reply = Reply(2)
         self.errors = {}
-        self.may_start_ttl = bytes([command.name in MAY_START_TTL for command in table.table.by_id])
         self.histograms = Histograms(n)
         self.latency_tracking = True
         self.slow_ticks = <uint64_t>-1
@@ -423,6 +321,13 @@ cdef class Runner:
         self.begun = ticks()
         self.tick(self.begun, pins)
 
+    cdef void keep_time(self, int64_t position, bint pins) noexcept:
+        self.position = position
+        self.shard.store.now_ms = self.stopped_ms
+        wall_clock.expiry_lag_ms = 0
+        self.is_current = False
+        self.next_ms_ticks = <uint64_t>-1 if pins else self.late_ticks
+
     cdef void tick(self, uint64_t now, bint pins=False) noexcept:
         cdef int64_t ns, now_ms, left_ms
         if unlikely(self.clock is not None):
@@ -435,45 +340,29 @@ cdef class Runner:
             self.next_ms_ticks = now + <uint64_t>(
                 (1_000_000 - ns % 1_000_000) * 1e-6 * self.ticks_per_ms)
         self.valid_until = INT64_MAX
-        self.guards &= ~<uint32_t>GUARD_CAUGHT_UP
-        self.is_late = False
+        self.stopped_ms = now_ms
+        self.is_current = True
+        wall_clock.expiry_lag_ms = 0
         if self.timeline is not None:
             self.stopped_ms = self.timeline.time_of(self.position, now_ms, pins)
             if self.timeline.fixed_until:
                 self.valid_until = self.timeline.fixed_until
                 left_ms = self.stopped_ms + <int64_t>LAG_MS_MAX - now_ms
-                if self.stopped_ms < self.caught_up_ms <= now_ms:
-                    left_ms = 0
-                self.is_late = left_ms <= 0 and not pins
+                if self.stopped_ms < self.last_wall_ms <= now_ms:
+                    left_ms = 0         # the wall time must not go backwards
                 self.late_ticks = 0
                 if left_ms > 0 and self.clock is None:
                     self.late_ticks = now + <uint64_t>(left_ms * self.ticks_per_ms)
-                self.next_ms_ticks = <uint64_t>-1 if pins else self.late_ticks
-            now_ms = self.stopped_ms
-        self.is_current = not is_clock_stopped(self)
-        self.keyspace.store.now_ms = now_ms
+                self.is_current = left_ms <= 0 and not pins
+                if self.is_current:
+                    self.last_wall_ms = now_ms
+                    wall_clock.expiry_lag_ms = now_ms - self.stopped_ms
+                else:
+                    self.next_ms_ticks = <uint64_t>-1 if pins else self.late_ticks
+        self.keyspace.store.now_ms = self.stopped_ms
 
-    cdef int catch_up(self) except -1:
-        if self.is_late:
-            use_system_time(self)
-            note_hiding(self.caught_up_ms)
-        return 0
-
-    cdef int catch_up_for(self, uint32_t database, const CommandHeader *headers, uint32_t count,
-                          const char *raw) except -1:
-        cdef const CommandHeader *header
-        cdef Argv argv
-        cdef bint is_needed = False
-        for header in headers[:count if self.is_late else 0]:
-            parse_command(&self.ticket_args, raw, header.length, &argv)
-            if needs_stopped_time(self, header.id, database, &argv):
-                if starts_ttl_anyway(self, header.id, &argv):
-                    return self.catch_up()
-                is_needed = True
-            elif self.may_start_ttl[header.id]:
-                return self.catch_up()
-            raw += header.length
-        return 0 if is_needed else self.catch_up()
+    cpdef int64_t timestamp(self) noexcept:
+        return timestamp_of(self.shard.store.now_ms, wall_ms(self.shard.store))
 
     def read_time(self, bint advances=False):
         """What TIME reports to the running EXEC or script: more than to any before it on its keys.
@@ -482,23 +371,30 @@ cdef class Runner:
         """
         cdef int64_t time_us
         if advances or not self.request_us:
-            time_us = instant_us(0 if advances else self.keyspace.store.now_ms)
+            time_us = instant_us(0 if advances else wall_ms(self.shard.store))
             if 0 <= self.reported_us - time_us < 1000 * <int64_t>LAG_MS_MAX:
                 time_us = self.reported_us + 1
             if self.timeline is not None:
                 time_us = self.timeline.rounds.next_time(time_us, self.is_current)
             self.request_us = self.reported_us = time_us
+            if self.last_use is not None:
+                self.last_use.note_time(self.position, time_us)
         return self.request_us
+
+    cdef void note_release(self, int64_t position) noexcept:
+        if self.last_use is not None and self.timeline is not None:
+            self.last_use.note_time(
+                position, shared_load(&shared_state((<Rounds>self.timeline.rounds).base).time_us))
 
     cdef int64_t system_ms(self) except -1:
         """For timeouts and budgets. Keys only ever see `store.now_ms`."""
         return clock_ns(CLOCK_REALTIME) // 1_000_000 if self.clock is None else self.clock()
 
-    cpdef void freeze_time(self, int64_t now_ms) noexcept:
+    cpdef void freeze_time(self, int64_t timestamp) noexcept:
         """Stop the clock at this time until `start_batch` or `move_to`."""
         self.begun = ticks()
-        self.keyspace.store.now_ms = now_ms
-        note_hiding(now_ms)
+        self.keyspace.store.now_ms = expiry_time(timestamp)
+        wall_clock.expiry_lag_ms = wall_time(timestamp) - self.keyspace.store.now_ms
         self.next_ms_ticks = <uint64_t>-1
         self.valid_until = -1
 
@@ -539,8 +435,9 @@ cdef class Runner:
         cdef int status
         cdef int ran = 0
         cdef uint64_t now, elapsed
-        if unlikely(self.begun >= self.next_ms_ticks) and renew_time(self, call):
-            return run_with_later_ttl(self, call, out)
+        if unlikely(self.begun >= self.next_ms_ticks) and not (
+                self.depth and is_clock_stopped(self)):
+            self.tick(self.begun)
         self.shard.database = call.database
         self.shard.resp = call.resp
         self.shard.flags = <uint8_t>call.flags
@@ -565,7 +462,7 @@ cdef class Runner:
             effects_end(self.shard.store)
             if unlikely(self.guards & GUARD_LAST_USE):
                 self.note_use(call)
-            if unlikely(self.guards & (GUARD_TRACKING | GUARD_PAUSED | GUARD_CAUGHT_UP)):
+            if unlikely(self.guards & (GUARD_TRACKING | GUARD_PAUSED)):
                 self.shard.store.quiet = call.flags & RUN_QUIET != 0
                 if self.guards & GUARD_TRACKING:
                     self.track(call)
@@ -619,8 +516,8 @@ cdef class Runner:
         if (unlikely(self.guards & GUARD_DISK or call.argv.raw_length >= LARGE_WRITE_BYTES)
                 and lacks_disk_space(self, call, out)):
             return True
-        if unlikely(self.guards & (GUARD_PAUSED | GUARD_CAUGHT_UP | GUARD_SAMPLED)):
-            if self.guards & (GUARD_PAUSED | GUARD_CAUGHT_UP):
+        if unlikely(self.guards & (GUARD_PAUSED | GUARD_SAMPLED)):
+            if self.guards & GUARD_PAUSED:
                 self.shard.store.quiet = (
                     call.flags & RUN_QUIET != 0 or self.table.specs[call.id].flags & FLAG_READONLY != 0)
             if self.guards & GUARD_SAMPLED and call.keyed and not self.survey.note(

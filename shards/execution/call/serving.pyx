@@ -722,4 +722,5 @@ cdef class Serving:
             self.serve(transaction.ticket)
         if transaction.claimed is not None:
             self._serve_rest(transaction)
+        self.runner.note_release(transaction.ticket.position)
         return self.locks.let_go(transaction.ticket)

@@ -117,14 +117,16 @@ cdef int run_calls(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exc
     cdef Calls calls = Calls.__new__(Calls)
     cdef Ticket ticket = (<Transaction>ctx.transaction).ticket
     cdef Shard outer = shard[0]
-    cdef int64_t bytes_max = 0, position = 0
+    cdef int64_t bytes_max = 0, position = 0, time_us = 0
     calls.runner = runner
     if ticket is not None:      # otherwise this is the redo of a committed transaction
         parse_int64(argv.args[2].data, argv.args[2].length, &bytes_max)
         parse_int64(argv.args[3].data, argv.args[3].length, &position)
-        if argv.argc > 4 and not calls._lock(ticket, position, arg_list(argv, 4)):
-            reply_integer(out, CALLS_CONFLICT)
-            return NATIVE_DONE
+        if argv.argc > 5:
+            parse_int64(argv.args[4].data, argv.args[4].length, &time_us)
+            if not calls._lock(ticket, position, time_us, arg_list(argv, 5)):
+                reply_integer(out, CALLS_CONFLICT)
+                return NATIVE_DONE
     calls.is_timeless = position == CALLS_WITH_LOCKS
     runner.depth += 1
     shard.adopt = NULL
@@ -163,15 +165,15 @@ cdef class Calls:
         buffer_free(&self.args)
         buffer_free(&self.results)
 
-    cdef bint _lock(self, Ticket ticket, int64_t position, list keys) except -1:
-        """Take late locks, unless a key is locked or was used from `position` on."""
+    cdef bint _lock(self, Ticket ticket, int64_t position, int64_t time_us, list keys) except -1:
+        """Take late locks, unless a key is locked, or was used at a later position or TIME."""
         context = self.runner.context
         cdef Locks locks = (<Serving>context.serving).locks
         if ticket.mode == MODE_ALONE:
             return True
         if not locks.extend(ticket, locks.ticket(dict.fromkeys(keys, True), MODE_CHANGES, None)):
             return False
-        is_unused = context.scripts.lock_queries.backdate(position - 1, keys)
+        is_unused = context.scripts.lock_queries.backdate(position - 1, keys, time_us)
         ticket.position = position
         return is_unused
 

@@ -57,6 +57,7 @@ from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from shards.keyspace.keyspace cimport Key
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
+from shards.lane cimport wall_clock
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context
 from shards.lane.effects cimport AUDIENCE_ALL
@@ -481,13 +482,13 @@ cdef class ShardScripts(Caller):
         """INFO and its like: the router answers, and may want this shard's own figures for that."""
         cdef Runner runner = self.runner
         cdef Machine *m = self.machine
-        cdef int64_t now_ms = runner.shard.store.now_ms
+        cdef int64_t now_ms = runner.shard.store.now_ms, lag_ms = wall_clock.expiry_lag_ms
         cdef uint64_t begun = runner.begun, next_ms_ticks = runner.next_ms_ticks
         try:
             answer = self.ask_router(
                 split_command(m.raw.data), self.inner.database, m.resp, self.inner.client_id)
         finally:
-            runner.shard.store.now_ms = now_ms
+            runner.shard.store.now_ms, wall_clock.expiry_lag_ms = now_ms, lag_ms
             runner.begun = begun
             runner.next_ms_ticks = next_ms_ticks
         buffer_append(&m.reply, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))

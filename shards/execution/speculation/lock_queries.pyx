@@ -115,12 +115,14 @@ cdef class LockQueries:
                 found.append(name)
         return found
 
-    def backdate(self, int64_t position, list keys not None):
-        """See SHARDIS.BACKDATE."""
+    def backdate(self, int64_t position, list keys not None, int64_t time_us=0):
+        """See SHARDIS.BACKDATE. `time_us` is the TIME that the transaction has read, if any."""
         (<Transaction>self.runner.context.transaction).ticket.position = position
         for key in keys if self.serving.table.claimants else ():
             (<Delegates>self.serving.delegates).close_all(self.runner.shard.database, key)
-        return last_use_of(self.runner, keys) <= position
+        cdef int64_t used = last_use_of(self.runner, keys)
+        return used <= position and not (
+            time_us and self.runner.last_use.time_until(used) > time_us)
 
     def order(self, int shards, list keys not None):
         """See SHARDIS.ORDER."""

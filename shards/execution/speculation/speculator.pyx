@@ -69,8 +69,8 @@ cdef class Speculator:
         cdef dict importing = {}
         # Not the time of the grants: an undeclared key may have been used since then.
         runner.move_to(attempt.ticket.position, False)
-        runner.catch_up()
-        runner.freeze_time(store.now_ms)
+        cdef int64_t timestamp = runner.timestamp()
+        runner.freeze_time(timestamp)
         counts = runner.counts()
         prefetch_commands(store, database, <const CommandHeader *><char *>headers, count, raw)
         try:
@@ -102,7 +102,7 @@ cdef class Speculator:
                     writes, runner.table, ends, <const uint64_t *><const char *>tags,
                     0 if attempt.writes.announced else FLAG_WRITE)
             outcome = [DONE, replies.take(), contents(&attempt.times), contents(&writes.headers),
-                       contents(&writes.raw), used, attempt.blocked, ran, now_ms, lines]
+                       contents(&writes.raw), used, attempt.blocked, ran, timestamp, lines]
         else:
             outcome = attempt.refusal
         if outcome[0] != DONE:

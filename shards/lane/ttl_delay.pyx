@@ -1,3 +1,0 @@
-"""See ttl_delay.pxd."""
-
-ttl_delay_ms = 0

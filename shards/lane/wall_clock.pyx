@@ -1,0 +1,3 @@
+"""See wall_clock.pxd."""
+
+expiry_lag_ms = 0
