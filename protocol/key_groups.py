@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes, unquote_to_bytes
@@ -85,6 +85,8 @@ class KeyGroups:
     """A set of rules, sorted by prefix. Build one with `of`, `from_words` or `decode`."""
 
     rules: tuple[Rule, ...] = ()
+    learned: frozenset[Rule] = field(default=frozenset(), compare=False)
+    """The rules that the server chose itself. They hash like the others."""
 
     def __bool__(self) -> bool:
         return bool(self.rules)
@@ -112,6 +114,28 @@ class KeyGroups:
         if not words or len(words) % 2:
             raise RuleError(f"expected a prefix and a number of colons, or '{NONE}'")
         return cls.of(map(Rule.parse, map(bytes_of, words[::2]), map(bytes_of, words[1::2])))
+
+    def with_learned(self, learned: Iterable[Rule]) -> KeyGroups:
+        """Replace the learned rules. Any other rule wins over one with its prefix.
+
+        Raises RuleError.
+        """
+        kept = [rule for rule in self.rules if rule not in self.learned]
+        rules = self.of([*learned, *kept]).rules
+        return KeyGroups(rules, frozenset(rules).difference(kept))
+
+    def with_rule(self, rule: Rule) -> KeyGroups:
+        """Add or replace a rule, which does not count as learned. Raises RuleError."""
+        others = self.without(rule.prefix)
+        return KeyGroups(self.of([*others.rules, rule]).rules, others.learned)
+
+    def without(self, prefix: bytes) -> KeyGroups:
+        rules = tuple(rule for rule in self.rules if rule.prefix != prefix)
+        return KeyGroups(rules, self.learned.intersection(rules))
+
+    def marked(self, learned: Iterable[Rule]) -> KeyGroups:
+        """The same rules, of which exactly those in `learned` count as learned."""
+        return KeyGroups(self.rules, frozenset(learned).intersection(self.rules))
 
     def words(self) -> list[str]:
         """The inverse of `from_words`."""

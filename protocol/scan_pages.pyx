@@ -8,6 +8,9 @@ any page.
 
 With TYPE, each key whose type is looked up is a keyspace hit. A shard cannot tell which of its keys
 will be cut off and scanned again, so it lists their slots before the keys, and the merge counts.
+
+Once the key groups have changed, COUNT is followed by the pass that the SCAN is in, and by the
+cursor that follows the end of that pass (protocol/regrouping).
 """
 
 from protocol.replies import ReplyError
@@ -16,10 +19,12 @@ cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from protocol.merges cimport read_header
+from protocol.regrouping cimport scan_cursor
 from protocol.slots cimport SLOTS, key_slot
 
 cdef enum:
     FIELDS_WITH_HITS = 5
+    PASS_FIELDS = 2
 
 cdef int64_t hits = 0           # of the replies that this process has merged
 cdef int64_t last_hits = 0      # of the last one
@@ -45,7 +50,7 @@ def discard_last_merge():
 @cython.freelist(16)
 cdef class Page:
     cdef bytes reply
-    cdef int64_t cursor, count
+    cdef int64_t cursor, count, this_pass, restart
     cdef const uint8_t *slots       # ascending, in `reply`
     cdef Py_ssize_t visited
     cdef const uint8_t *hit_slots   # in `reply`
@@ -105,6 +110,10 @@ cdef Page parse(bytes reply):
     page.reply = reply
     page.cursor = read_header(reply, &at, c":")
     page.count = read_header(reply, &at, c":")
+    if fields > FIELDS_WITH_HITS:
+        fields -= PASS_FIELDS
+        page.this_pass = read_header(reply, &at, c":")
+        page.restart = read_header(reply, &at, c":")
     size = read_string(reply, &at)
     page.slots = <const uint8_t *><const char *>reply + at - size - 2
     page.visited = size // 2
@@ -161,6 +170,9 @@ cdef bytes merge_window(list replies, Window *window):
     last_hits = kept_hits
     hits += kept_hits
     window.reached = end
+    if unfinished is None:
+        page = pages[0]
+        cursor = scan_cursor(cursor, page.this_pass) if cursor else page.restart
     text = b"%d" % cursor
     pieces[0] = b"*2\r\n$%d\r\n%b\r\n*%d\r\n" % (len(text), text, keys)
     return b"".join(pieces)

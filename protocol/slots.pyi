@@ -8,7 +8,7 @@ def key_slot(key: bytes) -> int:
     """The hash slot of a key, 0 to 16383. O(length of the hashed part)."""
 
 def use_groups(groups: KeyGroups) -> None:
-    """Make `key_slot` follow these rules. No key may be stored yet."""
+    """Make `key_slot` follow these rules. Stored keys need `protocol.regrouping` instead."""
 
 def active_groups() -> KeyGroups:
     """The rules that `key_slot` follows."""

@@ -4,6 +4,8 @@ This file is only a preference. Snapshots and AOFs of several shards record the 
 written with in their own manifests, so a stale or missing file can cause a conversion but never a
 misread. It exists because the files of one shard stay in Redis's format, and because rules can be
 chosen before any data is written with them.
+
+A second line, such as `learned q:=2`, lists the rules that the server chose itself.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from protocol.key_groups import KeyGroups
 from protocol.slots import active_groups
 
 GROUP_FILE: Final = "shards.groups"
+LEARNED: Final = "\nlearned "
 
 
 def read_groups(directory: Path) -> KeyGroups | None:
@@ -25,12 +28,16 @@ def read_groups(directory: Path) -> KeyGroups | None:
         text = (directory / GROUP_FILE).read_text("utf-8-sig", "replace")
     except FileNotFoundError:
         return None
-    return parse_groups(text.strip(), str(directory / GROUP_FILE))
+    rules, _, learned = text.partition(LEARNED)
+    name = str(directory / GROUP_FILE)
+    groups = parse_groups(rules.strip(), name)
+    return groups.marked(parse_groups(learned.strip(), name).rules) if learned else groups
 
 
 def write_groups(directory: Path, groups: KeyGroups) -> None:
     """Store the key groups in the data directory. Raises OSError."""
-    replace_file(directory / GROUP_FILE, f"{groups.encode()}\n")
+    learned = LEARNED + KeyGroups.of(groups.learned).encode() if groups.learned else ""
+    replace_file(directory / GROUP_FILE, f"{groups.encode()}{learned}\n")
 
 
 def remember_groups(directory: Path) -> None:

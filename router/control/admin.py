@@ -55,6 +55,7 @@ from router.control.topology.growth import Growth, GrowthError
 from router.control.topology.migrations import Migrations
 from router.control.topology.moves import Moves
 from router.control.topology.open_slots import OpenSlots
+from router.control.topology.regrouping import Regrouping
 from router.control.topology.retry import MoveError
 from sessions.acl.denials import MULTI, TOPLEVEL, Denials
 from sessions.acl.permissions import DENIED_COMMAND
@@ -165,6 +166,13 @@ class Admin:
         self.moves = moves  # slot migrations
         rewriter.map_stays = moves.ownership.lock
         self.restarts = Restarts(config, supervisor, saver, rewriter, moves)
+        self.regrouping = Regrouping(
+            config,
+            supervisor,
+            saver.busy,
+            moves.ownership.lock,
+            lambda: self.restarts.turn.locked() or shutdown.begun.is_set() or saver.is_ending,
+        )
         self.growth = growth  # shard resizing
         self.cron_paused = False  # DEBUG PAUSE-CRON
         self.started = time.time()

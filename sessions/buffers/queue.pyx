@@ -81,6 +81,17 @@ cdef class CommandQueue:
         cdef uint32_t at
         return {self.header(at).id for at in range(self.count)}
 
+    def update_slots(self):
+        """Compute the commands' slots again, after the key groups have changed. O(commands)"""
+        cdef const char *raw = self.raw.data
+        cdef CommandHeader *header
+        cdef uint32_t at
+        for at in range(self.count):
+            header = <CommandHeader *>self.header(at)
+            if header.key_offset:
+                header.slot = <uint16_t>key_slot(raw + header.key_offset, header.key_length)
+            raw += header.length
+
     cdef void clear(self) noexcept:
         if self.raw.size > KEEP_BYTES or self.headers.size > KEEP_BYTES:
             buffer_free(&self.headers)

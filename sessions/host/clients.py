@@ -17,6 +17,8 @@ every worker and shard that may hold connections:
                                           the reply is immediate, so some keys may still change
     {"op": "handover", "step"}         see router/worker/blocking/handover.py
     {"op": "settle"}                   -> True once all commands now running have finished
+    {"op": "regroup", "groups", "generation"}
+                                       -> the same, after switching to these key groups
     {"op": "leave-shard", "shard"}     -> replies once nothing is outstanding on that shard
     {"op": "redirect-to", "id", "directory"}
                                        -> the socket, in that directory, that takes this client's
@@ -33,6 +35,8 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from protocol.key_groups import KeyGroups
+from protocol.regrouping import change_groups
 from sessions.core.dispatcher import WRITES_HELD
 from sessions.push.redirects import Entry, RedirectListener
 
@@ -45,7 +49,7 @@ POLL_SECONDS: Final = 0.001
 OPERATIONS: Final = frozenset(
     {
         *("clients", "kill", "pause", "hold-slots", "settle", "leave-shard", "unblock"),
-        *("redirect-to", "demoted", "handover"),
+        *("redirect-to", "demoted", "handover", "regroup"),
     }
 )
 EXCLUSIVE: Final = "exclusive"
@@ -198,6 +202,12 @@ class ClientControl:
             case "handover":
                 return self.on_handover(message)
             case "settle":
+                return self.settle()
+            case "regroup":
+                change_groups(KeyGroups.decode(message["groups"]), message["generation"])
+                for session in sessions_of(self.dispatcher):
+                    if session.waiting:
+                        session.waiting.update_slots()
                 return self.settle()
             case "leave-shard":
                 return self._leave(message["shard"])

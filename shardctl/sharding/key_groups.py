@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+import time
+from typing import Any, Final
 
 import click
 
-from protocol.key_groups import COLON, COLONS_MAX, NONE, KeyGroups, Rule, RuleError
+from protocol.key_groups import COLON, NONE, KeyGroups, Rule, RuleError
 from protocol.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import print_json, refuse, server_command
@@ -15,12 +16,14 @@ from shardctl.common.render import human
 from shardctl.lifecycle.restart import GRACE
 from shardctl.lifecycle.upgrade import wait_for_upgrade
 
+POLL_SECONDS: Final = 0.05
+
 
 @click.command("key-groups")
 @click.argument("action", type=click.Choice(["add", "remove"]), required=False)
 @click.argument("prefix", required=False)
-@click.argument("colons", metavar="[N]", type=click.IntRange(1, COLONS_MAX), required=False)
-@click.option("--next-start", is_flag=True, help="Store the change without restarting the server.")
+@click.argument("form", metavar="[RULE]", required=False)
+@click.option("--next-start", is_flag=True, help="Only store the change, for the next start.")
 @click.option("--force", is_flag=True, help="Skip the disk space check.")
 @GRACE
 @server_command
@@ -30,27 +33,33 @@ def key_groups(
     as_json: bool,
     action: str | None,
     prefix: str | None,
-    colons: int | None,
+    form: str | None,
     next_start: bool,
     force: bool,
     grace: int,
 ) -> None:
     """List, add or remove key groups.
 
-    "add PREFIX N" hashes the keys that start with PREFIX up to their Nth colon, which keeps related
-    keys on one shard. "remove PREFIX" deletes a rule. Both check the disk space, then restart the
-    server as "upgrade" does to convert the data. In a container, the change takes effect at the
-    next start.
+    "add PREFIX 2" hashes the keys that start with PREFIX up to their second colon, which keeps
+    related keys on one shard. The rule "2x_" counts underscores instead, and "{TAG}" gives all
+    those keys one hash tag. "remove PREFIX" deletes a rule.
+
+    A server with one shard applies the change while it runs. With several, this checks the disk
+    space, then restarts the server as "upgrade" does to convert the data; in a container, the
+    change takes effect at the next start.
     """
-    if action and (prefix is None or (colons is None) == (action == "add")):
-        raise click.UsageError("Use 'key-groups add PREFIX N' or 'key-groups remove PREFIX'")
+    if action and (prefix is None or (form is None) == (action == "add")):
+        raise click.UsageError("Use 'key-groups add PREFIX RULE' or 'key-groups remove PREFIX'")
     with Client(target) as client:
         status = _status(client)
-        active, before = KeyGroups.decode(status["active"]), KeyGroups.decode(status["next"])
+        active, before = _groups(status)
         if prefix is None:
             _show(active, before, as_json)
             return
-        wanted = _changed(active, before, bytes_of(prefix), colons)
+        wanted = _changed(active, before, bytes_of(prefix), form)
+        if status.get("can_regroup") and not next_start:
+            _show(*_groups(_regroup(client, prefix, form)), as_json)
+            return
         if wanted != active and not force and status["bytes_free"] < status["bytes_needed"]:
             refuse(
                 f"The conversion may need {human(status['bytes_needed'])} in "
@@ -67,7 +76,7 @@ def key_groups(
                 _store(client, before)
                 refuse(f"The restart failed: {outcome['error']}. The key groups are unchanged.")
             status = _status(client)
-        active, wanted = KeyGroups.decode(status["active"]), KeyGroups.decode(status["next"])
+        active, wanted = _groups(status)
         if not as_json:
             click.echo(f"Converted the data; clients paused for {outcome['pause_ms']:.0f} ms.")
     _show(active, wanted, as_json)
@@ -77,17 +86,38 @@ def _status(client: Client) -> dict[str, Any]:
     return dict(json.loads(client.call("SHARDIS", "KEY-GROUPS")))
 
 
-def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, colons: int | None) -> KeyGroups:
-    """The stored rules with this one added, or without it if there is no number."""
-    rules = {rule.prefix: rule for rule in stored.rules}
-    if colons is not None:
-        rules[prefix] = Rule(prefix, colons)
-    elif rules.pop(prefix, None) is None and all(r.prefix != prefix for r in active.rules):
-        refuse(f"There is no key group with the prefix '{text_of(prefix)}'.")
+def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
+    """The rules in effect, and those of the next start."""
+    learned = KeyGroups.decode(status.get("learned", NONE)).rules
+    return KeyGroups.decode(status["active"]).marked(learned), KeyGroups.decode(status["next"])
+
+
+def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | None) -> KeyGroups:
+    """The stored rules with this one added, or without it if there is no form."""
+    if form is None:
+        if all(rule.prefix != prefix for rule in active.rules + stored.rules):
+            refuse(f"There is no key group with the prefix '{text_of(prefix)}'.")
+        return stored.without(prefix)
     try:
-        return KeyGroups.of(rules.values())
+        return stored.with_rule(Rule.parse(prefix, bytes_of(form)))
     except RuleError as error:
         raise click.UsageError(str(error)) from None
+
+
+def _regroup(client: Client, prefix: str, form: str | None) -> dict[str, Any]:
+    """Apply a change online, after any that is in progress. Returns the new status."""
+    _await_regrouping(client)
+    client.call("SHARDIS", "REGROUP", prefix, *([] if form is None else [form]))
+    status = _await_regrouping(client)
+    if status["error"]:
+        refuse(f"The key groups are unchanged: {status['error']}.")
+    return status
+
+
+def _await_regrouping(client: Client) -> dict[str, Any]:
+    while (status := _status(client))["regrouping"]:
+        time.sleep(POLL_SECONDS)
+    return status
 
 
 def _store(client: Client, groups: KeyGroups) -> None:
@@ -113,11 +143,17 @@ def _show(active: KeyGroups, pending: KeyGroups, as_json: bool) -> None:
 
 
 def _lines(groups: KeyGroups) -> str:
-    return "\n".join(f"key-group {rule}" for rule in groups.arguments() or [NONE])
+    notes = ("  (learned)" if rule in groups.learned else "" for rule in groups.rules)
+    rules = [words + note for words, note in zip(groups.arguments(), notes, strict=True)]
+    return "\n".join(f"key-group {rule}" for rule in rules or [NONE])
 
 
 def _as_json(groups: KeyGroups) -> list[dict[str, Any]]:
-    return [{"prefix": text_of(rule.prefix), **_form_as_json(rule)} for rule in groups.rules]
+    return [
+        {"prefix": text_of(rule.prefix), **_form_as_json(rule)}
+        | ({"learned": True} if rule in groups.learned else {})
+        for rule in groups.rules
+    ]
 
 
 def _form_as_json(rule: Rule) -> dict[str, Any]:

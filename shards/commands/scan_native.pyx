@@ -14,6 +14,7 @@ from posix.strings cimport strncasecmp
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.glob cimport glob_match
 from protocol.numbers cimport format_double, format_int64, parse_int64
+from protocol.regrouping cimport first_pass, next_pass, pass_of, position_of, scan_cursor
 from protocol.reply cimport reply_bulk, reply_header, reply_integer
 from protocol.slots cimport SLOTS, key_slot
 from shards.commands.arguments_native cimport fail, fail_syntax, read_integer
@@ -353,11 +354,22 @@ cdef int scan_keys(Shard *shard, const Argv *argv, Buffer *out, bint is_partial)
         return NATIVE_DONE
     memset(&page, 0, sizeof(page))
     page.keys.pool = shard.store.scratch.pool
+    cdef uint64_t this_pass = pass_of(scan.cursor) if scan.cursor else first_pass()
+    cdef uint64_t restart = next_pass(this_pass) if scan.cursor else 0
+    cdef bint has_passes = this_pass or restart
+    scan.cursor = position_of(scan.cursor)
     fill_page(shard, &scan, &page, is_partial)
+    if scan.cursor:
+        scan.cursor = scan_cursor(scan.cursor, this_pass)
+    elif not is_partial:
+        scan.cursor = restart
     if is_partial:
-        reply_header(out, c"*", 5 if page.hit_slots.used else 4)
+        reply_header(out, c"*", 4 + (page.hit_slots.used != 0) + 2 * has_passes)
         reply_integer(out, scan.cursor)
         reply_integer(out, scan.count)
+        if has_passes:
+            reply_integer(out, this_pass)
+            reply_integer(out, restart)
         reply_bulk(out, page.slots.data if page.slots.used else <char *>b"", page.slots.used)
         if page.hit_slots.used:
             reply_bulk(out, page.hit_slots.data, page.hit_slots.used)

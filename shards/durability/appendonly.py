@@ -34,6 +34,7 @@ from persistence.aof.annotations import Generation, Position
 from persistence.aof.commands import commands_of
 from persistence.aof.log import Log, preallocate, release_preallocated
 from persistence.aof.log_layout import (
+    groups_of,
     groups_of_logs,
     log_directory,
     next_of,
@@ -55,6 +56,7 @@ from persistence.files.renaming import Rename
 from persistence.rdb.loading import LoadError
 from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import MISCONF_AOF
+from protocol.key_groups import KeyGroups
 from protocol.slots import active_groups
 from shards.durability.log_history import LogHistory, has_header
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
@@ -108,7 +110,6 @@ class AppendOnly:
         # Schedules polling of the link with this number. It must not poll immediately, because
         # replies are released while others are being sent, and during the cut.
         self._on_released = on_released
-        self._owner = owner_of(index, shards, active_groups())  # as in the manifest
         self._files: LogLoading | Resharding | None = None  # the load in progress
         self.ask = ask  # queries the router about other shards' AOFs; None if there are none
         self._board = board or AofBoard()
@@ -213,13 +214,36 @@ class AppendOnly:
         if waiter is not None:
             waiter.set_result(success)
 
+    @property
+    def _owner(self) -> str:
+        """As in the manifest."""
+        return owner_of(self._index, self._shards, active_groups())
+
+    async def record_groups(self, groups: KeyGroups) -> None:
+        """Record new key groups in the manifest of a sole shard. Raises OSError.
+
+        After a merge the AOF is still named for several shards, and those of a later split must
+        agree with it.
+        """
+        manifest = self.manifest.copy()
+        manifest.owner = owner_of(self._index, self._shards, groups)
+        if self.on and self.has_base and manifest != self.manifest:
+            try:
+                await self._write_manifest(manifest)
+            except OSError:
+                with contextlib.suppress(OSError):  # the rename may have succeeded
+                    await self._write_manifest(self.manifest)
+                raise
+
     # Loading
 
     async def load(self, *, is_reload: bool = False) -> bool:
         """Replay the AOF, and return whether there was one. Raises LoadError."""
         await self._follow_shards()
         self.manifest = read_manifest(self.directory, self.manifest.name)
-        if self.manifest.parts and self.manifest.owner != self._owner:
+        groups = active_groups() if self.ask is not None else groups_of(self.manifest)
+        owner = owner_of(self._index, self._shards, groups)  # a sole shard has all keys under any
+        if self.manifest.parts and self.manifest.owner != owner:
             logger.warning(
                 "The AOF files in %s belong to %s",
                 self.directory,
@@ -251,7 +275,8 @@ class AppendOnly:
         except LayoutError as error:
             logger.warning("%s", error)
             raise LoadError(str(error)) from None
-        if not before or (before == self._shards and (before == 1 or groups == active_groups())):
+        fits = before == 1 or self.ask is None or groups == active_groups()
+        if not before or (before == self._shards and fits):
             return
         resharding = Resharding(
             self._runner,

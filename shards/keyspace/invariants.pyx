@@ -2,6 +2,7 @@
 
 from libc.stdint cimport uint32_t, uint64_t
 
+from protocol.regrouping cimport former_slot, is_relinking
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport (
     ENCODING_INT,
@@ -46,12 +47,17 @@ cdef int require(bint holds, str what) except -1:
     return 0
 
 
+cdef uint64_t *find_in(Store *store, Table *table, const char *key, size_t n) noexcept:
+    return table_find(table, store_hash(store, key, n), key, n) if table != NULL else NULL
+
+
 cdef int check_entry(Store *store, Entry *entry, uint64_t bucket, uint32_t slot) except -1:
     cdef size_t n
     cdef const char *key = entry_key(entry, &n)
     require(<size_t>entry % 16 == 0, "an entry is not aligned to 16 bytes")
     require(bucket & TAG_MASK == store_hash(store, key, n) & TAG_MASK, "a bucket's tag is wrong")
-    require(key_slot(key, n) == slot, "a key is in the wrong slot")
+    require(key_slot(key, n) == slot or (is_relinking() and former_slot(key, n) == slot),
+            "a key is in the wrong slot")
     require(entry_bytes(entry) <= malloc_usable_size(entry), "an entry exceeds its allocation")
     if entry_has_pointer(entry) or entry_encoding(entry) == ENCODING_INT:
         require(entry.value_length == 8, "a number or a pointer must have 8 bytes")
@@ -85,6 +91,9 @@ cdef int check_table(Store *store, Database *database, Table *head, Table *table
         key = entry_key(entry, &n)
         hash = store_hash(store, key, n)
         require(table_find(head, hash, key, n) == &buckets[i], "a key is there twice, or not found")
+        if key_slot(key, n) != slot:
+            require(find_in(store, database.keys[key_slot(key, n)], key, n) == NULL,
+                    "a key is in two slots")
         if expiring:
             require(entry.key_flags & FLAG_EXPIRES != 0, "a key without a TTL in the TTL index")
             require(table_find_bits(database.keys[slot], hash, buckets[i]) != NULL,
@@ -142,7 +151,6 @@ cdef bint is_indexed(const Database *database, const char *key, size_t n) noexce
 cdef int check_field_index(Store *store, Database *database, uint64_t *bytes) except -1:
     cdef const Zset *index = <Zset *>database.field_index
     cdef ZsetCursor cursor
-    cdef Table *table
     cdef uint64_t *bucket
     cdef const char *key
     cdef size_t n = 0
@@ -153,8 +161,9 @@ cdef int check_field_index(Store *store, Database *database, uint64_t *bytes) ex
     require(zset_seek_first(index, &cursor), "an empty index of field TTLs is kept")
     while cursor.leaf != NULL:
         key = node_member(zcursor_node(&cursor), &n)
-        table = database.keys[key_slot(key, n)]
-        bucket = table_find(table, store_hash(store, key, n), key, n) if table != NULL else NULL
+        bucket = find_in(store, database.keys[key_slot(key, n)], key, n)
+        if bucket == NULL and is_relinking():
+            bucket = find_in(store, database.keys[former_slot(key, n)], key, n)
         require(bucket != NULL, "the index of field TTLs has a deleted key")
         require(0 < entry_field_deadline(bucket_entry(bucket[0])) <= zcursor_node(&cursor).score,
                 "a hash is scheduled before its earliest deadline")

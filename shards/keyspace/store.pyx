@@ -22,6 +22,7 @@ from protocol.native cimport (
 )
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport format_int64, parse_int64
+from protocol.regrouping cimport former_slot, is_relinking, may_have_moved
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.field_index cimport free_field_index, reindex_fields, unindex_fields
 from shards.keyspace.handover cimport FLAG_OFFERED, FLAG_TAKEN
@@ -347,6 +348,8 @@ cdef void store_key_of(const Store *store, const Entry *entry, uint32_t database
     key.hash = store_hash(store, key.data, key.length)
     key.slot = key_slot(key.data, key.length)
     key.database = database
+    if unlikely(is_relinking()):
+        find_bucket(<Store *>store, key)
 
 
 cdef enum:
@@ -501,15 +504,39 @@ cdef uint64_t store_entry_footprint(const Store *store, const Entry *entry) noex
 
 # Lookups
 
-cdef inline uint64_t *find_bucket(Store *store, const Key *key) noexcept nogil:
+cdef inline uint64_t *find_in_slot(Store *store, const Key *key, uint32_t slot) noexcept nogil:
     cdef Database *database = store.databases[key.database]
     cdef Table *table
     if unlikely(database == NULL):
         return NULL
-    table = database.keys[key.slot]
+    table = database.keys[slot]
     if unlikely(table == NULL):
         return NULL
     return table_find(table, key.hash, key.data, key.length)
+
+
+cdef uint64_t *find_regrouped(Store *store, Key *key) noexcept nogil:
+    """After a miss, correct `key.slot` to where the entry is, or else to where a new one belongs.
+
+    The slot may have been computed under earlier key groups, and the entry may await relinking.
+    """
+    cdef uint32_t slot = key_slot(key.data, key.length)
+    cdef uint64_t *bucket = find_in_slot(store, key, slot) if slot != key.slot else NULL
+    key.slot = slot
+    if bucket == NULL and is_relinking():
+        slot = former_slot(key.data, key.length)
+        bucket = find_in_slot(store, key, slot)
+        if bucket != NULL:
+            key.slot = slot
+    return bucket
+
+
+cdef inline uint64_t *find_bucket(Store *store, const Key *key) noexcept nogil:
+    """Every change begins here, so what follows can rely on `key.slot`."""
+    cdef uint64_t *bucket = find_in_slot(store, key, key.slot)
+    if bucket == NULL and unlikely(may_have_moved(key.data, key.length)):
+        return find_regrouped(store, <Key *>key)
+    return bucket
 
 
 cdef void store_prefetch_table(Store *store, const Key *key) noexcept nogil:
@@ -714,6 +741,8 @@ cdef void discard(Store *store, const Key *key, Entry *entry, uint64_t *bucket) 
 
 
 cdef void store_remove(Store *store, const Key *key, Entry *entry, RemoveReason reason) noexcept:
+    if unlikely(may_have_moved(key.data, key.length)):
+        find_bucket(store, key)
     if reason != REMOVED_EXPIRED or not store.replica:
         remove_entry(store, key, entry, reason)
 

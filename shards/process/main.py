@@ -61,6 +61,8 @@ from shards.process.live_config import LiveConfig
 from shards.process.loader import Loader
 from shards.process.memory_figures import MemoryFigures
 from shards.process.ordered_census import OrderedCensus
+from shards.process.regrouping import OPERATIONS as REGROUPING
+from shards.process.regrouping import Regrouping
 from shards.process.router_client import RouterClient
 from shards.process.scheduler import Scheduler
 from shards.process.stats import StatsReporter
@@ -169,6 +171,7 @@ class ShardProcess:
             passage=boot.passage,
             shard=boot.index,
         )
+        self.regrouping = Regrouping(self.executor, self.appendonly.record_groups)
         has_bus = config["cluster-enabled"] and config["cluster-member"] == "server"
         self.recording = Recording(boot.directory, self.loop, self.keyspace, published=not has_bus)
         self.port: ShardPort | None = None
@@ -393,6 +396,8 @@ class ShardProcess:
                 self.guard.order(message)
             case operation if operation in MOVING:
                 return self.moving.answer(message)
+            case operation if operation in REGROUPING:
+                return self.regrouping.answer(message)
             case operation if operation in SAVING:
                 return self.saving.answer(message)
             case "resync":

@@ -56,6 +56,11 @@ class ShardReplica:
             self.local_expiry.clear()
             self._large_part = Assembly()
 
+    @property
+    def is_staging(self) -> bool:
+        """Whether a full sync is filling a second set of databases."""
+        return self._staging is not None
+
     def apply(self, part: bytes, *, is_ordered: bool) -> Outcome:
         return run_replicated(self._runner, part, is_ordered)
 

@@ -203,7 +203,7 @@ def test_a_rule_is_not_stored_without_room_to_convert(shardis, monkeypatch) -> N
 def test_configured_rules_are_changed_where_they_are_set(tmp_path: Path) -> None:
     path = tmp_path / "shardis.conf"
     path.write_text("# mine\nkey-group jobs: 2\nhz 20\n")
-    server = ours(tmp_path, workers=1)
+    server = ours(tmp_path, shards=2, workers=1)  # one shard needs no restart
     command = server.command()
     command.insert(command.index("router.main") + 1, str(path))
     server.command = lambda: command

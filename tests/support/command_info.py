@@ -35,6 +35,7 @@ BEYOND_72 = frozenset(
             "SHARDIS|FORGET-REPLICAS",
             "SHARDIS|KEY-GROUPS",
             "SHARDIS|MIGRATE-FROM",
+            "SHARDIS|REGROUP",
             "SHARDIS|SET-KEY-GROUPS",
             *(f"SHARDIS|{name}" for name in ALIASES),
         ),

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from random import Random
+
+from protocol.key_groups import KeyGroups, Rule
 from tests.support.resp_client import bulk, integer, parse
 from tests.support.servers import Server
 
@@ -31,3 +34,14 @@ def check(server: Server, data: Data) -> None:
 def rules_of(server: Server) -> str:
     with server.client() as client:
         return parse(client.call("CONFIG", "GET", "key-group")).value[1].value.decode()
+
+
+def random_groups(chance: Random) -> KeyGroups:
+    """Rules of every form for keys such as q:1:2, q.1.2 and user_1_2."""
+    rules = [
+        *(Rule(b"q:", depth) for depth in (1, 2)),
+        Rule(b"q.", 2, b"."),
+        Rule(b"user_", 2, b"_"),
+        *(Rule(prefix, tag=tag) for prefix in (b"q", b"user_1") for tag in (b"a", b"b")),
+    ]
+    return KeyGroups.of(chance.sample(rules, chance.randrange(4)))

@@ -1,20 +1,22 @@
-"""SHARDIS KEY-GROUPS and SET-KEY-GROUPS: the server's side of `shardctl key-groups`."""
+"""SHARDIS KEY-GROUPS, SET-KEY-GROUPS and REGROUP: the server's side of `shardctl key-groups`."""
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
 import sys
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
-from protocol.commands import command
-from protocol.errors import CommandError
-from protocol.key_groups import KeyGroups, RuleError
+from protocol.commands import F, command
+from protocol.errors import SYNTAX, CommandError
+from protocol.key_groups import KeyGroups, Rule, RuleError
 from protocol.slots import active_groups
 from protocol.words import bytes_of, text_of
 from router.config import Config, ConfigError, ValueRefused
@@ -28,11 +30,15 @@ from router.config.key_groups import (
 from router.config.reader import read_text
 from router.config.rewriter import rewrite_file
 from router.control.commands.shardis import DATA, SERVER
+from router.control.topology.regrouping import RegroupError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from protocol.reply import Reply
     from router.control.admin import Admin, Caller
 
+REGROUP_ARGUMENTS_MAX: Final = 4
 AOF_RESERVE_BYTES: Final = 8 << 20
 """The disk space that each shard preallocates for a new AOF."""
 
@@ -47,6 +53,7 @@ async def shardis_key_groups(admin: Admin, caller: Caller, args: list[bytes], re
         directory = admin.rewriter.place.path
         needed = 2 * used + AOF_RESERVE_BYTES * config["shards"]
     try:
+        is_regrouping = admin.regrouping.is_active  # before the rules are read
         status = {
             "active": active_groups().encode(),
             "next": (await DATA_DISK.run(_next_groups, config)).encode(),
@@ -54,6 +61,10 @@ async def shardis_key_groups(admin: Admin, caller: Caller, args: list[bytes], re
             "bytes_needed": needed,
             "bytes_free": (await DATA_DISK.run(shutil.disk_usage, directory)).free,
             "can_restart": not _is_container_command() and "-" not in sys.argv,
+            "learned": KeyGroups.of(active_groups().learned).encode(),
+            "can_regroup": len(admin.supervisor.shards) == 1,
+            "regrouping": is_regrouping,
+            "error": admin.regrouping.error,
         }
     except (OSError, LayoutError) as error:
         raise _error(f"can't read the data directory: {error}") from None
@@ -72,16 +83,60 @@ async def shardis_set_key_groups(
         raise _error(str(error)) from None
     if groups and config["cluster-enabled"]:
         raise _error(IN_CLUSTER_MODE)
+    if admin.regrouping.is_active:
+        raise _error(admin.regrouping.refusal())
+    _require_permission(admin, caller)
+    with _as_command_error():
+        await _store(admin, groups.marked(active_groups().learned), is_pending=True)
+    reply.ok()
+
+
+@command("SHARDIS|REGROUP", arity=-3, flags=DATA | F.NO_MULTI, **SERVER)
+async def shardis_regroup(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Start adding a key group, or removing it if only its prefix is given. Needs one shard."""
+    if len(args) > REGROUP_ARGUMENTS_MAX:
+        raise CommandError(SYNTAX)
+    _require_permission(admin, caller)
+    with _as_command_error():
+        groups = active_groups()
+        if admin.regrouping.has_pending:
+            groups = await DATA_DISK.run(_next_groups, admin.config)
+        prefix, *form = args[2:]
+        groups = groups.with_rule(Rule.parse(prefix, *form)) if form else groups.without(prefix)
+        admin.regrouping.begin(groups, partial(_store, admin))
+    reply.ok()
+
+
+def _require_permission(admin: Admin, caller: Caller) -> None:
+    is_configured = admin.config.requested(DIRECTIVE)
+    if is_configured and not admin.acl.permits(caller["user"], (b"CONFIG", b"REWRITE")):
+        raise _error("changing the config file needs permission for CONFIG REWRITE")
+
+
+async def _store(admin: Admin, groups: KeyGroups, *, is_pending: bool = False) -> None:
+    """Keep the rules where the next start looks for them. Raises RegroupError."""
+    config, regrouping = admin.config, admin.regrouping
+    had_pending = regrouping.has_pending
+    regrouping.has_pending = is_pending and groups != active_groups()  # before the server learns
     try:
         if config.requested(DIRECTIVE):
-            if not admin.acl.permits(caller["user"], (b"CONFIG", b"REWRITE")):
-                raise _error("changing the config file needs permission for CONFIG REWRITE")
             await _rewrite_directive(config, groups)
         else:
             await DATA_DISK.run(group_file.write_groups, Path(config["dir"]), groups)
     except (OSError, ConfigError, ValueRefused) as error:
-        raise _error(f"can't store the key groups: {error}") from None
-    reply.ok()
+        regrouping.has_pending = had_pending
+        raise RegroupError(f"can't store the key groups: {error}") from None
+    if config.requested(DIRECTIVE) and not is_pending:
+        with contextlib.suppress(OSError):  # only a start without the directive reads it
+            await DATA_DISK.run(group_file.write_groups, Path(config["dir"]), groups)
+
+
+@contextlib.contextmanager
+def _as_command_error() -> Iterator[None]:
+    try:
+        yield
+    except (RegroupError, RuleError, LayoutError, OSError) as error:
+        raise _error(str(error)) from None
 
 
 def _next_groups(config: Config) -> KeyGroups:
@@ -95,7 +150,7 @@ async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
     """Replace the `key-group` lines of the config file, if that is where the rules come from."""
     in_file = value_in(await CONFIG_DISK.run(read_text, config.file)) if config.file else ""
     if DIRECTIVE in config.options or in_file != config.requested(DIRECTIVE):
-        raise _error(
+        raise RegroupError(
             "key-group is set on the command line or outside the main config file, or that file "
             f"was edited. Set it to '{groups}' there and restart the server"
         )

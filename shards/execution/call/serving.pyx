@@ -487,6 +487,7 @@ cdef class Serving:
         parse_command(&self.runner.args, raw_of(waiter), waiter.command.length, &call.argv)
         load_client(call, self.runner, &waiter.run, waiter.link)
         load_key(&call.argv.key, self.table.store, call.database, &waiter.command, raw_of(waiter))
+        call.argv.key.slot = key_slot(call.argv.key.data, call.argv.key.length)     # if regrouped
         call.id = waiter.command.id
         call.keyed = True
         call.may_block = True

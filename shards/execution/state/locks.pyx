@@ -472,6 +472,15 @@ cdef class Locks:
                 return True
         return False
 
+    def distrust_slots(self, bint on) -> None:
+        """Make no slot look quiet, while a key's slot may differ between callers. O(SLOTS)
+
+        Calls must alternate.
+        """
+        cdef uint32_t slot
+        for slot in range(<uint32_t>SLOTS):
+            self.by_slot[slot] += 1 if on else <uint32_t>-1
+
     def check(self, tickets) -> None:
         """Raise AssertionError if an invariant is broken, given all tickets there are. O(all)"""
         cdef Ticket ticket
@@ -525,4 +534,4 @@ cdef class Locks:
         assert wants == queued + sum(map(len, held.values()))
         for i in range(<uint32_t>SLOTS):
             slots += self.by_slot[i]
-        assert slots == wants
+        assert slots - wants in (0, SLOTS)     # see distrust_slots

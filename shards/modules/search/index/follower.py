@@ -162,6 +162,11 @@ class Follower:
             del self._builds[index]
         self.builds_version += 1
 
+    @property
+    def is_scanning(self) -> bool:
+        """Whether a scan is in progress, which would miss keys that change their slots."""
+        return bool(self._scans)
+
     def rebuild(self) -> None:
         """Start over, because keys were loaded without effects."""
         if self._indexes:

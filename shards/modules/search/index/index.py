@@ -207,6 +207,12 @@ class Index:
         ids = (flags == 0).nonzero()[0].astype(np.uint32)
         return self.live & BitMap(array("I", ids.tobytes()))
 
+    def update_slots(self, first: int, count: int) -> bool:
+        """Compute the slots of some ids again; returns whether more ids follow."""
+        end = first + count
+        self._slots[first:end] = array("H", map(key_slot, self.keys[first:end]))
+        return end < len(self.keys)
+
     def visible(self, now_ms: int) -> BitMap:
         """The documents that exist at this time: `live` itself, if that is all of them."""
         if self.deadlines.earliest >= now_ms and not (self.masked or self.foreign):

@@ -1,0 +1,1 @@
+"""Active expiry. Cython only: see expiry.pxd."""

@@ -1,0 +1,73 @@
+"""The sole shard's part in changing the key groups (router/control/topology/regrouping).
+
+{"op": "regroup-begin", "groups", "generation"}  -> "" once it has switched, or else the error
+{"op": "regroup-step"}     -> the number of relinked keys once all are done, or else None
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.key_groups import KeyGroups
+from protocol.regrouping import begin_relinking, end_relinking
+from shards.keyspace.relinking import Relinker
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator
+
+    from shards.execution.batch.executor import Executor
+
+OPERATIONS: Final = frozenset({"regroup-begin", "regroup-step"})
+STEP_US: Final = 1000
+DOCUMENTS_PER_STEP: Final = 5000
+
+
+class Regrouping:
+    """A shard that is forked during a change has no work: it loads keys under the new rules."""
+
+    def __init__(
+        self, executor: Executor, record_groups: Callable[[KeyGroups], Awaitable[None]]
+    ) -> None:
+        self._locks = executor.locks
+        self._context = executor.runner.context
+        self._record_groups = record_groups
+        self._steps: Iterator[int | None] = iter(())
+
+    def answer(self, message: dict[str, Any]) -> Any:
+        if message["op"] == "regroup-begin":
+            return self._begin(KeyGroups.decode(message["groups"]), message["generation"])
+        return next(self._steps, 0)
+
+    async def _begin(self, groups: KeyGroups, generation: int) -> str:
+        try:
+            await self._record_groups(groups)
+        except OSError as error:
+            return f"can't update the AOF manifest: {error.strerror}"
+        begin_relinking(groups, generation)
+        self._locks.distrust_slots(True)
+        self._steps = self._relink()
+        return ""
+
+    def _relink(self) -> Iterator[int | None]:
+        """The first step follows all commands that were routed under the old rules."""
+        replica = self._context.replica
+        # Locks and the staged keys of a full sync may have the old slots.
+        while self._locks.tickets or (replica is not None and replica.is_staging):
+            yield None
+        relinker = Relinker(self._context.keyspace)
+        while self._must_wait() or not relinker.step(STEP_US):
+            yield None
+        end_relinking()
+        self._locks.distrust_slots(False)
+        search = self._context.search
+        for index in [] if search is None else list(search.indexes.values()):
+            first = 0
+            while index.update_slots(first, DOCUMENTS_PER_STEP):
+                first += DOCUMENTS_PER_STEP
+                yield None
+            yield None
+        yield relinker.moved
+
+    def _must_wait(self) -> bool:
+        search = self._context.search
+        return self._locks.has_whole or (search is not None and search.follower.is_scanning)
