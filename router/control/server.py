@@ -265,6 +265,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         replication,
         admin.resync,
         admin.failover,
+        admin.regrouping,
     )
     admin.reshaper = Reshaper(
         config, supervisor, moves, growth, startup.mode, obstacles, admin.configuring

@@ -23,6 +23,7 @@ from router.control.replication.role import Replication
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.growth import Growth
 from router.control.topology.moves import SLOTS_AT_ONCE, SMALL_SHARD_BYTES, Moves
+from router.control.topology.regrouping import Regrouping
 
 PROCESS_BYTES: Final = 24 << 20
 """The private memory of a process without data."""
@@ -48,6 +49,7 @@ class Obstacles:
     replication: Replication
     resync: Resync
     failover: Failover
+    regrouping: Regrouping
 
     def emergency(self) -> str | None:
         """What also interrupts a resize in flight."""
@@ -76,6 +78,8 @@ class Obstacles:
                 return f"{child.name} is {child.state}"
         if status.sends_snapshot or any(one.state != "online" for one in status.replicas):
             return "a replica is syncing"
+        if self.regrouping.is_active:
+            return "the key groups are being changed"
         if self.growth.is_changing or self.moves.is_busy:
             return "slots are being moved"
         if self.rewriter.in_background or not self.rewriter.is_whole.is_set():
