@@ -150,6 +150,16 @@ COUNTERS: Final = {
     "acl_access_denied_channel": "acl_access_denied_channel_total",
     "acl_access_denied_tls_cert": "acl_access_denied_tls_cert_total",
 }
+OF_HELD_REPLIES: Final = {
+    "held_clients": "held_clients",
+    "held_bytes": "held_bytes",
+    "total_held_replies": "held_replies_total",
+    "total_held_usec": "held_usec_total",
+    "total_held_timeouts": "held_timeouts_total",
+    "sync_replicas": "sync_replicas",
+    "sync_lease": "sync_lease",
+}
+"""The INFO fields of min-sync-replicas, and their names after `shardis_`."""
 OF_SHARDS: Final = (
     ("slots", "slots", "Hash slots owned by the shard."),
     ("keys", "keys", "Keys in the shard."),
@@ -257,6 +267,9 @@ class Scrape(Collector):
             value = WORDS.get(text, look.number(name))
             if name in COUNTERS:
                 yield counter(f"redis_{COUNTERS[name]}", f"INFO {name}", value)
+            elif own := OF_HELD_REPLIES.get(name):
+                family = counter if own.endswith("_total") else gauge
+                yield family(f"shardis_{own}", f"INFO {name}", value)
             elif name in RENAMED or name in SAME_NAME:
                 yield gauge(f"redis_{RENAMED.get(name, name)}", f"INFO {name}", value)
         yield gauge(

@@ -39,6 +39,7 @@ DEMOTED = (
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
 NO_REPLICAS = b"NOREPLICAS Not enough good replicas to write."
+UNCONFIRMED = b"NOREPLICAS No replica is confirming writes, which min-sync-replicas requires."
 STUCK = b"STUCK "  # followed by the fault; sentinels count it as down, unlike LOADING
 UNBLOCKED = b"UNBLOCKED client unblocked via CLIENT UNBLOCK"
 OUT_OF_MEMORY = b"OOM command not allowed when used memory > 'maxmemory'."

@@ -17,6 +17,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from actors.ipc.confirmations import Confirmations
 from actors.ipc.vitals import (
     BEAT_MS,
     FIRST_SHARD,
@@ -48,6 +49,7 @@ class Health:
         self.state = shared_words(1)
         self._fields = shared_words(_FIELDS)
         self._failing_since = shared_words(PROCESSES)
+        self.confirmations = Confirmations()
 
     @property
     def culprit(self) -> int | None:

@@ -1,3 +1,4 @@
+from collections.abc import Callable
 from typing import final
 
 from replication.primary.replicas import Replicas
@@ -8,12 +9,24 @@ from sessions.host.wait_link import WaitLink
 class Waits:
     write_offset: int
     is_frozen: bool
+    always_asks: bool
+    asked_us: int
+    clock: Callable[[], int]
+    on_nudge: Callable[[], object]
     def __init__(self, replicas: Replicas, stream: Stream) -> None: ...
     @property
     def pending(self) -> int: ...
     def append_writes(self, data: bytes) -> None: ...
     def count(self, offset: int, fsynced: bool) -> int: ...
     def recount(self) -> None: ...
+    @property
+    def asked_offset(self) -> int: ...
+    def ask(self) -> None:
+        """Append a GETACK to the history."""
+
+    def wake_holders(self, is_waiting: Callable[[int], bool] | None) -> None:
+        """Wake the workers that wait for a confirmation. None: all, to update their refusals."""
+
     def tick(self) -> None: ...
     def fail_all(self) -> None: ...
 

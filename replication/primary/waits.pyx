@@ -14,7 +14,7 @@ from libc.stdint cimport int64_t
 
 from protocol.native_knobs cimport Knob, exceeds, knob
 from replication.primary.connection cimport Replica
-from sessions.host.wait_link cimport ENDED, WaitLink, WaitMessage
+from sessions.host.wait_link cimport ENDED, HOLDER, WaitLink, WaitMessage
 
 GETACK = encode([b"REPLCONF", b"GETACK", b"*"])
 
@@ -42,7 +42,11 @@ cdef class Waits:
     cdef list links
     cdef public int64_t write_offset    # after the last write; PING and GETACK do not count
     cdef public bint is_frozen          # only writes may move the offset
-    cdef int64_t asked_offset           # after the last GETACK
+    cdef readonly int64_t asked_offset  # after the last GETACK
+    # For replication/primary/confirmer:
+    cdef public bint always_asks        # every write is followed by GETACK
+    cdef public int64_t asked_us        # by `clock`, before the last one was sent
+    cdef public object clock, on_nudge
     cdef int64_t drains_begun, drains_ended
     cdef int64_t drains_at_tick, streak_start
     cdef bint expects_wait              # after the next write
@@ -55,6 +59,7 @@ cdef class Waits:
         self.links = []
         self.write_offset = self.history.offset
         self.asked_offset = -1
+        self.clock = self.on_nudge = int
 
     @property
     def pending(self):
@@ -63,7 +68,8 @@ cdef class Waits:
 
     def append_writes(self, bytes data not None):
         """Add to the history. If a WAIT needs these writes, its GETACK shares their packet."""
-        if (self.expects_wait or self.drains_begun > self.drains_ended) and self._may_ask():
+        if (self.always_asks and self.history.backlog is not None) or (
+                (self.expects_wait or self.drains_begun > self.drains_ended) and self._may_ask()):
             self.expects_wait = False
             self._ask(data)
             self.write_offset = self.asked_offset - len(GETACK)
@@ -96,6 +102,15 @@ cdef class Waits:
                     if count >= wait.request.replicas:
                         del link.waits[wait.request.id]
             link.uncork()
+
+    def ask(self):
+        self._ask(b"")
+
+    def wake_holders(self, is_waiting):
+        cdef ClientsLink link
+        for link in self.links:
+            if link.holder >= 0 and (is_waiting is None or is_waiting(link.holder)):
+                link.send(HOLDER, is_waiting is None, False)
 
     def tick(self):
         if self.drains_at_tick == self.drains_begun:
@@ -143,6 +158,7 @@ cdef class Waits:
         return not (self.is_frozen or self.replicas.is_chained or self.history.backlog is None)
 
     cdef _ask(self, bytes writes):
+        self.asked_us = self.clock()
         if exceeds(len(writes), JOINED_BYTES_MAX):
             self.history.append(writes)
             writes = b""
@@ -156,17 +172,24 @@ cdef class ClientsLink(WaitLink):
 
     cdef Waits owner
     cdef dict waits             # by id; one for each blocked client
+    cdef int64_t holder         # the index of a worker that holds replies; -1: it does not
 
     def __init__(self, Waits waits not None):
         self.owner = waits
         self.waits = {}
+        self.holder = -1
         waits.links.append(self)
 
     cdef int received(self, const WaitMessage *messages, size_t count) except -1:
         cdef Wait wait = None
         cdef size_t i
         for i in range(count):
-            if messages[i].replicas == ENDED:
+            if messages[i].id == HOLDER:
+                if self.holder < 0:
+                    self.holder = messages[i].replicas
+                    self.send(HOLDER, True, False)
+                self.owner.on_nudge()
+            elif messages[i].replicas == ENDED:
                 self.waits.pop(messages[i].id, None)
             else:
                 wait = self.waits[messages[i].id] = Wait.__new__(Wait)

@@ -24,6 +24,7 @@ from protocol.table import NativeTable
 from replication import orders
 from replication.checkpoint import Checkpoint
 from replication.history import History, new_id
+from replication.primary.confirmer import Confirmer
 from replication.primary.handover import Handover
 from replication.primary.lag import WriteLag
 from replication.primary.replicas import Replicas
@@ -76,12 +77,23 @@ class Replicator(Worker):
         self.replicas.backup_ms = before.backup_ms
         self.replicas.is_chained = bool(self.settings["replicaof"])
         self.waits: Waits = Waits(self.replicas, self.stream)
-        self.replicas.on_ack = self.waits.recount
+        self.replicas.on_ack = self._acknowledged
         self.progress = Progress(self.stream)
         self.link: PrimaryLink | None = None
         self._primary: orders.Follow | None = None
         self._primary_client: PrimaryClient | None = None
         self._changing = asyncio.Lock()  # the role, or whether the stream runs
+        self.confirmer = Confirmer(
+            boot.health.confirmations,
+            self.settings,
+            self.replicas,
+            self.stream,
+            self.waits,
+            is_source=lambda: self._is_source and not self._changing.locked(),
+            is_frozen=lambda: self.waits.is_frozen or self.clients.mode == EXCLUSIVE,
+        )
+        if not self._is_taking_over:
+            self.confirmer.history_changed()
         self._servers: dict[str, asyncio.Server | Handover] = {}
         self._crashes = before.crashes
         self._version = before.version
@@ -113,13 +125,15 @@ class Replicator(Worker):
             if not self.replicas.is_chained:
                 _log.warning("The replication history cannot be continued after the crash")
             self._checkpoint.use(False)
+            self.confirmer.history_changed()
         self._has_taken_over.set()
         self._configure_stream()
         self.stream.resume()
 
     def _configure_stream(self) -> None:
         if not self._is_taking_over:
-            if is_urgent := has_fence(self.settings):
+            self.confirmer.refresh()
+            if is_urgent := has_fence(self.settings) or self.confirmer.is_on:
                 self._checkpoint.use(True)
             self.stream.set_urgent(is_urgent, outlasts_shards=bool(self.settings["sentinel-group"]))
 
@@ -153,6 +167,8 @@ class Replicator(Worker):
                 return self.stream.cut(message["path"])
             case "topology":
                 self.stream.topology_changed(len(message["shards"]))
+            case "config":
+                self.loop.call_soon(self._configure_stream)
             case "resetstat":
                 self.replicas.stats = SyncStats(input_bytes=-self._link_status.input_bytes)
         return super()._on_control(message)
@@ -192,6 +208,7 @@ class Replicator(Worker):
                 return replace(self._status(), is_flushed=is_flushed).encode()
             case orders.Freeze(frozen):
                 self.waits.is_frozen = frozen
+                self.confirmer.advance()
             case orders.RequestAcks() if self._is_source:
                 self.history.append(GETACK)
             case orders.Inject(args) if self._is_source:
@@ -231,6 +248,7 @@ class Replicator(Worker):
                 self.history.invalidate()
             if not self.replicas.is_chained:
                 self.replicas.is_chained = True
+                self.confirmer.restart()
                 await self.replicas.abort_syncs()
                 await self.stream.drain()
                 await self.stream.stop()
@@ -337,9 +355,15 @@ class Replicator(Worker):
         self.lag.reset()
         self._checkpoint.forget()
         self.waits.fail_all()
+        self.confirmer.history_changed()
         self.replicas.drop_all()
 
+    def _acknowledged(self) -> None:
+        self.confirmer.acknowledged()
+        self.waits.recount()
+
     def _replicas_changed(self) -> None:
+        self.confirmer.refresh()
         self.waits.recount()
         self._report()
 

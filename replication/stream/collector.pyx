@@ -58,6 +58,7 @@ cdef class Collector:
     cdef public bint is_urgent  # acknowledged writes must reach the replicas before a failover
     cdef public bint is_suspended   # it takes rings, but reads nothing
     cdef public bint outlasts_shards
+    cdef public object on_poll  # called after each one; or None
     cdef readonly bint has_gap  # it has outlasted one, and takes no more rings
     cdef double _gap_ends_at
     cdef object _on_merge
@@ -132,6 +133,9 @@ cdef class Collector:
         self._poll()
         return {ring.id: ring for ring in self._rings.values()}
 
+    def poll(self):
+        self._poll()
+
     def resume(self):
         self.is_suspended = False
         self._poll()
@@ -169,6 +173,8 @@ cdef class Collector:
             self._request_spills()
             self._stay_awake()
         self._end_drains()
+        if self.on_poll is not None:
+            self.on_poll()
 
     cdef int64_t _watermark(self) except -1:
         cdef int64_t latest = self._rounds.latest(), admitted = self._rounds.admitted(self.shards)

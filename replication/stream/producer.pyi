@@ -1,5 +1,6 @@
 from typing import final
 
+from actors.ipc.confirmations import Confirmations
 from replication.stream.ring import Ring
 from shards.keyspace.keyspace import Keyspace
 
@@ -12,6 +13,9 @@ class Producer:
         """Record the keyspace's changes from now on, and PUBLISH too if `published`."""
 
     def detach(self) -> None: ...
+    def count_in(self, board: Confirmations) -> None:
+        """Count each record there, after it is published."""
+
     def wake_through(self, fd: int) -> None:
         """Wake the replicator by writing to this socket. The caller still owns it."""
 

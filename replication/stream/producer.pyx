@@ -12,6 +12,7 @@ Contract
 cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
+from actors.ipc.confirmations cimport Confirmations, Words, count_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport likely, unlikely
 from replication.stream.ring cimport (
@@ -40,6 +41,7 @@ cdef struct Output:
     const Consumer *consumer
     RingView ring
     int wakeup_fd
+    Words *confirmations        # or NULL
     Buffer spill
     size_t flushed              # bytes at the start of `spill` that are in the ring
     size_t largest              # record since `spill` was last empty
@@ -66,6 +68,8 @@ cdef inline void publish(Output *output, const Frame *frame, const char *data,
         ring_write(ring, data, frame.length)
     elif ring.shared.state <= RING_BEHIND:
         spill(output, frame, data, may_move)
+    if output.confirmations != NULL:
+        count_write(output.confirmations)
     if unlikely(load_acquire(&ring.shared.sleeping)):
         wake(output)
 
@@ -117,6 +121,7 @@ cdef class Producer:
     cdef Keyspace keyspace      # None while detached
     cdef Consumer consumer
     cdef Output output
+    cdef Confirmations board
 
     def __cinit__(self, Ring ring not None, size_t spill_bytes_max=SPILL_BYTES_MAX):
         self.ring = ring
@@ -144,6 +149,9 @@ cdef class Producer:
         if self.keyspace is not None and self.keyspace.store.hooks.effects != NULL:
             effects_detach(self.keyspace.store, &self.consumer)
         self.keyspace = None
+
+    def count_in(self, Confirmations board not None):
+        self.board, self.output.confirmations = board, board.words
 
     def wake_through(self, int fd):
         self.output.wakeup_fd = fd

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
+from actors.ipc.confirmations import Confirmations
 from actors.system.memory_file import memory_file
 from replication.stream.endpoint import read_wakeups, stream_path
 from replication.stream.producer import Producer
@@ -33,7 +34,9 @@ class Recording:
         keyspace: Keyspace,
         *,
         published: bool,
+        board: Confirmations | None = None,
     ) -> None:
+        self._board = board or Confirmations()
         self._path = stream_path(directory)
         self._loop = loop
         self._keyspace = keyspace
@@ -48,6 +51,7 @@ class Recording:
         """Start recording changes, now that the shard has loaded its data."""
         self._loaded = True
         self.follow()
+        self._board.note_uncounted()  # the replicator may refuse this shard's ring
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
@@ -83,6 +87,7 @@ class Recording:
         self._loop.add_reader(connection.fileno(), self._on_readable)
 
     def stop(self) -> None:
+        self._board.note_uncounted()
         if self._producer is not None:
             self._producer.detach()
             self._producer = self._ring = None
@@ -110,6 +115,7 @@ class Recording:
         os.ftruncate(self._ring_fd, HEADER_BYTES + RING_BYTES)
         self._ring = Ring(mmap.mmap(self._ring_fd, 0))
         self._producer = Producer(self._ring)
+        self._producer.count_in(self._board)
         if not self._suspended:
             self._producer.attach(self._keyspace, published=self._published)
         return self._producer

@@ -55,6 +55,7 @@ class Stream:
         self._is_urgent = self._outlasts_shards = False
         self.cursors: Cursors | None = None  # after all that has been emitted, while it is urgent
         self.on_cursors: Callable[[], None] = lambda: None  # called when `cursors` changes
+        self._on_poll: Callable[[], None] | None = None
         self._snapshot_names = (f"rdb.{boot.epoch}.{number}" for number in itertools.count())
         self._cuts: dict[str, OnCut] = {}  # by socket path
 
@@ -118,6 +119,7 @@ class Stream:
 
     def _configure(self, collector: Collector) -> None:
         collector.is_urgent, collector.outlasts_shards = self._is_urgent, self._outlasts_shards
+        collector.on_poll = self._on_poll
         collector.keep_rings(self._merged if self._is_urgent else None)
 
     def _merged(self, data: bytes) -> None:
@@ -149,6 +151,17 @@ class Stream:
         drained = asyncio.Event()
         self.after_drain(drained.set)
         await drained.wait()
+
+    def poll(self) -> None:
+        """Emit what can be merged now."""
+        if self._collector is not None:
+            self._collector.poll()
+
+    def set_on_poll(self, callback: Callable[[], None] | None) -> None:
+        """Call back whenever the rings have been read."""
+        self._on_poll = callback
+        if self._collector is not None:
+            self._collector.on_poll = callback
 
     def expect_write(self) -> None:
         """Emit the next write at once, without batching it."""

@@ -33,6 +33,7 @@ from router.config.rewriter import rewrite_file
 from router.config.words import bytes_of, split_words, text_of
 
 WRONG_NUMBER = "wrong number of arguments"
+NO_SYNC_IN_CLUSTER = "min-sync-replicas is not allowed in cluster mode"
 SKIPPED_MODULES = ("redistimeseries.so",)  # in Redis 8's stock config file, but not built in
 LINK_DIRECTIVES = frozenset({"replicaof", "masteruser", "masterauth", "tls-replication"})
 
@@ -179,6 +180,8 @@ class Config:
             raise ValueRefused("replicaof directive not allowed in cluster mode")
         if self["cluster-enabled"] and configured_groups(self["key-group"]):
             raise ValueRefused(IN_CLUSTER_MODE)
+        if self["cluster-enabled"] and self["min-sync-replicas"]:
+            raise ValueRefused(NO_SYNC_IN_CLUSTER)
         for directive in DIRECTIVES:
             if directive.clamp is not None:
                 self.values[directive.name] = _clamped(directive, self.values[directive.name])
@@ -277,6 +280,8 @@ class Config:
             refusal = _refusal(directive, value)
             if refusal:
                 raise set_failed(name, refusal)
+            if name == "min-sync-replicas" and value and self["cluster-enabled"]:
+                raise set_failed(name, NO_SYNC_IN_CLUSTER)
             changes[directive.name] = _clamped(directive, value)
         return changes
 

@@ -56,6 +56,7 @@ from sessions.host import clients
 from sessions.host.clients import sessions_of
 from sessions.host.draining import drain, has_clients
 from sessions.host.guard import NO_REFUSALS, Guard
+from sessions.host.holding import Holding
 from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer
 from sessions.net.connections import Connections
@@ -94,6 +95,7 @@ class Worker(Host):
 
     polls: Polls | None = None  # None if the router answers polls
     primary_port: PrimaryPort | None = None
+    holding: Holding | None = None
 
     def __init__(self, boot: Boot, table: NativeTable) -> None:
         shards = len(boot.topology.shards)
@@ -149,7 +151,8 @@ class Worker(Host):
         self.leaving: asyncio.Task[None] | None = None
         self.guard: Guard | None = None  # the replicator refuses nothing to its primary
         if boot.index != REPLICATOR:
-            self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor)
+            self.holding = Holding(self, boot.health, index, self.settings)
+            self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor, self.holding)
             keyspace = KeyspaceView(boot, self.transactions)
             self.polls = Polls(self, boot, self.table, self._live_counters(), keyspace)
             self.batcher.on_unconfirmed = partial(boot.status_board.counts.set_unconfirmed, index)
@@ -334,6 +337,8 @@ class Worker(Host):
                 reset_link_stats()
                 reset_scan_stats()
                 self.batcher.reset_stats()
+                if self.holding is not None:
+                    self.holding.reset_stats()
             case "histograms":
                 return self.histograms()
             case "queue-wait":
@@ -452,7 +457,8 @@ class Worker(Host):
         return has_clients(self.connections) or (port is not None and port.has_clients)
 
     def _has_unanswered(self) -> bool:
-        return bool(self.barriers or self.clients.has_batches) or any(
+        has_held = self.holding is not None and self.holding.replies.bytes
+        return bool(self.barriers or self.clients.has_batches or has_held) or any(
             session is not None and session.unanswered and not session.blocked
             for session in self.dispatcher.sessions
         )
@@ -473,6 +479,7 @@ class Worker(Host):
             **self.connections.statistics(),
             **self.clients.stats,
             **(self.primary_port.stats if self.primary_port is not None else {}),
+            **(self.holding.stats if self.holding is not None else {}),
             "blocked_clients": self.blocked.count + len(self.acks.blocked),
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,

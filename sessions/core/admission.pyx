@@ -1,7 +1,7 @@
 """The checks before a command runs: AUTH, ACLs, redirection, pauses and the state of the server."""
 
 from protocol.commands import F
-from protocol.errors import BUSY, LOADING, OUT_OF_MEMORY, STUCK
+from protocol.errors import BUSY, LOADING, OUT_OF_MEMORY, STUCK, UNCONFIRMED
 from sessions.acl.accounts import sort_denial
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -40,6 +40,7 @@ cdef uint32_t FLAG_LOADING = F.LOADING
 cdef uint32_t FLAG_STALE = F.STALE
 cdef uint32_t FLAG_NO_ASYNC_LOADING = F.NO_ASYNC_LOADING
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
+cdef uint32_t FLAGS_DATA = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_NO_MULTI = F.NO_MULTI
 # Redis treats a monitoring client as a replica.
 cdef bytes MONITOR_ONLY = b"ERR Replica can't interact with the keyspace"
@@ -185,8 +186,10 @@ cdef bint refuse_for_now(Session session, const CommandSpec *spec, uint32_t flag
             primary = dispatcher.host.settings["replicaof"]
             if primary:
                 error = b"REDIRECT " + b":".join(primary.encode(errors="replace").split())
-    elif dispatcher.refused_data and not (
-            allows_stale and all_have_flag(session, spec, FLAG_STALE)):
+    elif dispatcher.refused_data and (
+        flags & FLAGS_DATA != 0 if dispatcher.refused_data == UNCONFIRMED
+        else not (allows_stale and all_have_flag(session, spec, FLAG_STALE))
+    ):
         error = dispatcher.refused_data
     elif dispatcher.loading and not all_have_flag(session, spec, FLAG_LOADING):
         error = LOADING
@@ -252,8 +255,8 @@ cdef int admit(Session session, const CommandSpec *spec, const char *raw) except
                 dispatcher.refused_ping and <int32_t>spec.id == dispatcher.ping_id):
             return postpone(session)
         if (flags & FLAG_SCRIPT and flags & FLAGS_PAUSED
-                and dispatcher.refused_writes.startswith(STUCK)):
-            flags |= FLAG_WRITE     # it could wait in a stuck shard, and write after the fault
+                and dispatcher.refused_writes.startswith((STUCK, UNCONFIRMED))):
+            flags |= FLAG_WRITE     # its shard would not refuse it, or only until the fault ends
         if refuse_for_now(session, spec, flags, declared & FLAG_STALE != 0):
             return REFUSED
     if unlikely(session.monitoring is not None):

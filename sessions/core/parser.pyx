@@ -24,6 +24,7 @@ from sessions.core.admission cimport (
     ADMITTED, HOSTED, POSTPONED, QUEUED, admit, is_permitted, may_pipeline, note_command,
     refuse_busy,
 )
+from sessions.core.exposure cimport EXPOSED_BY_REPLY, expose
 from sessions.core.multi cimport host_command, queue_command
 from sessions.core.session cimport DispatcherBase, Session
 from sessions.core.state cimport (
@@ -44,6 +45,14 @@ cdef uint32_t FLAG_PROTECTED = F.PROTECTED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
+cdef uint32_t FLAGS_DATA = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
+cdef uint32_t FLAGS_WITHOUT_DATA = F.LOADING | F.STALE
+
+
+cdef inline void note_exposure(Session session, uint32_t flags) noexcept:
+    """For a command that shards execute. PUBLISH, DEBUG and SCRIPT LOAD reveal no write."""
+    if likely(flags & FLAGS_DATA or not flags & FLAGS_WITHOUT_DATA):
+        expose(session, EXPOSED_BY_REPLY)
 
 
 cdef bint lacks_disk_space(Session session, const CommandSpec *spec, size_t length) except -1:
@@ -133,6 +142,8 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             session._check_output()
         elif unlikely(session.attention or (gated and not has_one_key(spec))) and (
                 admission := admit(session, spec, raw)) != ADMITTED:
+            if admission == HOSTED:
+                expose(session, EXPOSED_BY_REPLY)
             if admission == QUEUED:
                 queue_command(session, spec, raw, length)
             elif admission == POSTPONED or (
@@ -148,6 +159,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             )
         ):
             session.unparsed = n - position - dispatcher.scan.length
+            note_exposure(session, spec.flags)
             submitted = dispatcher.submit(session, spec, raw, length)
             if unlikely(submitted != TAKEN):
                 if submitted == WAIT or session._barrier(spec, raw) == HOLD:
@@ -189,6 +201,9 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             session._check_output()
         elif spec.place == PLACE_HOST:
             session.unparsed = n - position - dispatcher.scan.length
+            if id == dispatcher.exec_id and session.attention & ATTENTION_MULTI and (
+                    session.waiting.flags & FLAGS_DATA or session.watched):
+                expose(session, EXPOSED_BY_REPLY)
             if host_command(session, spec, raw) == HOLD:
                 break
             if spec.flags & FLAG_PUBSUB and dispatcher.subscriptions is not None:

@@ -10,6 +10,7 @@ from protocol.buffer cimport buffer_append
 from protocol.native cimport unlikely
 from sessions.buffers.output cimport Output
 from sessions.buffers.ring cimport Pending, ring_at
+from sessions.core.exposure cimport EXPOSED_BY_PUSH, expose
 from sessions.core.replies cimport ClientOutput
 from sessions.core.state cimport ATTENTION_SUBSCRIBED, STATE_BARRIER, STATE_CLOSED
 
@@ -43,6 +44,7 @@ cdef class ClientPushes(ClientOutput):
         """
         cdef uint32_t sequence = self.ring.tail
         cdef Pending *pending
+        expose(self, EXPOSED_BY_PUSH)
         while sequence != self.ring.head:
             pending = ring_at(&self.ring, sequence - 1)
             if pending.shard < -1:
@@ -91,7 +93,9 @@ cdef class ClientPushes(ClientOutput):
             if self.subscribed.catches_up:
                 self.subscribed.catches_up = False
                 pushes.sort(key=itemgetter(0))
-            for _, push in pushes:
+            for time_ns, push in pushes:
+                if time_ns:     # else it confirms a subscription
+                    expose(self, EXPOSED_BY_PUSH)
                 buffer_append(&self.output.tail, PyBytes_AS_STRING(push), PyBytes_GET_SIZE(push))
         return 0
 
@@ -99,5 +103,6 @@ cdef class ClientPushes(ClientOutput):
         """Send the pushes that had to wait for a barrier."""
         pushes = b"".join(self.after_barrier)
         self.after_barrier = None
+        expose(self, EXPOSED_BY_PUSH)
         buffer_append(&self.output.tail, PyBytes_AS_STRING(pushes), PyBytes_GET_SIZE(pushes))
         return 0

@@ -14,7 +14,7 @@ cimport cython
 from libc.stdint cimport int64_t
 
 from protocol.numbers cimport parse_int64
-from sessions.host.wait_link cimport ENDED, WaitLink, WaitMessage
+from sessions.host.wait_link cimport ENDED, HOLDER, WaitLink, WaitMessage
 
 REPLICAS_AT = {"WAIT": 1, "WAITAOF": 2}
 """The argument that says how many replicas are wanted."""
@@ -40,7 +40,8 @@ cdef class Acks(WaitLink):
     """`locate` returns the replicator's socket path once it runs. `flush` sends replies."""
 
     cdef object _loop, _locate, _flush, _connecting
-    cdef int64_t _last_id
+    cdef int64_t _last_id, _worker
+    cdef object _on_confirmed   # see `report_confirmations`
     cdef dict _waits            # by id
     cdef readonly dict blocked  # the same by session
 
@@ -77,7 +78,7 @@ cdef class Acks(WaitLink):
         wait.wanted, timeout_ms = map(int, args[REPLICAS_AT[name]:])
         if wait.count >= wait.wanted:
             if wait.count:      # so there is a replicator, and the next WAIT can go straight to it
-                self._ensure_link()
+                self.ensure_link()
             return False
         self._begin(wait, session, timeout_ms, elapsed_seconds)
         return True
@@ -124,9 +125,9 @@ cdef class Acks(WaitLink):
         if timeout_ms:
             left = max(timeout_ms / 1000.0 - elapsed_seconds, 0)
             wait.timer = self._loop.call_later(left, self.end, session)
-        self._ensure_link()
+        self.ensure_link()
 
-    cdef _ensure_link(self):
+    cpdef ensure_link(self):
         if self.transport is None and self._connecting is None:
             self._connecting = self._loop.create_task(self._connect())
 
@@ -140,6 +141,15 @@ cdef class Acks(WaitLink):
     def _answer(self, session, reply):
         session.complete_barrier(reply)
         self._flush()
+
+    # Held replies
+
+    def report_confirmations(self, int64_t worker, on_confirmed):
+        self._worker, self._on_confirmed = worker, on_confirmed
+
+    def nudge(self):
+        if self._on_confirmed is not None:
+            self.send(HOLDER, self._worker, False)
 
     # The link
 
@@ -162,6 +172,7 @@ cdef class Acks(WaitLink):
         cdef Wait wait
         self.uncork()
         WaitLink.connection_made(self, transport)
+        self.nudge()
         for wait in self._waits.values():
             self.send(wait.id, wait.wanted, wait.fsynced)
 
@@ -169,6 +180,9 @@ cdef class Acks(WaitLink):
         cdef Wait wait
         cdef size_t i
         for i in range(count):
+            if messages[i].id == HOLDER:
+                self._on_confirmed(messages[i].replicas != 0)
+                continue
             wait = self._waits.get(messages[i].id)
             if wait is None:
                 continue

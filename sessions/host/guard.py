@@ -12,20 +12,21 @@ from typing import Any, Final, Protocol
 
 from actors.ipc.health import Health
 from protocol.commands import F
-from protocol.errors import NO_REPLICAS, STUCK
+from protocol.errors import NO_REPLICAS, STUCK, UNCONFIRMED
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 from sessions.host.clients import sessions_of
+from sessions.host.holding import Holding
+from sessions.net.held import SENTINEL_CHANNEL
 from sessions.net.reactor import Reactor
 
 NO_REFUSALS: Final = {"loading": False, "writes": b""}
 LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
 """These take precedence over a fault, because they tell the client more."""
-FENCING_ERRORS: Final = (*LASTING_ERRORS, NO_REPLICAS, STUCK, b"NOPRIMARY")
+FENCING_ERRORS: Final = (*LASTING_ERRORS, NO_REPLICAS, UNCONFIRMED, STUCK, b"NOPRIMARY")
 DISMISS_SECONDS: Final = 5
 """During a fault, a primary disconnects the clients that use its data this often."""
 AFTER_WRITES: Final = frozenset({"EXEC", "WAIT", "WAITAOF"})
-SENTINEL_CHANNEL: Final = b"__sentinel__:hello"
 DATA_FLAGS: Final = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
 
 logger = logging.getLogger("shardis")
@@ -71,8 +72,14 @@ class Guard:
     """
 
     def __init__(
-        self, health: Health, settings: Mapping[str, Any], scripts: Scripts, reactor: Reactor | None
+        self,
+        health: Health,
+        settings: Mapping[str, Any],
+        scripts: Scripts,
+        reactor: Reactor | None,
+        holding: Holding | None = None,
     ) -> None:
+        self._holding = holding
         self._health = health
         self._settings = settings
         self._scripts = scripts
@@ -84,6 +91,8 @@ class Guard:
         self.on_refresh: Callable[[], None] = lambda: None
         if reactor is not None:
             reactor.poll_word(health.state, self.refresh)
+        if holding is not None:
+            holding.on_change = self.refresh
 
     @property
     def is_fenced(self) -> bool:
@@ -108,6 +117,12 @@ class Guard:
         if self._reactor is None:
             return
         dispatcher, faults = self._reactor.dispatcher, self._health.faults
+        if (holding := self._holding) is not None:
+            holding.refresh()
+            if holding.refuses_writes and not refusals["writes"]:
+                refusals["writes"] = UNCONFIRMED
+            if holding.refuses_reads and not refusals.get("data"):
+                refusals["data"] = UNCONFIRMED
         if fault := self._health.fault:
             for name in ("writes", "ping") if self._health.is_replicated else ("ping",):
                 if not refusals.get(name, b"").startswith(LASTING_ERRORS):

@@ -1,9 +1,12 @@
-"""The link for WAIT and WAITAOF, between a process with clients and the replicator."""
+"""The link for WAIT, WAITAOF and held replies, from a process with clients to the replicator."""
 
 from libc.stdint cimport int64_t
 
 cdef enum:
     ENDED = -1                  # in a request, the client's wait; in an answer, the history
+    # The id of messages about held replies. A request's `replicas` is the worker's index, and an
+    # answer's says whether the lease or the number of replicas has changed.
+    HOLDER = -1
 
 cdef struct WaitMessage:
     int64_t id

@@ -4,6 +4,7 @@ from typing import Any
 from actors.ipc.unread import UnreadInput
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
+from sessions.net.held import HeldReplies
 from sessions.net.poller import Poller
 from sessions.net.tls_stream import TlsStream
 
@@ -13,6 +14,7 @@ class Reactor(Poller):
     """TCP, TLS and Unix connections of one process, in an epoll set of their own."""
 
     unread: UnreadInput | None
+    held: HeldReplies | None
     input_bytes: int
     output_bytes: int
     reads: int

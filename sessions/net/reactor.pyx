@@ -19,7 +19,7 @@ from sessions.net.orphans import Orphan
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.ref cimport PyObject
 from libc.errno cimport EAGAIN, EINTR, errno
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport SIZE_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 
 from actors.ipc.page cimport atomic_load
@@ -32,6 +32,7 @@ from sessions.buffers.arrival cimport (
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.buffers.output cimport Output, output_clear_tail, output_pop_block
 from sessions.buffers.ring cimport ring_is_empty
+from sessions.core.exposure cimport armed_events, exposure
 from sessions.core.session cimport (
     ATTENTION_SUBSCRIBED, CLASS_PUBSUB, CLASS_REPLICA, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED,
     STATE_CLOSING, Session,
@@ -475,10 +476,14 @@ cdef class Reactor(Poller):
         # What is after a block that has yet to come can't be written before it.
         if session.output.first != NULL:
             writes = session.output.first.ready
+        if unlikely(self.held is not None):
+            writes = writes and not self.held.blocks_output(session)
+            if self.held.blocks_input(session):
+                interest = 0
         if writes:
             interest |= EPOLLOUT
-        if interest != session.interest:
-            session.interest = interest
+        if interest != armed_events(session):
+            session.interest = interest | exposure(session)
             event.events = interest
             event.data.ptr = <void *>session
             epoll_ctl(self.epoll_fd, EPOLL_CTL_MOD, session.fd, &event)
@@ -492,7 +497,9 @@ cdef class Reactor(Poller):
         cdef TlsStream tls = tls_of(self, session.fd)
         if unlikely(session.close_over_limit()):
             return 0
-        while True:
+        if unlikely(self.held is not None):
+            left = min(left, self.held.sendable(session))
+        while left:
             if unlikely(output.first != NULL):
                 if not output.first.ready:
                     break
@@ -520,19 +527,19 @@ cdef class Reactor(Poller):
             session.active_ms = self.dispatcher.now_ms
             output.sent += n
             left -= n
+            if unlikely(self.held is not None):
+                self.held.note_sent(session, n)
             if unlikely(output.sent < size):
                 break
             if unlikely(output.first != NULL):
                 output_pop_block(output)
-                if left == 0:
-                    break
                 continue
             output_clear_tail(output)
             break
         if unlikely(session.ends()):
             self._close(session)
         elif unlikely(
-            session.state or session.interest != <uint32_t>EPOLLIN
+            session.state or armed_events(session) != <uint32_t>EPOLLIN
             or output.tail.used or output.first != NULL
         ):
             self._arm(session)
@@ -626,7 +633,7 @@ cdef class Reactor(Poller):
             self.lingering.pop(session, None)
         if likely(session.fd >= 0):
             self._flush_session(session)
-        else:
+        elif likely(self.held is None) or self.held.sendable(session) == SIZE_MAX:
             session.driver.flush_session(session)
         return 0
 
@@ -684,6 +691,8 @@ cdef class Reactor(Poller):
             self._end_tls(fd)
             shutdown(fd, SHUT_RDWR)     # see `lend`
         session.fd = -1
+        if unlikely(self.held is not None):
+            self.held.forget(session)
         try:
             session.closed_by_driver()  # while the socket is open: see actors/ipc/departures
         finally:

@@ -173,7 +173,13 @@ class ShardProcess:
         )
         self.regrouping = Regrouping(self.executor, self.appendonly.record_groups)
         has_bus = config["cluster-enabled"] and config["cluster-member"] == "server"
-        self.recording = Recording(boot.directory, self.loop, self.keyspace, published=not has_bus)
+        self.recording = Recording(
+            boot.directory,
+            self.loop,
+            self.keyspace,
+            published=not has_bus,
+            board=boot.health.confirmations,
+        )
         self.port: ShardPort | None = None
         if boot.topology.nodes:
             self.port = ShardPort(

@@ -23,7 +23,8 @@ CONTINUE = re.compile(rb"\+CONTINUE (\w+)\r\n")
 
 
 class ModelReplica(asyncio.Protocol):
-    def __init__(self) -> None:
+    def __init__(self, *, sync: bool = False) -> None:
+        self.sync = sync
         self.data: Counter[str] = Counter()
         self.replid, self.offset = "?", -2
         self.full_syncs = self.getacks = 0
@@ -34,7 +35,7 @@ class ModelReplica(asyncio.Protocol):
         reply = server.result_of(server.admin([b"PSYNC", b"?", b"-1"], {}))
         if reply.startswith(b"-"):
             return reply
-        handshake = Handshake("peer", PORT, eof=True, psync2=True)
+        handshake = Handshake("peer", PORT, eof=True, psync2=True, sync=self.sync)
         request = SyncRequest(1, "peer", handshake, self.replid, self.offset + 1)
         self.loop, self.is_online = server.loop, False
         self.input, self.scanner, self.unit = b"", Scanner(), []
@@ -58,11 +59,14 @@ class ModelReplica(asyncio.Protocol):
             self.unit.append(args)
             if args[0] == b"REPLCONF":
                 self.getacks += 1
-                self._acknowledge()
+                if not self.sync:
+                    self._acknowledge()
             if self.unit[0] != [b"MULTI"] or args == [b"EXEC"]:
                 unit, self.unit = self.unit, []
                 self.data.update(one[1].decode() for one in unit if one[0] == b"INCR")
                 self.offset += sum(len(encode(*one)) for one in unit)
+                if self.sync and args[0] == b"REPLCONF":  # unlike Redis, it counts the GETACK
+                    self._acknowledge()
 
     def _sync(self, data: bytes) -> bytes:
         """Returns the start of the stream."""

@@ -41,6 +41,7 @@ from router.control.supervisor.supervisor import Supervisor
 from router.worker.worker import Worker
 from sessions.host import admin_blocks
 from sessions.host.guard import Guard
+from sessions.host.holding import Holding
 from shards.replica.replica import ShardReplica
 from tests.sim import world
 from tests.sim.primary import Script
@@ -69,11 +70,15 @@ class WorkerProcess(Worker, SimHost):
             SimHost.__init__(self, boot.worker)
         self.boot = boot
         self.settings.update(server.config.values, **server.replication.boot_settings)
-        self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor)
+        if not isinstance(self, Replicator):
+            self.holding = Holding(self, boot.health, boot.worker.index, self.settings)
+        self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor, self.holding)
         self.control = Requests(self.loop, server.loop, partial(server.answer, boot.worker.index))
 
     def _apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
+        if self.holding is not None:
+            self.guard.refresh()
 
 
 class ReplicatorProcess(Replicator, WorkerProcess):
@@ -173,6 +178,7 @@ class Server(World):
 
     def _start_processes(self) -> None:
         children, health = [], Health(Vitals(clock=lambda: 1))
+        self.health, health.confirmations.clock = health, lambda: self.clock.now_us
         for index, role in enumerate([Role.WORKER, Role.WORKER, Role.REPLICATOR]):
             worker = SimWorker(self, index)
             boot = SimpleNamespace(
@@ -213,7 +219,10 @@ class Server(World):
         for key, value in data.items():
             if self.owners[slot(key.encode())] == shard.index:
                 shard.run(["SET", key, value])
-        recording = Recording(self.sockets.name, self.loop, shard.keyspace, published=True)
+        board = self.health.confirmations
+        recording = Recording(
+            self.sockets.name, self.loop, shard.keyspace, published=True, board=board
+        )
         self.recordings[shard.index] = recording
         recording.loaded()
 

@@ -219,6 +219,20 @@ def clients(figures: Figures) -> Fields:
         ("total_blocking_keys", total(figures.shards, "blocking_keys")),
         ("total_blocking_keys_on_nokey", total(figures.shards, "blocking_keys_on_nokey")),
         *(relays if figures.admin.config["primary-port"] else ()),
+        *(held_replies(figures) if figures.admin.config["min-sync-replicas"] else ()),
+    ]
+
+
+def held_replies(figures: Figures) -> Fields:
+    board = figures.admin.supervisor.plan.health.confirmations
+    return [
+        ("held_clients", total(figures.workers, "held_clients")),
+        ("held_bytes", total(figures.workers, "held_bytes")),
+        ("total_held_replies", total(figures.workers, "held_replies")),
+        ("total_held_usec", total(figures.workers, "held_us")),
+        ("total_held_timeouts", total(figures.workers, "held_timeouts")),
+        ("sync_replicas", board.replicas),
+        ("sync_lease", int(board.has_lease)),
     ]
 
 

@@ -152,6 +152,11 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
     batch_us: int  # from each batch's lock request to its release
     lua_bytes: int  # memory of its interpreters for cross-shard scripts
     blocked_clients: int  # blocked on keys of several shards
+    held_clients: int  # by min-sync-replicas
+    held_bytes: int
+    held_replies: int  # released so far; those of a pipeline can count as one
+    held_us: int  # their total wait
+    held_timeouts: int  # clients that were disconnected
 
 
 Histogram = dict[int, int]

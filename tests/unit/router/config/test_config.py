@@ -621,3 +621,12 @@ def test_files_and_upgrades_keep_more_than_64_samples() -> None:
     assert config.prepare(pairs, upgrading=True) == {"maxmemory-samples": 65}
     with pytest.raises(SetError, match="between 1 and 64"):
         config.prepare(pairs)
+
+
+def test_min_sync_replicas_is_refused_in_cluster_mode():
+    """A shard's own port would answer without holding its replies."""
+    config = Config()
+    config.values["cluster-enabled"] = True
+    assert config.prepare([(b"min-sync-replicas", b"0")]) == {"min-sync-replicas": 0}
+    with pytest.raises(SetError, match="not allowed in cluster mode"):
+        config.prepare([(b"min-sync-replicas", b"1")])

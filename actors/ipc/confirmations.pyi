@@ -1,0 +1,26 @@
+from collections.abc import Callable
+from typing import final
+
+@final
+class Confirmations:
+    clock: Callable[[], int] | None
+    replicas: int
+    def now_us(self) -> int: ...
+    @property
+    def written(self) -> int: ...
+    @property
+    def confirmed(self) -> int: ...
+    @property
+    def has_lease(self) -> bool: ...
+    def start_counting(self) -> None: ...
+    def note_uncounted(self) -> None:
+        """Hold all replies until a drain that starts after this call is confirmed."""
+
+    def confirm(self, written: int, lease_us: int) -> None: ...
+    def revoke_lease(self) -> None: ...
+    def end_era(self) -> None:
+        """No reply to a command that was sent before this call may be released."""
+
+    def request_nudge(self, is_wanted: bool) -> None: ...
+    def take_waiting(self, worker: int) -> bool:
+        """Whether the worker has asked for a wake-up since the last call."""

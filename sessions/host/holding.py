@@ -1,0 +1,125 @@
+"""A worker's part in min-sync-replicas: when replies are held, for how long, and what is refused.
+
+sessions/net/held does the holding, and actors/ipc/confirmations describes the protocol.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from sessions.net.held import HeldReplies
+
+if TYPE_CHECKING:
+    from actors.ipc.health import Health
+    from sessions.host.barriers import Barriers
+
+WATCH_SECONDS: Final = 0.05
+"""How often held replies are checked without a wake-up from the replicator, which may be down."""
+
+logger = logging.getLogger("shardis")
+
+
+class Holding:
+    """`settings` is the live configuration. `on_change` must call `refresh` and apply refusals."""
+
+    def __init__(
+        self, host: Barriers, health: Health, worker: int, settings: Mapping[str, Any]
+    ) -> None:
+        self._host = host
+        self._health = health
+        self._faults = health.faults
+        board = self._board = health.confirmations
+        self._settings = settings
+        self._was_primary = False
+        self._grace_until_us = 0
+        self.on_change: Callable[[], None] = self.refresh
+        self.replies = HeldReplies(
+            board, worker, host.dispatcher, self._watch_later, host.acks.nudge
+        )
+        host.acks.report_confirmations(worker, self._woken)
+
+    @property
+    def refuses_writes(self) -> bool:
+        return self.replies.is_on and (not self._board.replicas or self.refuses_reads)
+
+    @property
+    def refuses_reads(self) -> bool:
+        board = self._board
+        if not self.replies.is_on or board.has_lease:
+            return False
+        return not (board.replicas and board.now_us() < self._grace_until_us)
+
+    @property
+    def stats(self) -> dict[str, int]:
+        replies = self.replies
+        return {
+            "held_clients": replies.clients,
+            "held_bytes": replies.bytes,
+            "held_replies": replies.waits,
+            "held_us": replies.wait_us,
+            "held_timeouts": replies.timeouts,
+        }
+
+    def reset_stats(self) -> None:
+        self.replies.waits = self.replies.wait_us = self.replies.timeouts = 0
+
+    @property
+    def _timeout_us(self) -> int:
+        return int(self._settings["sync-replicas-timeout"]) * 1000
+
+    def refresh(self) -> None:
+        """Follow the directive and the role, and settle the held replies that are due."""
+        replies, host, settings = self.replies, self._host, self._settings
+        is_wanted, is_primary = bool(settings["min-sync-replicas"]), not settings["replicaof"]
+        was_primary, self._was_primary = self._was_primary, is_primary
+        if is_wanted and (self._board.replicas or settings.get("has-replicator")):
+            host.acks.ensure_link()
+        if is_wanted and is_primary and not replies.is_on:
+            # After CONFIG SET, commands wait for the first lease instead of being refused.
+            self._grace_until_us = self._board.now_us() + self._timeout_us if was_primary else 0
+            replies.turn_on()
+            host.reactor.held = replies
+            host.acks.nudge()
+        was_empty = replies.is_empty
+        self._release()
+        if host.reactor.held is None:
+            return
+        if not is_primary:
+            self._abandon(in_flight=replies.is_on and not replies.is_confirmed)
+        if count := replies.expire(self._timeout_us):
+            logger.warning("Disconnected %d clients whose replies no replica confirmed", count)
+        if not (is_wanted and is_primary):
+            replies.turn_off()
+            if replies.is_empty and was_empty:  # the last ones have been flushed
+                host.reactor.held = None
+        if not was_empty:
+            host.schedule_flush()
+
+    def _release(self) -> None:
+        faults, self._faults = self._faults, self._health.faults
+        if faults != self._faults:
+            self._abandon(in_flight=False)
+        self.replies.release()
+
+    def _abandon(self, *, in_flight: bool) -> None:
+        """Another server may be taking over, so no held reply may be sent any more."""
+        if count := self.replies.abandon(in_flight=in_flight):
+            logger.warning("Disconnected %d clients with unconfirmed replies", count)
+            self._host.schedule_flush()
+
+    def _woken(self, has_changed: bool) -> None:
+        if has_changed:
+            self.on_change()
+        else:
+            self._release()
+
+    def _watch_later(self) -> None:
+        self._host.loop.call_later(WATCH_SECONDS, self._watch)
+
+    def _watch(self) -> None:
+        self.on_change()
+        self.replies.is_watched = not self.replies.is_empty
+        if self.replies.is_watched:
+            self._watch_later()

@@ -1,0 +1,37 @@
+"""The output that one worker holds for min-sync-replicas; see actors/ipc/confirmations.
+
+Replies stay in their sessions' buffers. Before each write, the driver asks how many bytes may go.
+Output is free if it cannot reveal the dataset (sessions/core/exposure) or no write is unconfirmed.
+Otherwise the new bytes become a *stretch* with the current ticket, and later output follows it.
+"""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from actors.ipc.confirmations cimport Confirmations, Words
+from sessions.core.session cimport Session
+
+cdef class HeldReplies:
+    cdef Confirmations board
+    cdef Words *words
+    cdef int64_t *is_waiting            # this worker's
+    cdef int64_t era
+    cdef object dispatcher, on_held, nudge
+    cdef dict backlogs                  # by session, while it has stretches or was just released
+    cdef object stretches               # of all sessions, oldest first
+    cdef readonly bint is_on            # if not, only what is already held keeps waiting
+    cdef public bint is_watched         # `on_held` has been called
+    cdef public size_t session_bytes_max, bytes_max
+    cdef readonly size_t bytes
+    cdef public uint64_t waits, wait_us, timeouts
+
+    # SIZE_MAX: all of it.
+    cdef size_t sendable(self, Session session) except? 0
+    cdef int note_sent(self, Session session, size_t n) except -1
+    # Whether its next unsent byte is held.
+    cdef bint blocks_output(self, Session session) except -1
+    # Whether to stop reading from it.
+    cdef bint blocks_input(self, Session session) except -1
+    cdef int forget(self, Session session) except -1
+    cdef bint _is_confirmed(self, int64_t ticket) except -1
+    cdef int _hold(self, Session session, backlog, size_t n, int64_t ticket) except -1
+    cdef int _close_until(self, int64_t time_us) except -1
