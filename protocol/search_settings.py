@@ -12,6 +12,7 @@ class SearchSettings:
     """The current search settings. Each field is named after its directive."""
 
     bm25std_tanh_factor: int = 4
+    cluster_queries: str = "REFUSE"
     cursor_max_idle: int = 300_000  # ms
     default_dialect: int = 1
     default_scorer: str = "BM25STD"

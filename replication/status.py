@@ -48,7 +48,7 @@ class LinkStatus:
     local_address: str = ""
     primary_port: int = 0  # where to relay clients; 0: unknown
     relay_id: str = ""  # ties the relayed clients to this link, if the primary supports it
-    is_old_shardis: bool = False  # the primary has the JSONPath rules of 0.2.0
+    json_rules: int = 0  # the primary's flags from protocol/json_rules
     input_bytes: int = 0
     rounds: int = 0
     dependent_rounds: int = 0

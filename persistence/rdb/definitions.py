@@ -12,6 +12,9 @@ from typing import Final, Protocol
 import msgpack
 
 SEARCH_FIELD: Final = b"shardis-search"
+RESTORE: Final = b"FT._RESTOREIFNX"
+SNAPSHOT, SKIPPED = b"SNAPSHOT", b"SKIPPED"
+"""Stored forms of RESTORE: Redis's encoding of all its indexes, and a note of a missing index."""
 SEARCH_MARKER: Final = b"\0search\0"  # a library begins with "#!"
 
 
@@ -45,6 +48,11 @@ def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
 def pack_search(commands: list[list[bytes]]) -> list[bytes]:
     """The definitions for the commands that recreate all indexes."""
     return [SEARCH_MARKER + msgpack.packb(commands)] if commands else []
+
+
+def redis_indexes(version: int, payload: bytes) -> tuple[bytes, bytes]:
+    """The aux field that stands for RediSearch's record. The shards decode it."""
+    return SEARCH_FIELD, msgpack.packb([[RESTORE, SNAPSHOT, b"%d" % version, payload]])
 
 
 def search_commands(definitions: Iterable[bytes]) -> list[list[bytes]]:

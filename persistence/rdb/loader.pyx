@@ -12,6 +12,7 @@ import logging
 
 from actors.system.redaction import redacted
 from persistence.files.rdb_header import REDIS, VALKEY
+from persistence.rdb.definitions import redis_indexes
 from persistence.rdb.unsupported import refusal
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -43,7 +44,7 @@ from shards.keyspace.store cimport (
 )
 from shards.memory.blob cimport Blob, blob_new
 from shards.memory.moves cimport MOVE_BYTES_MIN, move_bytes
-from shards.types.registry cimport module_name
+from shards.types.registry cimport VERSION_BITS, module_name
 
 cdef enum:
     KEYS_PER_CLOCK = 32         # between two looks at the clock
@@ -215,7 +216,7 @@ cdef class RdbLoader:
         elif opcode == OPCODE_FUNCTION_PRE_GA:
             raise RdbError(self.at_offset("Pre-release function format not supported."))
         elif opcode == OPCODE_MODULE_AUX:
-            skip_module_aux(self)
+            read_module_aux(self)
         elif opcode == OPCODE_EOF:
             self.read_end()
         else:
@@ -320,17 +321,22 @@ cdef class RdbLoader:
         )
 
 
-cdef int skip_module_aux(RdbLoader loader) except -1:
+cdef int read_module_aux(RdbLoader loader) except -1:
     """A module's state outside any key. Some modules write it even if they were never used."""
-    name = module_name(loader.length())
+    cdef uint64_t id = loader.length()
+    cdef const uint8_t *start = loader.reader.p
+    name = module_name(id)
     skip_module_fields(&loader.reader)
     if loader.reader.starved:
         raise loader.short_read()
     if loader.reader.failed:
         raise RdbError(loader.at_offset(f"Corrupt AUX module data of '{name}'"))
-    logging.getLogger("shardis").warning(
-        "Skipped the auxiliary data of module type '%s' in the RDB file. Module state, such as "
-        "search index definitions, is not loaded", name)
+    if name == "ft_index0":
+        fields = start[:loader.reader.p - start - 1]    # without the end mark
+        loader.aux.append(redis_indexes(id & ((1 << VERSION_BITS) - 1), fields))
+    else:
+        logging.getLogger("shardis").warning(
+            "Skipped the auxiliary data of module type '%s' in the RDB file", name)
     return 0
 
 

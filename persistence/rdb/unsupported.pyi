@@ -5,3 +5,6 @@ def refusal(key: bytes, what: str) -> str:
 
 def payload_refusal(key: bytes, payload: bytes) -> str | None:
     """The message for a DUMP payload of an unsupported type; None for any other payload."""
+
+def payload_type(payload: bytes) -> str | None:
+    """The unsupported data in a DUMP payload, such as "an array", if any."""

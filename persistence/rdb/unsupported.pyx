@@ -30,6 +30,12 @@ def refusal(bytes key not None, str what not None) -> str:
 
 def payload_refusal(bytes key not None, bytes payload not None) -> str | None:
     """The message for a DUMP payload of an unsupported type; None for any other payload."""
+    what = payload_type(payload)
+    return None if what is None else refusal(key, what)
+
+
+def payload_type(bytes payload not None) -> str | None:
+    """The unsupported data in a DUMP payload, such as "an array", if any."""
     cdef const uint8_t *data = payload
     cdef Reader reader
     cdef int version
@@ -40,9 +46,8 @@ def payload_refusal(bytes key not None, bytes payload not None) -> str | None:
     reader.end = data + len(payload) - FOOTER_BYTES
     version = load16(reader.end)
     if data[0] == OPCODE_KEY_METADATA and version != VERSION_VALKEY:
-        return refusal(key, "module metadata")
-    what = unsupported_value(value_type(version, data[0]), &reader)
-    return None if what is None else refusal(key, what)
+        return "module metadata"
+    return unsupported_value(value_type(version, data[0]), &reader)
 
 
 cdef str unsupported_value(uint8_t type, Reader *reader):

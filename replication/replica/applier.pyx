@@ -81,7 +81,7 @@ cdef class Applier:
         self._routing = Routing(host.native_table, host.databases)
         self._logged = set()
         self._splitter = Splitter(self._routing, max(history.database, 0))
-        self._splitter.old_json_rules = status.is_old_shardis
+        self._splitter.old_json_rules = status.json_rules
         self._dispatcher = host.dispatcher
         self._session = host.dispatcher.open_session(0)
         self._session.driver = self

@@ -7,6 +7,7 @@ import re
 from collections.abc import Generator, Mapping
 from typing import Any, Final, NamedTuple
 
+from protocol.json_rules import ALL_RULES, SHARDIS_0_2, rules_of_redis
 from protocol.requests import encode
 from protocol.version import VALKEY_VERSION
 from replication.history import Position
@@ -16,6 +17,10 @@ PING_REPLIES: Final = (b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permit
 TRY_LATER: Final = (b"-NOMASTERLINK", b"-LOADING")
 FULL_RESYNC: Final = re.compile(rb"\+FULLRESYNC (\w{40}) (\d{1,18})")
 PORT: Final = re.compile(rb":(\d{1,5})")
+RELAYED_RULES: Final = re.compile(rb"\+OK json-rules=(\d{1,9})")
+JSON_MODULE: Final = re.compile(rb" ReJSON \$3 ver :(\d{1,9}) ")
+ERROR: Final = re.compile(rb"-[A-Z]+ ")
+HELLO_LINES_MAX: Final = 10_000
 CONTINUE: Final = re.compile(rb"\+CONTINUE(?: (\w{40}))?")
 
 logger = logging.getLogger("shardis")
@@ -29,10 +34,10 @@ class Resync(NamedTuple):
     offset: int
 
 
-def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, bool]:
+def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
     """Run the handshake before PSYNC: yield requests, and receive replies. Raises LinkError.
 
-    Returns whether the primary is shardis 0.2.0 or earlier.
+    Returns the primary's flags from protocol/json_rules.
     """
     reply = yield encode([b"PING"])
     if not reply.startswith(PING_REPLIES):
@@ -60,11 +65,27 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, bool]:
             )
     # Valkey sends hash field TTLs only to replicas that announce this. Redis rejects the option.
     reply = yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
-    if not reply.startswith(b"-ERR Unrecognized"):
-        return False
-    # Shardis up to 0.2.0 rejects it too. Unlike INFO, an arity error needs no ACL permission.
-    reply = yield encode([b"SHARDIS"])
-    return reply.startswith(b"-ERR wrong number of arguments")
+    if reply.startswith(b"-ERR Unrecognized"):
+        return (yield from _json_rules())
+    found = RELAYED_RULES.fullmatch(reply)  # from shardctl migrate
+    return int(found[1]) & ALL_RULES if found else 0
+
+
+def _json_rules() -> Generator[bytes, bytes, int]:
+    """Tell shardis 0.2.0 from Redis, and find the version of RedisJSON.
+
+    Unlike INFO, neither request needs an ACL permission. The second always fails, which marks the
+    end of the first one's reply.
+    """
+    lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
+    while not ERROR.match(lines[-1]):
+        if len(lines) == HELLO_LINES_MAX:
+            raise LinkError("Bad protocol from MASTER: the reply to HELLO is too long")
+        lines.append((yield b""))
+    if lines[-1].startswith(b"-ERR wrong number of arguments"):
+        return SHARDIS_0_2
+    found = JSON_MODULE.search(b" ".join(lines))
+    return rules_of_redis(int(found[1])) if found else 0
 
 
 def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:

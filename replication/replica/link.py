@@ -134,7 +134,7 @@ class PrimaryLink:
             logger.info("Non blocking connect for SYNC fired the event.")
             self._set_state("handshake")
             self._tick(TICK_SECONDS)
-            self.status.is_old_shardis = await self._converse(handshake.greet(self._host.settings))
+            self.status.json_rules = await self._converse(handshake.greet(self._host.settings))
             if self._host.settings.get("primary-port"):
                 self.status.relay_id = await self._converse(handshake.relay_id(self._relay_id))
                 question = handshake.primary_port(self._host.settings)

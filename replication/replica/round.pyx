@@ -111,7 +111,7 @@ cdef class Round:
 
     cdef Part part(self, uint32_t wave, uint32_t shard):
         cdef Part part
-        cdef bytes select
+        cdef bytes rules, select
         while unlikely(wave >= self.waves):
             self.table += [None] * self.shard_count
             self.waves += 1
@@ -120,7 +120,8 @@ cdef class Round:
             part = self.table[wave * self.shard_count + shard] = Part()
             self.shards.add(shard)
             if self.old_json_rules:
-                buffer_append(&part.text, b"#J\n", 3)
+                rules = b"#J%c\n" % (c"@" + self.old_json_rules)
+                buffer_append(&part.text, <const char *>rules, len(rules))
         if unlikely(part.database != self.database):
             part.database = self.database
             select = encode([b"SELECT", b"%d" % self.database])

@@ -9,7 +9,7 @@ from sessions.stats.feed import Feed
 class Splitter:
     """Cuts the primary's stream into rounds; see splitter.pyx."""
 
-    old_json_rules: bool
+    old_json_rules: int
     def __init__(self, routing: Routing, database: int, round_bytes: int = ...) -> None: ...
     @property
     def pending(self) -> int: ...

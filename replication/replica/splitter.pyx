@@ -62,7 +62,7 @@ cdef class Splitter:
     cdef int32_t multi_id, exec_id, select_id, restore_id
     cdef bytearray shapes       # whether seen before, by command id and number of arguments
     cdef set new_shapes         # in the last round
-    cdef public bint old_json_rules     # see Round
+    cdef public char old_json_rules     # see Round
     cdef readonly bint may_fail  # the last round must be able to roll back
     # How far an incomplete first unit has been scanned, so that a large one takes linear time.
     cdef size_t resume_at

@@ -37,6 +37,11 @@ class ClusterView(NamedTuple):
     def owner(self, slot: int) -> int:
         return ord(self.owners[slot]) - 1
 
+    def is_shared(self) -> bool:
+        """Whether some keys belong to other nodes than this one, or the one that it replicates."""
+        own = owner_code(self.myself if self.primary == UNASSIGNED else self.primary)
+        return bool(self.migrating or self.owners.strip(own + owner_code(UNASSIGNED)))
+
     def mask(self, by_owner: Mapping[int, int], default: int = 0) -> bytearray:
         """A byte for each slot, chosen by its owner. Unassigned slots get the default."""
         values = [default, *(by_owner.get(node, default) for node in range(len(self.nodes)))]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
@@ -84,6 +84,14 @@ def parse_indexes(info: dict[str, str]) -> list[dict[str, Any]]:
             name, _, figures = line.removeprefix("name=").partition(",")
             indexes.append({"name": printable(unquote(name)), **parse_fields(figures)})
     return indexes
+
+
+def parse_skipped_indexes(info: dict[str, str]) -> Iterator[tuple[str, str]]:
+    """The printable name and reason of each index that could not be copied."""
+    for key, line in info.items():
+        if key.startswith("search_skipped_index_"):
+            name, _, reason = line.removeprefix("name=").partition(",reason=")
+            yield printable(unquote(name)), printable(unquote(reason))
 
 
 def parse_clients(text: str) -> list[dict[str, str]]:

@@ -14,7 +14,14 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.figures import Status, parse_indexes, parse_info, process_name, status_from
+from shardctl.common.figures import (
+    Status,
+    parse_indexes,
+    parse_info,
+    parse_skipped_indexes,
+    process_name,
+    status_from,
+)
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import ClusterStatus, visible_cluster
 from shardctl.common.options import EXIT_NO, print_json, server_command
@@ -359,6 +366,12 @@ def memory(facts: Facts) -> Iterator[Finding]:
 
 
 def search_indexes(facts: Facts) -> Iterator[Finding]:
+    for name, reason in parse_skipped_indexes(facts.info):
+        yield wrong(
+            f"The search index '{name}' could not be copied from a primary or a file: {reason}.",
+            "Its queries fail here. On the primary, drop it with FT.DROPINDEX, and create one "
+            "that shardis supports.",
+        )
     for index in parse_indexes(facts.info):
         name = index["name"]
         if index["percent_indexed"] < 100:

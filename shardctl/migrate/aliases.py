@@ -29,7 +29,7 @@ def find_aliases(source: Server, options: SearchOptions) -> Aliases:
     indexes = set(source.optional("FT._LIST") or ()) - options.skipped_indexes
     for index in sorted(indexes):
         listed = source.optional("FT.ALIASLIST", index)
-        found.is_complete &= listed is not None
+        found.is_complete &= listed is not None or options.is_replicated
         found.indexes |= dict.fromkeys(listed or (), index)
     for alias in sorted(options.aliases):
         index = pairs(source.optional("FT.INFO", alias) or []).get("index_name", alias)

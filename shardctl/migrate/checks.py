@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from protocol.datatypes import BY_NAME
 from shardctl.common.figures import parse_fields
 from shardctl.common.render import human, number
 from shardctl.diagnosis.doctor import Finding, risk, wrong
@@ -15,6 +14,7 @@ from shardctl.migrate import group, probes
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.aliases import alias_findings
 from shardctl.migrate.functions import libraries
+from shardctl.migrate.key_types import may_have_other_types, unsupported_keys
 from shardctl.migrate.role import obstacle
 from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, parse_version
 from shardctl.migrate.sync import follows
@@ -23,8 +23,6 @@ from shardctl.migrate.topology import Topology
 PAUSES_WRITES: Final = (6, 2)
 FENCES_SCRIPTS: Final = (6, 2, 7)
 NEWEST: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
-TYPES: Final = frozenset({"none", *BY_NAME})
-REDIS_8_JSON: Final = 80000
 KEYS_SHOWN_MAX: Final = 5
 IMPLIED_RULES: Final = frozenset({"alldbs", "resetchannels", "sanitize-payload"})
 """Defaults that only some versions list."""
@@ -45,6 +43,7 @@ class Plan:
     resumes_scan: bool
     pacer: Pacer
     search: migrate_search.SearchOptions
+    skips_types: bool = False
 
 
 def check(plan: Plan, progress: Progress) -> list[Finding]:
@@ -55,7 +54,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
     if not any(one.is_wrong for one in found):
         found += _functions(plan)
         found += _target_functions(plan)
-        found += migrate_search.findings(plan.sources[0], plan.search.skipped_indexes)
+        found += migrate_search.findings(plan.sources[0], plan.search)
         found += alias_findings(plan.sources[0], plan.search)
         found += _target_indexes(plan)
         found += _json_dialect(plan)
@@ -197,16 +196,14 @@ def _target_indexes(plan: Plan) -> Iterator[Finding]:
 
 
 def _json_dialect(plan: Plan) -> Iterator[Finding]:
-    """A replica repeats the source's JSON commands, but with the semantics of Redis 8."""
+    """A replica repeats valkey-json's commands, but with the semantics of Redis 8."""
     if plan.is_scan:
         return
     for source in plan.sources:
         for entry in source.optional("MODULE", "LIST") or ():
-            module = migrate_search.pairs(entry)
-            name = module.get("name")
-            if name == "json" or (name == "ReJSON" and int(module["ver"]) < REDIS_8_JSON):
+            if migrate_search.pairs(entry).get("name") == "json":
                 yield risk(
-                    f"Some JSON writes act differently in the source's {name} module than in "
+                    "Some JSON writes act differently in the source's json module than in "
                     "Redis 8, such as a JSON.DEL that empties a document. They can stop the sync "
                     "or make a copy differ.",
                     "If clients write JSON during the migration, use --mode scan.",
@@ -263,29 +260,25 @@ def _capacity(plan: Plan) -> Iterator[Finding]:
 
 
 def _types(plan: Plan, progress: Progress) -> Iterator[Finding]:
-    if plan.resumes_scan or not (plan.is_scan or any(map(_may_have_other_types, plan.sources))):
+    if plan.resumes_scan or not (plan.is_scan or any(map(may_have_other_types, plan.sources))):
         return
     counts = [source.key_counts() for source in plan.sources]
     done, total = 0, sum(sum(node.values()) for node in counts)
     for source, databases in zip(plan.sources, counts, strict=True):
         for database in databases:
             for keys in source.scan(database, plan.pacer):
-                kinds = source.pipeline([("TYPE", key) for key in keys])
-                for key, kind in zip(keys, kinds, strict=True):
-                    if kind not in TYPES:
+                for key, kind in unsupported_keys(source, keys).items():
+                    problem = f"Key '{key}' in database {database} has the unsupported type {kind}."
+                    if plan.skips_types:
+                        yield risk(problem, "All keys of this type will be left out.")
+                    else:
                         yield wrong(
-                            f"Key '{key}' in database {database} has the unsupported type {kind}.",
-                            "Delete or convert all keys of this type on the source.",
+                            problem,
+                            "Delete or convert all keys of this type on the source, or pass "
+                            "--skip-unsupported to leave them out.",
                         )
                 done += len(keys)
                 progress("Checking key types", done, total)
-
-
-def _may_have_other_types(source: Server) -> bool:
-    return source.version() >= (8, 0) or any(
-        line.startswith("module:") and not line.startswith("module:name=lua,")
-        for line in source.call("INFO", "modules").split("\n")
-    )
 
 
 def _clients(sources: Sequence[Server], target: Server) -> Iterator[Finding]:

@@ -18,7 +18,7 @@ from shardctl.migrate.checks import Plan, check
 from shardctl.migrate.live import LiveMigration
 from shardctl.migrate.report import Report
 from shardctl.migrate.scan import ScanMigration
-from shardctl.migrate.search import SearchOptions
+from shardctl.migrate.search import SearchOptions, has_readable_indexes
 from shardctl.migrate.servers import MigrationError, Pacer, Server, Source
 from shardctl.migrate.topology import Topology, connected, discover
 
@@ -103,6 +103,11 @@ def _parse_address(context: click.Context, parameter: click.Parameter, text: str
     multiple=True,
     help="Copy this search alias from a source that cannot list them. Can be repeated.",
 )
+@click.option(
+    "--skip-unsupported",
+    is_flag=True,
+    help="Leave out keys of types that shardis does not support, and list them.",
+)
 @click.option("--force", is_flag=True, help="Replace the data on the target.")
 @click.option(
     "--yes",
@@ -122,6 +127,7 @@ def migrate(
     allow_eviction: bool,
     skipped_indexes: tuple[str, ...],
     aliases: tuple[str, ...],
+    skip_unsupported: bool,
     force: bool,
     yes: bool,
     target: Target,
@@ -164,6 +170,7 @@ def migrate(
         relay_host,
         allow_eviction,
         SearchOptions(frozenset(skipped_indexes), frozenset(aliases)),
+        skip_unsupported,
     )
     try:
         topology = migration.check(force=force, will_copy=bool(copy_config))
@@ -188,6 +195,7 @@ class Migration:
     relay_host: str
     may_evict: bool
     search: SearchOptions
+    skips_types: bool = False
     differences: migrate_settings.Differences = field(default_factory=dict)
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
@@ -201,7 +209,11 @@ class Migration:
             self.report.progress_bar() as progress,
         ):
             is_relay_chosen = bool(self.relay_host)
-            if not self.is_scan and (topology.is_cluster or self._lacks_tls(target)):
+            if not self.is_scan and has_readable_indexes(sources[0]):
+                self.search = replace(self.search, is_replicated=True)
+            if not self.is_scan and (
+                topology.is_cluster or self.skips_types or self._lacks_tls(target)
+            ):
                 self.relay_host = self.relay_host or target.local_host
             resumes = self.is_scan and Checkpoint.load(target, str(self.source)) is not None
             plan = Plan(
@@ -213,6 +225,7 @@ class Migration:
                 resumes_scan=resumes,
                 pacer=self.pacer,
                 search=self.search,
+                skips_types=self.skips_types,
             )
             findings = check(plan, progress)
             if not any(one.is_wrong for one in findings):
@@ -234,10 +247,12 @@ class Migration:
             self.differences = {}
         common = topology, self.target, self.report, self._copy_settings, self.search
         if self.is_scan:
-            ScanMigration(str(self.source), *common, self.pacer, self.may_evict).run()
+            ScanMigration(
+                str(self.source), *common, self.pacer, self.may_evict, self.skips_types
+            ).run()
         else:
             name = f"{self.source}'s cluster" if topology.is_cluster else str(self.source)
-            LiveMigration(name, *common, self.relay_host, verify_keys).run()
+            LiveMigration(name, *common, self.relay_host, verify_keys, self.skips_types).run()
 
     def _copy_settings(self) -> None:
         """Runs after the sync, so that a failed sync leaves the target's old data alone."""

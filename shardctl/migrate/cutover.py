@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from shardctl.common.client import ProtocolError, ServerError, Target
+from shardctl.common.left_out import LeftOut
 from shardctl.migrate.servers import MigrationError, Server, Source
 from shardctl.migrate.sync import Link
 from shardctl.migrate.verify import BusyKeys, Verifier
@@ -43,6 +44,7 @@ def cut_over(
     target: Server,
     link: Link,
     busy: Sequence[BusyKeys],
+    left_out: LeftOut,
 ) -> Cutover:
     """Promote the target. After a failure before that, the source takes writes again."""
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
@@ -54,7 +56,7 @@ def cut_over(
     with ExitStack() as pauses:
         for source in sources:
             pauses.enter_context(_writes_paused(source))
-        keys = verifier.finish(busy)
+        keys = verifier.finish(busy, left_out)
         try:
             for node in nodes:
                 node.configure(FENCE)

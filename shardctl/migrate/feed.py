@@ -9,10 +9,13 @@ import socket
 import threading
 import time
 from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
+from persistence.aof.backup import mapped
+from persistence.rdb.loader import RdbError
 from protocol.errors import ProtocolError
 from protocol.reply_reader import LINE_BYTES_MAX
 from protocol.requests import encode
@@ -21,6 +24,7 @@ from replication.replica import handshake
 from replication.replica.errors import LinkError
 from replication.replica.payload import Payload
 from shardctl.common.client import Target, connect
+from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.servers import MigrationError, SourceChanged
 from shardctl.migrate.spool import Spool
 
@@ -48,7 +52,10 @@ class Stream:
     A batch selects its database and holds only whole transactions.
     """
 
-    def __init__(self, name: str, offset: int, *, is_cluster: bool) -> None:
+    def __init__(
+        self, name: str, offset: int, *, is_cluster: bool, types: TypeFilter | None = None
+    ) -> None:
+        self._types = types
         self._name = name
         self._is_cluster = is_cluster
         self._scanner = Scanner(bulk_bytes_max=ARGUMENT_BYTES_MAX)
@@ -67,7 +74,8 @@ class Stream:
             if self._is_cluster and (name in RESHARDING or name in FLUSHES):
                 event = "flushed" if name in FLUSHES else "resharded"
                 raise SourceChanged(f"Source {self._name} was {event}.")
-            command = encode(words)
+            kept = (words,) if self._types is None else self._types.translate(words)
+            command = b"".join(map(encode, kept))
             if name == b"SELECT":
                 self._select = command
             if name == b"MULTI":
@@ -88,13 +96,23 @@ class Stream:
 class Feed(threading.Thread):
     """Runs until it is closed or sets `error`. Other threads only read its attributes."""
 
-    def __init__(self, address: Target, snapshot: Path, spool: Spool, *, is_cluster: bool) -> None:
+    def __init__(
+        self,
+        address: Target,
+        snapshot: Path,
+        spool: Spool,
+        *,
+        is_cluster: bool,
+        skips_types: bool = False,
+    ) -> None:
         super().__init__(daemon=True)
         self.address = address
         self.snapshot = snapshot
         self.snapshot_bytes = 0
         self.has_snapshot = False
         self.replid = ""
+        self.json_rules = 0
+        self.types = TypeFilter() if skips_types else None
         self.offset = 0  # the spool has the primary's stream up to here
         self.error: MigrationError | None = None
         self._spool = spool
@@ -120,7 +138,7 @@ class Feed(threading.Thread):
             self._replicate()
         except MigrationError as error:
             self.error = error
-        except (LinkError, ProtocolError) as error:
+        except (LinkError, ProtocolError, RdbError) as error:
             self.error = MigrationError(f"Source {self.address}: {error}")
         except OSError as error:
             self.error = MigrationError(
@@ -130,19 +148,33 @@ class Feed(threading.Thread):
     def _replicate(self) -> None:
         login = {"masteruser": self.address.user, "masterauth": self.address.password}
         unset = ("replica-announce-ip", "replica-announce-port", "tls-replication", "port")
-        self._converse(handshake.greet(dict.fromkeys(unset, 0) | login))
+        self.json_rules = self._converse(handshake.greet(dict.fromkeys(unset, 0) | login))
         resync = self._converse(handshake.psync(None, failover=False))
         self.replid, self.offset = resync.replid, resync.offset
         payload = Payload(self._read_line())
         with self.snapshot.open("wb") as file:
             while not payload.done:
                 self.snapshot_bytes += file.write(payload.feed(self._read()))
+        if self.types is not None:
+            self._filter_snapshot(self.types)
         self._unread, self.has_snapshot = payload.rest, True
-        stream = Stream(str(self.address), resync.offset, is_cluster=self._is_cluster)
+        stream = Stream(
+            str(self.address), resync.offset, is_cluster=self._is_cluster, types=self.types
+        )
         while True:
             if batch := stream.feed(self._read()):
                 self._spool.append(batch)
             self.offset = stream.offset
+
+    def _filter_snapshot(self, types: TypeFilter) -> None:
+        """Another thread does it, so that the source does not time out meanwhile."""
+        whole = self.snapshot.rename(self.snapshot.with_suffix(".whole"))
+        with mapped(whole) as data, self.snapshot.open("wb") as file, ThreadPoolExecutor() as pool:
+            copy = pool.submit(types.copy_snapshot, data, file)
+            while wait([copy], ACK_SECONDS).not_done:
+                self._send(b"\n")
+            copy.result()
+        whole.unlink()
 
     def _converse(self, steps: Generator[bytes, bytes, Result]) -> Result:
         request = next(steps)

@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Final
 
 from shardctl.common.client import ProtocolError, ServerError, Target
+from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate import group
 from shardctl.migrate.completion import Completion
@@ -49,6 +50,7 @@ class LiveMigration:
     search: SearchOptions
     relay_host: str  # empty: the target replicates the source itself
     verify_keys: int
+    skips_types: bool = False
     _own_settings: dict[str, str] = field(default_factory=dict)  # the target's, for afterwards
 
     def run(self) -> None:
@@ -64,7 +66,9 @@ class LiveMigration:
 
         for attempt in range(1, SYNCS_MAX + 1):
             try:
-                with open_relay(self.topology, self.relay_host) as relay:
+                with open_relay(
+                    self.topology, self.relay_host, skips_types=self.skips_types
+                ) as relay:
                     with self.report.progress_bar() as progress:
                         relay.prepare(progress)
                         with closing(Server(self.target)) as target:
@@ -127,7 +131,8 @@ class LiveMigration:
         where = " on each node" if topology.is_cluster else ""
         with self._servers() as (sources, target), connected(topology.standbys) as standbys:
             completion = Completion(target, self.report)
-            done = cut_over(sources, standbys, target, link, busy)
+            done = cut_over(sources, standbys, target, link, busy, left_out := LeftOut())
+            self.report.left_out(left_out)
             self.report.fields |= asdict(done)
             self.report.reached("promoted", "Promoted. Waiting for the target's indexes and disk.")
             try:

@@ -42,7 +42,7 @@ REQUEST_BYTES_MAX: Final = 4096
 
 
 @contextmanager
-def open_relay(topology: Topology, host: str) -> Iterator[Relay]:
+def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> Iterator[Relay]:
     """Start replicating every primary, and listen for the target on a free port of `host`."""
     with ExitStack() as stack:
         try:
@@ -54,7 +54,13 @@ def open_relay(topology: Topology, host: str) -> Iterator[Relay]:
         spool = stack.enter_context(closing(Spool(directory / "stream")))
         feeds = []
         for index, primary in enumerate(topology.primaries):
-            feed = Feed(primary, directory / f"{index}.rdb", spool, is_cluster=topology.is_cluster)
+            feed = Feed(
+                primary,
+                directory / f"{index}.rdb",
+                spool,
+                is_cluster=topology.is_cluster,
+                skips_types=skips_types,
+            )
             feed.start()
             feeds.append(stack.enter_context(closing(feed)))
         with closing(Relay(topology, feeds, spool, listener, directory / "merged.rdb")) as relay:
@@ -127,6 +133,13 @@ class Relay:
             self._spool.append(encode([word.encode(errors="surrogateescape") for word in words]))
         return max(self.catch_up(source, target) for source in sources)
 
+    def left_out(self, source: Server) -> list[str] | None:
+        """The names that one primary's unsupported keys are among; None if those are relayed."""
+        types = next(one for one in self._feeds if one.address == source.address).types
+        if types is None:
+            return None
+        return sorted(name.decode(errors="surrogateescape") for name in types.names.copy())
+
     def close(self) -> None:
         for one in (self._listener, self._connection):
             with suppress(OSError):
@@ -169,7 +182,10 @@ class Relay:
                         return False
                     if name == b"PSYNC":
                         return True
-                    connection.sendall(b"+PONG\r\n" if name == b"PING" else b"+OK\r\n")
+                    reply = b"+OK json-rules=%d" % self._feeds[0].json_rules
+                    if words[:2] != [b"REPLCONF", b"version"]:
+                        reply = b"+PONG" if name == b"PING" else b"+OK"
+                    connection.sendall(reply + b"\r\n")
         return False
 
     def _send(self, connection: socket.socket) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from shardctl.common.escaping import printable
+from shardctl.common.left_out import LeftOut
 from shardctl.migrate.servers import Progress
 
 
@@ -32,6 +33,11 @@ class Report:
     def reached(self, stage: str, text: str) -> None:
         self.fields["stage"] = stage
         self.say(text)
+
+    def left_out(self, keys: LeftOut) -> None:
+        self.fields |= keys.fields()
+        for line in keys.lines():
+            self.say(line)
 
     def confirm(self, question: str, declined: str) -> bool:
         """Ask for the cutover, at most once."""

@@ -9,18 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from shardctl.common.client import ServerError, Target
 from shardctl.common.figures import parse_fields
 from shardctl.common.key_slots import key_slot
+from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate.budget import evictions
 from shardctl.migrate.checkpoint import KEY, Checkpoint
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.copy import Copier
 from shardctl.migrate.functions import libraries, replacing_libraries
+from shardctl.migrate.key_types import unsupported_keys
 from shardctl.migrate.report import Report
 from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import DATABASE, MigrationError, Pacer, Progress, Server
@@ -40,6 +42,8 @@ class ScanMigration:
     search: SearchOptions
     pacer: Pacer
     may_evict: bool
+    skips_types: bool = False
+    _left_out: LeftOut = field(default_factory=LeftOut)  # by the last comparison
 
     def run(self) -> None:
         with (
@@ -57,6 +61,7 @@ class ScanMigration:
             completion = Completion(target, self.report)
             with self.report.progress_bar() as progress:
                 self._converge(sources, target, progress)
+            self.report.left_out(self._left_out)
             self._complete(completion, sources, target)
             keys = self.report.fields["keys"] = sum(target.key_counts().values())
         self.report.reached(
@@ -77,7 +82,8 @@ class ScanMigration:
             completion.finish(sources[0], self.search)
             if counters != [_write_counters(source) for source in sources]:
                 raise MigrationError("The source was written to. Stop all writers.")
-            if sum(target.key_counts().values()) < sum(map(_permanent_keys, sources)):
+            expected = sum(map(_permanent_keys, sources)) - self._left_out.counts.total()
+            if sum(target.key_counts().values()) < expected:
                 raise MigrationError("The target has lost keys since they were compared.")
         except MigrationError as error:
             try:
@@ -115,9 +121,10 @@ class ScanMigration:
                 while (cursor := checkpoint.cursors.get(name)) != "0":
                     cursor, keys = source.scan_step(database, cursor or "0", self.pacer)
                     target.select(database)
-                    copier.copy(_data_keys(database, keys))
+                    skipped = self._unsupported(source, keys)
+                    copier.copy([key for key in _data_keys(database, keys) if key not in skipped])
                     checkpoint.cursors[name] = cursor
-                    checkpoint.copied += len(keys)
+                    checkpoint.copied += len(keys) - len(skipped)
                     checkpoint.save(target)
                     progress("Copying keys", checkpoint.copied, total)
         return checkpoint.copied
@@ -151,12 +158,20 @@ class ScanMigration:
     def _repair_keys(self, sources: Sequence[Server], target: Server, progress: Progress) -> int:
         total = sum(sum(source.key_counts().values()) for source in sources)
         compared = repaired = 0
+        self._left_out = LeftOut()
         for source in sources:
             copier = Copier(source, target, may_evict=self.may_evict)
             for database in source.key_counts():
                 target.select(database)
+                seen: set[str] = set()  # SCAN may repeat a key
                 for keys in source.scan(database, self.pacer):
-                    count, differing = copier.repair(_data_keys(database, keys))
+                    skipped = self._unsupported(source, keys)
+                    for key in sorted(skipped.keys() - seen):
+                        self._left_out.add(database, key, skipped[key])
+                    seen.update(skipped)
+                    repaired += sum(target.pipeline([("DEL", key) for key in skipped]))
+                    wanted = [key for key in _data_keys(database, keys) if key not in skipped]
+                    count, differing = copier.repair(wanted)
                     if differing:
                         raise MigrationError(
                             f"Verification failed: key '{differing[0]}' in database {database} "
@@ -167,6 +182,9 @@ class ScanMigration:
                     progress("Comparing keys", compared, total)
         self.report.fields["compared_keys"] = compared
         return repaired
+
+    def _unsupported(self, source: Server, keys: list[str]) -> dict[str, str]:
+        return unsupported_keys(source, keys) if self.skips_types else {}
 
     def _remove_extra_keys(
         self, sources: Sequence[Server], target: Server, progress: Progress

@@ -1,4 +1,4 @@
-"""Recreates the source's search indexes, which Redis stores in a format that shardis skips."""
+"""Checks the source's search indexes, and recreates those that a sync has not brought."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from shardctl.common.figures import parse_skipped_indexes
 from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate.report import Report
 from shardctl.migrate.servers import MigrationError, Server
@@ -26,7 +27,11 @@ DEFAULTS: Final = {
     "payload_field": "__payload",
 }
 """Some versions report these for an index that did not ask for them."""
-VECTOR_ATTRIBUTES: Final = {"data_type": "TYPE"}  # the others only differ in case
+VECTOR_ATTRIBUTES: Final = {
+    "data_type": "TYPE",
+    "reduced_dim": "REDUCE",
+}  # the others only differ in case
+READABLE_VERSION_MIN: Final = 20200  # of RediSearch. valkey-search has lower numbers.
 VECTOR_FLAGS: Final = ("INDEXMISSING",)
 
 
@@ -34,10 +39,19 @@ VECTOR_FLAGS: Final = ("INDEXMISSING",)
 class SearchOptions:
     skipped_indexes: frozenset[str]
     aliases: frozenset[str]  # for a source that cannot list them
+    is_replicated: bool = False  # the sync brings the definitions and aliases
 
 
 def pairs(words: list[Any]) -> dict[str, Any]:
     return dict(zip(words[::2], words[1::2], strict=False))
+
+
+def has_readable_indexes(source: Server) -> bool:
+    """Whether its snapshots hold the definitions in a format that shardis reads."""
+    modules = map(pairs, source.optional("MODULE", "LIST") or ())
+    return any(
+        one.get("name") == "search" and int(one["ver"]) >= READABLE_VERSION_MIN for one in modules
+    )
 
 
 def create_command(reply: list[Any]) -> list[str]:
@@ -97,14 +111,15 @@ def problem_with(command: list[str] | None) -> str:
     return ""
 
 
-def findings(source: Server, skipped: frozenset[str]) -> Iterator[Finding]:
+def findings(source: Server, options: SearchOptions) -> Iterator[Finding]:
+    skipped = options.skipped_indexes
     if source.refusal("FT._LIST").startswith("NOPERM"):
         yield risk(
             "The source does not allow FT._LIST, so search indexes may be missing.",
             "If you use search, allow FT._LIST and FT.INFO.",
         )
     wanted = {name: command for name, command in definitions(source) if name not in skipped}
-    if wanted:
+    if wanted and not options.is_replicated:
         yield risk(
             "FT.INFO does not show TEMPORARY, PHONETIC, EF_RUNTIME or EPSILON, so search indexes "
             "are copied without them. A temporary index and its documents become permanent.",
@@ -128,9 +143,12 @@ def recreate_indexes(
 ) -> None:
     """Give the target the source's indexes, and wait until they are built."""
     wanted = {name: command for name, command in definitions(source) if name not in skipped}
+    target.select(0)
+    target.pipeline([("FT._DROPINDEXIFX", name) for name in skipped])
     if not wanted:
         return
-    target.select(0)
+    for name, reason in parse_skipped_indexes(target.info("search")):
+        report.say(f"The sync skipped the search index '{name}': {reason}. Using FT.INFO instead.")
     existing = target.call("FT._LIST")
     problems = {
         name: problem_with(command) or target.refusal(*command or ())

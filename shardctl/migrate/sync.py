@@ -39,8 +39,14 @@ class Link(Protocol):
     def finish(self, sources: Sequence[Server], target: Server) -> int:
         """Deliver all that the target still lacks of a fenced source; its offset."""
 
+    def left_out(self, source: Server) -> list[str] | None:
+        """The names that one primary's unsupported keys are among; None if none is left out."""
+
 
 class DirectLink:
+    def left_out(self, source: Server) -> list[str] | None:
+        return None
+
     def catch_up(self, source: Server, target: Server) -> int:
         return catch_up(source, target)
 

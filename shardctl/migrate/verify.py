@@ -13,8 +13,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from protocol.datatypes import BY_NAME
+from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate.budget import Budget, measure
+from shardctl.migrate.key_types import TYPES, unsupported_keys
 from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.migrate.sync import Link
 
@@ -47,9 +49,12 @@ BusyKeys = dict[int, list[str]]
 class Value:
     type: str
     ttl_ms: int = field(compare=False)
-    expiry: int  # Unix ms; with a Redis 6 source, only whether there is one
+    expiry: int  # Unix ms; with a Redis 6 source, True or -2 for whether there is one
     length: Any = None
     digest: int | None = field(default=None, compare=False)  # None: too large to read
+
+
+ABSENT: Final = Value("none", -2, -2)
 
 
 class Verifier:
@@ -83,10 +88,10 @@ class Verifier:
                         break
         return compared, busy
 
-    def finish(self, busy: Sequence[BusyKeys]) -> int:
+    def finish(self, busy: Sequence[BusyKeys], left_out: LeftOut) -> int:
         """Compare the busy keys and all key counts while writes are paused.
 
-        Return the key count.
+        Return the key count, and fill in `left_out`.
         """
         theirs: Counter[int] = Counter()
         for source, databases in zip(self._sources, busy, strict=True):
@@ -96,7 +101,13 @@ class Verifier:
                     raise MigrationError(
                         f"Verification failed: key '{differing[0]}' in database {database} differs."
                     )
-            theirs.update(source.key_counts())
+            theirs.update(counts := source.key_counts())
+            names = self._link.left_out(source) or []
+            for database in counts if names else ():
+                source.select(database)
+                for key, kind in unsupported_keys(source, names).items():
+                    left_out.add(database, key, kind)
+                    theirs[database] -= 1
         ours = self._target.key_counts()
         for database in sorted({*theirs, *ours}):
             expected, found = theirs.get(database, 0), ours.get(database, 0)
@@ -114,6 +125,8 @@ class Verifier:
             theirs = self._read(source, database, keys)
             self._link.catch_up(source, self._target)
             ours = self._read(self._target, database, keys)
+            # An unsupported key must be absent. Unless it was left out, the link has broken.
+            theirs |= {key: ABSENT for key, one in theirs.items() if one.type not in TYPES}
             keys = [key for key in keys if not _match(theirs[key], ours[key])]
         return keys
 
@@ -123,7 +136,7 @@ class Verifier:
 
         server.select(database)
         ttls = each("PTTL")
-        expiries = each("PEXPIRETIME") if self._exact_expiry else [ttl >= 0 for ttl in ttls]
+        expiries = each("PEXPIRETIME") if self._exact_expiry else [ttl >= 0 or -2 for ttl in ttls]
         values = dict(zip(keys, map(Value, each("TYPE"), ttls, expiries), strict=True))
         present = {key: value for key, value in values.items() if value.type in READS}
         lengths = server.pipeline([(READS[one.type][0], key) for key, one in present.items()])
@@ -138,7 +151,7 @@ class Verifier:
         for key, reply in Budget(server).read(reads, sizes):
             _set_digest(values[key], reply)
             if values[key].type == "hash" and reply == []:  # all its fields have expired
-                values[key] = Value("none", -2, -2)
+                values[key] = ABSENT
         others = BY_NAME.keys() - READS.keys()
         if not self._exact_top_k:  # RedisBloom's random decay differs on every replica
             others.remove(TOP_K)

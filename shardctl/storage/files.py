@@ -16,6 +16,7 @@ import click
 from shardctl.archive.stores import Store
 from shardctl.common.client import Client, Target
 from shardctl.common.escaping import printable
+from shardctl.common.left_out import LeftOut
 from shardctl.common.local_path import LocalPath, Location
 from shardctl.common.options import print_json, refuse, server_command
 from shardctl.common.saving import save_snapshot
@@ -232,12 +233,18 @@ def export(
     type=click.Choice(["refuse", "first", "last"]),
     help="What to do if several files have the same key: fail, or keep the first or the last.",
 )
+@click.option(
+    "--skip-unsupported",
+    is_flag=True,
+    help="Leave out keys of types that shardis does not support, and list them.",
+)
 def import_(
     sources: tuple[Path | str, ...],
     directory: Path,
     dbfilename: str | None,
     force: bool,
     duplicates: str,
+    skip_unsupported: bool,
 ) -> None:
     """Import RDB files or AOFs into DIR, the data directory of a stopped server.
 
@@ -250,8 +257,9 @@ def import_(
     from persistence.directory import Names, validate
     from persistence.files import layout, replacement, snapshot_set, unloaded
     from shardctl.storage.aof_import import aof_files, convert, zero_tail_warnings
+    from shardctl.storage.import_filter import without_unsupported
     from shardctl.storage.import_merge import merge_files
-    from shardctl.storage.validation import check_rdb, import_warnings
+    from shardctl.storage.validation import check_rdb, import_warnings, index_warnings
 
     if dbfilename is None:
         dbfilename = _default_name(directory, sources)
@@ -259,7 +267,7 @@ def import_(
         raise click.BadParameter("must be a file name, not a path", param_hint="--dbfilename")
     require_stopped(directory)
     warn_if_member(directory)
-    plain = directory / dbfilename
+    plain, left_out = directory / dbfilename, LeftOut()
     with failing_as("Import"):
         files = [
             download(one, FILE, _scratch()) if isinstance(one, str) else one for one in sources
@@ -274,6 +282,12 @@ def import_(
                 refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
             for warning in (*import_warnings(files), *zero_tail_warnings(files)):
                 _warn(f"Warning: {warning}")
+            if skip_unsupported:
+                copies = _scratch()
+                files = [
+                    without_unsupported(one, copies / str(number), left_out)
+                    for number, one in enumerate(files, 1)
+                ]
             file = files[0]
             if len(files) > 1:
                 merge_files(files, staged / dbfilename, duplicates, _warn)
@@ -282,11 +296,16 @@ def import_(
             else:
                 shutil.copyfile(file, staged / dbfilename)
                 check_rdb(staged / dbfilename, shown=file)
+            for warning in index_warnings(staged / dbfilename):
+                _warn(f"Warning: {warning}")
             validate(staged, Names(dbfilename), aof=False)
             unloaded.DataFiles(staged, unloaded.RDB, dbfilename).mark()
             replacement.commit(directory, [*old, directory / layout.MEMBER_FILE])
     except (BackupError, layout.LayoutError, OSError) as error:
-        refuse(f"Import failed: {error}")
+        is_type = str(error).endswith("which shardis does not support") and not skip_unsupported
+        refuse(f"Import failed: {error}" + ". Use --skip-unsupported to leave it out." * is_type)
+    for line in left_out.lines():
+        _warn(line)
     click.echo(f"Imported to {plain}. Start the server with `appendonly no` to load it.")
 
 

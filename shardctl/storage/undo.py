@@ -315,7 +315,8 @@ def _definitions(
     if indexes and (commands := search_commands(definitions)):
         existing = client.call("FT._LIST")
         for words in ([*map(as_text, command)] for command in commands):
-            if words[0] != "FT.CREATE" or words[1] not in existing:
+            is_note = words[0] == "FT._RESTOREIFNX"
+            if not is_note and (words[0] != "FT.CREATE" or words[1] not in existing):
                 yield " ".join(words[:2]), words
     for code in map(as_text, libraries_in(definitions) if functions else ()):
         words = ["FUNCTION", "LOAD", *(["REPLACE"] if overwrite else [])]

@@ -18,11 +18,15 @@ from persistence.files.group_file import read_groups
 from persistence.files.rdb_header import read_fields
 from persistence.files.save_stamp import COPY_FIELD, read_stamp
 from persistence.files.slot_files import read_began
-from persistence.rdb.loader import RdbError
-from persistence.rdb.merging import is_rdb
-from persistence.rdb.validation import validate
+from persistence.rdb.definitions import RESTORE, SKIPPED, definitions_in, search_commands
+from persistence.rdb.loader import RdbError, RdbLoader
+from persistence.rdb.merging import CHECKSUM_BYTES, END, is_rdb
+from persistence.rdb.records import end_of_head
+from persistence.rdb.validation import STEP_US, validate
 from protocol.errors import CommandError
 from shards.keyspace.keyspace import Keyspace
+from shards.modules.search.schema.parser import parse_create
+from shards.modules.search.schema.serialized import expanded
 
 
 def check_rdb(
@@ -83,6 +87,28 @@ def import_warnings(files: Sequence[Path]) -> Iterator[str]:
     for path, stamp in stamps.items():
         if len({one.index for one in stamps.values() if one.save == stamp.save}) < stamp.shards:
             yield f"{path} is only {stamp}, and other files of that save are not being imported"
+
+
+def index_warnings(path: Path) -> Iterator[str]:
+    """Name the search indexes of a valid RDB file that a server will skip. Raises OSError."""
+    with mapped(path) as data:
+        loader = RdbLoader(Keyspace(1), data[: end_of_head(data)] + END + bytes(CHECKSUM_BYTES))
+    while not loader.step(STEP_US):
+        pass
+    try:
+        commands = search_commands(definitions_in(loader))
+    except ValueError:
+        raise BackupError("The search index definitions are corrupt") from None
+    for command in expanded(commands):
+        name, reason = command[2], command[-1] if command[:2] == [RESTORE, SKIPPED] else b""
+        if command[0] == b"FT.CREATE":
+            try:
+                parse_create(command)
+            except CommandError as error:
+                name, reason = command[1], error.message
+        if reason:
+            text = b"The search index '%b' is left out: %b" % (name, reason.removeprefix(b"ERR "))
+            yield text.decode(errors="replace")
 
 
 def _compile(libraries: list[bytes]) -> None:

@@ -132,6 +132,7 @@ class StatsReporter:
             "uncounted_bytes": self.runner.memory_limit.uncounted_bytes,
             "search_bytes": self.runner.memory_limit.search_bytes,
             "indexes": [] if search is None else search.statistics(),
+            "skipped_indexes": [] if search is None else list(search.skipped.items()),
             "log": self.appendonly.figures(),
             "persistence": self.saving.figures(),
             "loading": self.loader.progress(),

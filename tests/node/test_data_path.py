@@ -308,3 +308,14 @@ def test_a_replica_that_reports_74_follows_its_rules(ours: Side) -> None:
     for prefix in ("", HOSTED):
         script = f"""READONLY; EVAL "{prefix}return redis.call('MGET', 'b', 'f')" 0"""
         assert ours.run(script, "replica")[-1][1].startswith(b"-ERR Command 'mget' in script")
+
+
+def test_a_query_is_refused_unless_one_node_is_asked_for(ours: Side) -> None:
+    queries = "FT.SEARCH i * NOCONTENT; FT.AGGREGATE i * WITHCURSOR; FT.TAGVALS i g"
+    ours.run("FT.CREATE i SCHEMA g TAG; HSET b g x")
+    try:
+        assert all(b"search-cluster-queries" in reply for _, reply in ours.run(queries))
+        ours.run("CONFIG SET search-cluster-queries local")
+        assert [reply[:1] for _, reply in ours.run(queries)] == [b"*"] * 3
+    finally:
+        ours.run("CONFIG SET search-cluster-queries refuse; FLUSHALL")

@@ -188,3 +188,22 @@ def test_explain_uses_the_notation_of_redis(shard, query, expected):
 def test_bad_arguments_are_refused(shard, command, error):
     shard.ask(SERIALIZED)
     assert error in shard.ask(command)
+
+
+def test_svs_vamana_is_an_hnsw_index(shard, caplog):
+    options = "GRAPH_MAX_DEGREE 40 CONSTRUCTION_WINDOW_SIZE 250 COMPRESSION LeanVec4x8 REDUCE 1"
+    create = (
+        f"FT.CREATE i SCHEMA v VECTOR SVS-VAMANA 14 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 {options}"
+    )
+    assert shard.ask(create) == b"OK"
+    assert "HNSW without compression in place of SVS-VAMANA" in caplog.text
+    vector = shard.catalog.find(b"i").definition.fields[0].vector
+    assert (vector.algorithm, vector.m, vector.ef_construction) == ("HNSW", 20, 250)
+    shard.ask("HSET k v aaaa")
+    query = "*=>[KNN 1 @v $q SEARCH_WINDOW_SIZE 20 USE_SEARCH_HISTORY ON]"
+    assert (
+        shard.ask("FT.SEARCH i", query, *["NOCONTENT", "PARAMS", "2", "q", "aaaa", "DIALECT", "2"])[
+            1
+        ]
+        == b"k"
+    )

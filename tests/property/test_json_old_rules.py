@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from protocol.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2, rules_of_redis
 from replication.replica.handshake import greet
 from shards.execution.batch.replay import run_replicated
 from tests.property.test_moving_values import Logged
@@ -21,6 +22,7 @@ from tests.support.rollbacks import new_shard
 from tests.support.snapshots import digest
 
 UNRECOGNIZED = b"-ERR Unrecognized REPLCONF option: version"
+HELLO = b"*2", b"$7", b"modules", b"*0"
 OLD_AOF = (Path(__file__).parents[1] / "data" / "json-paths-0.2.0.aof").read_bytes()
 # The document after its commands
 IN_0_2_0 = b'{"a":[{"id":2,"done":true,"t":[1,2]},{"id":2,"t":0},{"id":13,"done":false,"m":1}]}'
@@ -71,11 +73,74 @@ def test_a_replica_of_the_old_version_follows_its_rules():
 def test_the_handshake_recognizes_the_old_version(version, probe, is_old):
     dialog, result = greet(defaultdict(int)), None
     try:
-        for reply in None, b"+PONG", b"+OK", b"+OK", version, probe:
+        for reply in None, b"+PONG", b"+OK", b"+OK", version, *HELLO, probe:
             dialog.send(reply)
     except StopIteration as end:
         result = end.value
-    assert result is is_old
+    assert result == (SHARDIS_0_2 if is_old else 0)
+
+
+@pytest.mark.parametrize(
+    ("hello", "rules"),
+    [
+        (
+            b"*4 $4 name $6 ReJSON $3 ver :80600 $4 path $0 $4 args *1 $2 -1",
+            CLAMPS_INDEXES | OLD_FILTERS,
+        ),
+        (b"*4 $4 name $6 ReJSON $3 ver :80403 $4 path", CLAMPS_INDEXES),
+        (b"*4 $4 name $6 ReJSON $3 ver :80800 $4 path", CLAMPS_INDEXES),
+        (b"-ERR", 0),
+    ],
+)
+def test_the_handshake_finds_the_rules_of_redis(hello, rules):
+    dialog = greet(defaultdict(int))
+    for reply in None, b"+PONG", b"+OK", b"+OK", UNRECOGNIZED, *hello.split():
+        dialog.send(reply)
+    with pytest.raises(StopIteration) as end:
+        dialog.send(b"-ERR unknown command 'SHARDIS'")
+    assert end.value.value == rules
+
+
+def replicate(shard, rules, command):
+    splitter, failures = new_splitter(), []
+    splitter.old_json_rules = rules
+    splitter.feed(encode(*command.split()))
+    for part in splitter.split().parts(0).values():
+        failures += run_replicated(shard.executor.runner, part, False)[2]
+    return failures
+
+
+@pytest.mark.parametrize(
+    ("version", "before", "command", "after"),
+    [  # version 0: the primary's is unknown, as behind another replica
+        (0, '{"stock":5}', "JSON.NUMINCRBY k $.stock[?(@>0)] -1", '{"stock":4}'),
+        (80600, '{"stock":5}', "JSON.SET k $.stock[?(@>0)] 0", '{"stock":0}'),
+        (80600, '{"stock":5}', "JSON.MSET k $.stock[?(@>0)] 0", '{"stock":0}'),
+        (80600, '{"a":[1,2,3]}', "JSON.DEL k $.a[1][?(@>0)]", '{"a":[1,3]}'),
+        (80600, '{"a":1,"b":[1]}', "JSON.NUMINCRBY k $.*[?(@>0)] 1", '{"a":2,"b":[2]}'),
+        (80800, '{"a":1,"b":[1]}', "JSON.NUMINCRBY k $.*[?(@>0)] 1", '{"a":1,"b":[2]}'),
+        (80600, '{"a":[1]}', "JSON.NUMINCRBY k $..[?(@>0)] 1", '{"a":[3]}'),
+        (80600, "[[1],[1,2]]", "JSON.DEL k $[?(@.*==1)]", "[[1,2]]"),
+        (80800, '{"a":[1,2]}', "JSON.SET k $.a[-5] 0", '{"a":[0,2]}'),
+        (80800, '{"a":[{}]}', "JSON.SET k $.a[-5].b 0", '{"a":[{"b":0}]}'),
+        (20803, '{"a":{"b":1},"c":[1]}', "JSON.DEL k $.*[?(@>0)]", '{"a":{"b":1},"c":[]}'),
+        (20803, '{"a":1}', "JSON.DEL k $.a", "{}"),
+    ],
+)
+def test_a_replica_and_its_aof_follow_the_version_of_redis(version, before, command, after):
+    shard, log = logged(new_shard())
+    ask(shard, "JSON.SET", "k", "$", before)
+    assert not replicate(shard, version and rules_of_redis(version), command)
+    assert ask(shard, "JSON.GET", "k") == after.encode()
+    assert digest(replay(new_shard(), log.text)) == digest(shard)
+
+
+def test_a_deletion_that_matches_twice_stops_a_replica_of_redis():
+    ask(shard := new_shard(), "JSON.SET", "k", "$", "[1,2,3]")
+    assert (
+        b"matches a value twice" in replicate(shard, rules_of_redis(20803), "JSON.DEL k $[0,0]")[1]
+    )
+    assert ask(shard, "JSON.GET", "k") == b"[1,2,3]"
 
 
 def test_only_a_write_that_depends_on_the_rules_is_logged_as_its_result():

@@ -281,7 +281,8 @@ def test_a_bad_vector_is_rejected(kind, value):
 @pytest.mark.parametrize(
     ("words", "named"),
     [
-        ("SVS-VAMANA 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2", "SVS-VAMANA"),
+        ("IVF 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2", "IVF"),
+        ("SVS-VAMANA 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 COMPRESSION ZIP", "COMPRESSION"),
         ("FLAT 6 TYPE INT32 DIM 2 DISTANCE_METRIC L2", "INT32"),
         ("FLAT 6 TYPE FLOAT32 DIM 32769 DISTANCE_METRIC L2", "DIM"),
         ("FLAT 6 TYPE FLOAT32 DIM 0 DISTANCE_METRIC L2", "DIM"),

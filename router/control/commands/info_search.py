@@ -19,9 +19,11 @@ def indexed_share(shards: Iterable[ShardStats | None]) -> float | None:
 def search_fields(shards: Iterable[ShardStats]) -> Fields:
     """Return the INFO search fields. Names are percent-encoded, as they may contain separators."""
     parts = defaultdict(list)
+    skipped: dict[bytes, bytes] = {}
     memory = 0
     for shard in shards:
         memory += shard.get("search_bytes", 0)
+        skipped.update(shard.get("skipped_indexes", ()))
         for name, *figures in shard.get("indexes", ()):
             parts[name].append(figures)
     lines: Fields = []
@@ -35,6 +37,9 @@ def search_fields(shards: Iterable[ShardStats]) -> Fields:
             f"percent_indexed={int(progress * 100)}"
         )
         lines.append((f"search_index_{number}", line))
+    for number, (name, reason) in enumerate(sorted(skipped.items())):
+        line = f"name={quote(name, safe=':')},reason={quote(reason, safe=' ')}"
+        lines.append((f"search_skipped_index_{number}", line))
     return [
         ("search_number_of_indexes", len(parts)),
         ("search_indexes_building", building),

@@ -112,6 +112,7 @@ class ShardStats(ProcessStats, total=False):
     library_bytes: int
     search_bytes: int
     indexes: list[tuple[bytes, int, int, int, float]]  # name, documents, bytes, failures, progress
+    skipped_indexes: list[tuple[bytes, bytes]]  # name, reason
     transit_bytes: int  # of used_memory: copies and uncommitted changes
     uncounted_bytes: int  # of used_memory: exempt from maxmemory
     startup_memory: int  # used_memory before the first key

@@ -445,7 +445,7 @@ cdef class Replay:
         if self.replicated and self.data[self.offset + 1] == c"=":
             parse_int64(self.data + self.offset + 2, end - self.offset - 3, &self.sequence)
         elif self.replicated and self.data[self.offset + 1] == c"J":
-            self.runner.context.settings.old_json_rules = True
+            self.runner.context.settings.old_json_rules = self.data[self.offset + 2] - c"@"
         elif self.replicated:
             self.counts_next = False
             self.exports_next |= self.data[self.offset + 1] == c">"

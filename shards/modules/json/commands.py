@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, wrong_count
+from protocol.json_rules import KEEPS_EMPTY_ROOT
 from protocol.reply import Reply
 from protocol.strategies import PerKey, Validated
 from shards.arguments.options import Option, Options, word
 from shards.lane.native_only import native_only
 from shards.modules.json import precision, replies, writes
 from shards.modules.json.document import admit_document, open_document, store_document
-from shards.modules.json.old_rules import log_write, path_for_write, result_of
+from shards.modules.json.old_rules import log_write, path_for_write, refuse_repeats, result_of
 from shards.modules.json.operands import (
     GROWS,
     READS,
@@ -101,16 +102,17 @@ def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     applied: list[bytes] = []
     for number, (key, path, value) in enumerate(validate_triplets(ctx, args, write=True)):
         document = open_document(ctx, key, write=True)
+        followed = path_for_write(ctx, key, path)
         try:
-            addresses = writes.plan_set(ctx, document, path_for_write(ctx, key, path), value)
+            addresses = writes.plan_set(ctx, document, followed, value)
         except CommandError:  # an earlier triplet has changed the same key
             addresses = []
         if addresses:
             writes.apply_set(ctx, key, document, addresses, value)
             ctx.changed(key, b"json.mset")
             # A replay also validates the path against the state before the first triplet.
-            if path.old_steps and ctx.logs:
-                applied += result_of(ctx, key, path)[1:]
+            if (path.old_steps or followed.old_steps) and ctx.logs:
+                applied += result_of(ctx, key, followed)[1:]
             else:
                 applied += args[3 * number + 1 : 3 * number + 4]
     # A replica may run each triplet by itself, and the skipped ones could then fail.
@@ -205,9 +207,14 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
         count = ctx.delete(args[1])
     elif document is not None:
         matches = document.select_for_write(path)
-        count = writes.delete(document, (match.address for match in matches))
+        addresses = [match.address for match in matches]
+        refuse_repeats(ctx, addresses)
+        count = writes.delete(document, addresses)
         if count and (root := document.at(())) is not None and root.length == 0:
-            ctx.delete(args[1])
+            if ctx.settings.old_json_rules & KEEPS_EMPTY_ROOT:
+                path = path._replace(scope=b"$", old_steps=path.steps)  # logs the result
+            else:
+                ctx.delete(args[1])
     if count:
         ctx.changed(args[1], b"json.del")
         log_write(ctx, args[1], path)

@@ -171,7 +171,8 @@ cdef int json_set(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
         precision.narrow_arrays(value, narrow_type)
     cdef Tree *tree = tree_in(store_write(shard.store, &argv.key))
     if path is not None or not set_directly(shard, argv, tree, &simple, value):
-        key, path = arg_bytes(&argv.args[1]), path or compile_path(arg_bytes(&argv.args[2]))
+        key = arg_bytes(&argv.args[1])
+        path = path or path_for_write(ctx, key, compile_path(arg_bytes(&argv.args[2])))
         document = find_document(ctx.keyspace, ctx.database, key) if tree != NULL else None
         addresses = writes.plan_set(ctx, document, path, value, condition)
         if not addresses:

@@ -1,20 +1,23 @@
-"""Keeps AOFs replaying as they were written, although two path rules have changed since 0.2.0.
+"""Repeats a primary's or an AOF's writes under the path rules that they ran with.
 
-There, `!=` needed a value on both sides, and a value that matched twice was changed once. An AOF
-does not say which version logged a command, so loading one always follows these old rules. A write
-that depends on the new ones is logged as its result, which means the same to every version.
-A replica of 0.2.0 follows the old rules too.
+protocol/json_rules lists the differences. An AOF does not say which version logged a command, so
+loading one always follows the rules of 0.2.0. A write that depends on any others is logged as its
+result, which means the same to every version.
 """
 
 from __future__ import annotations
 
+import json
 import logging
 from functools import cache
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from protocol.errors import CommandError
+from protocol.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2
+from shards.modules.json import limits
 from shards.modules.json.document import find_document
-from shards.modules.json.path import Path, compile_path
+from shards.modules.json.path import Path, compile_path, steps_under
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
@@ -22,10 +25,40 @@ if TYPE_CHECKING:
 
 
 def path_for_write(ctx: Context, key: bytes, path: Path) -> Path:
-    """The path to follow. It keeps its `old_steps` if the write must be logged as its result."""
+    """The path to follow. It has `old_steps` if the write must be logged as its result."""
+    if not path.source:
+        return path
+    rules = ctx.settings.old_json_rules
+    if rules & ~SHARDIS_0_2:
+        return _as_in_redis(ctx, key, path, rules) or _as_in_shardis(ctx, key, path)
+    followed = _as_in_shardis(ctx, key, path)
+    # Only writes that matched are logged, so this one is from a Redis whose version is unknown.
+    if ctx.replaying and not _places(ctx, key, followed):
+        return _as_in_redis(ctx, key, path, CLAMPS_INDEXES | OLD_FILTERS) or followed
+    return followed
+
+
+def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
+    """None if the rules make no difference."""
+    steps = steps_under(path, rules)
+    theirs = path._replace(steps=steps, old_steps=steps)
+    if steps == path.steps or (places := _places(ctx, key, theirs)) == _places(ctx, key, path):
+        return None
+    return theirs._replace(scope=_holder(places))
+
+
+def _holder(places: list[Address]) -> bytes:
+    """The path of an array or object that contains all the places."""
+    levels = zip(*(place[:-1] for place in places), strict=False)
+    shared = takewhile(lambda parts: len(set(parts)) == 1, levels)
+    text = "$" + "".join(json.dumps([parts[0]]) for parts in shared)
+    return text.encode() if len(text) <= limits.PATH_BYTES_MAX else b"$"
+
+
+def _as_in_shardis(ctx: Context, key: bytes, path: Path) -> Path:
     if not path.old_steps:
         return path
-    follows_old = ctx.settings.old_json_rules
+    follows_old = ctx.settings.old_json_rules & SHARDIS_0_2
     old = path._replace(steps=path.old_steps, old_steps=())
     try:
         differs = (follows_old or ctx.logs) and _places(ctx, key, path) != _places(ctx, key, old)
@@ -38,8 +71,24 @@ def path_for_write(ctx: Context, key: bytes, path: Path) -> Path:
 
 
 def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
-    document = find_document(ctx.keyspace, ctx.database, key)
-    return [] if document is None else [match.address for match in document.select_for_write(path)]
+    """The addresses of a path's matches, or else of the member that JSON.SET would add."""
+    if (document := find_document(ctx.keyspace, ctx.database, key)) is None:
+        return []
+    places = [match.address for match in document.select_for_write(path)]
+    if places or not (path.is_definite and isinstance(name := path.steps[-1], str)):
+        return places
+    return [(*one.address, name) for one in document.select(path._replace(steps=path.steps[:-1]))]
+
+
+def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
+    """Stop replication at a JSON.DEL that matches an element twice. Redis may remove others too."""
+    if not ctx.settings.old_json_rules & ~SHARDIS_0_2:
+        return
+    elements = [address for address in addresses if address and isinstance(address[-1], int)]
+    if len(set(elements)) < len(elements):
+        raise CommandError(
+            b"ERR the path matches a value twice, so the primary's result is unknown"
+        )
 
 
 @cache

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from protocol.commands import F, Keys
 from protocol.errors import CommandError, wrong_count
+from protocol.json_rules import SHARDIS_0_2
 from shards.modules.json import errors, limits
 from shards.modules.json.document import admit_document, open_document
 from shards.modules.json.old_rules import log_write, path_for_write, warn_once
@@ -91,9 +92,10 @@ class Update:
         self.targets: list[Address] = []
         """The addresses of the matches, with repeats."""
         self._is_target: list[bool] = []
+        skips_repeats = ctx.settings.old_json_rules & SHARDIS_0_2
         for match in document.select_for_write(self.path):
             is_target = match.type in types
-            if is_target and ctx.settings.old_json_rules and match.address in self.matches:
+            if is_target and skips_repeats and match.address in self.matches:
                 warn_once()
                 continue
             self._is_target.append(is_target)

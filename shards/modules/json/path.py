@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
 from protocol.errors import CommandError
+from protocol.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2, SKIPS_FILTERED_MEMBERS
 from shards.modules.json import errors, limits
 
 CACHED_PATHS: Final = 1024
@@ -31,6 +32,14 @@ class Wildcard(NamedTuple):
 class Descent(NamedTuple):
     """Selects the value and all arrays and objects below it, for the next step."""
 
+    has_scalars: bool = False
+
+
+class Clamped(NamedTuple):
+    """A negative index that selects the first element if the array is too short."""
+
+    offset: int
+
 
 class Union(NamedTuple):
     selectors: tuple[Step, ...]
@@ -40,6 +49,8 @@ class Filter(NamedTuple):
     """Selects the children that meet a condition."""
 
     condition: Condition
+    tests_scalars: bool = False
+    skips_members: bool = False
 
 
 class Query(NamedTuple):
@@ -47,6 +58,7 @@ class Query(NamedTuple):
 
     is_absolute: bool
     steps: tuple[Step, ...]
+    needs_one_match: bool = False
 
 
 class Comparison(NamedTuple):
@@ -67,7 +79,7 @@ class AnyOf(NamedTuple):
     conditions: tuple[Condition, ...]
 
 
-Step = str | int | Slice | Wildcard | Descent | Union | Filter
+Step = str | int | Clamped | Slice | Wildcard | Descent | Union | Filter
 Condition = Query | Comparison | Not | AllOf | AnyOf
 
 
@@ -80,6 +92,8 @@ class Path(NamedTuple):
     """Otherwise, its definite beginning as a JSONPath. All matches are inside that value."""
     old_steps: tuple[Step, ...] = ()
     """If it has a `!=`: its steps as old_rules.py describes them."""
+    source: str = ""
+    """If it has a filter or a negative index: its text, for `steps_under`."""
 
 
 SPACE: Final = re.compile(r"[ \t\r\n]*")
@@ -91,6 +105,7 @@ ESCAPED: Final = dict(zip("bfnrt/\\\"'", "\b\f\n\r\t/\\\"'", strict=True))
 INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
 NUMBER: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
 OPERATOR: Final = re.compile(r"==|!=|<=|>=|=~|<|>")
+VARIES: Final = re.compile(r"\?|[\[,]\s*-")
 WORDS: Final = {"true": True, "false": False, "null": None}
 
 
@@ -116,14 +131,26 @@ def _compile(raw: bytes) -> Path:
     parser.skip_space()
     if parser.at < len(text):
         parser.fail("'.', '[' or the end of the path")
+    source = text if VARIES.search(text) else ""
     if all(isinstance(step, str | int) for step in steps):
-        return Path(steps, is_legacy, True)
-    old_steps = _Parser(text, has_old_rules=True).steps(NAME) if "!=" in text else ()
+        return Path(steps, is_legacy, True, source=source)
+    old_steps = _steps_under(text, SHARDIS_0_2) if "!=" in text else ()
     scope = text[: parser.scope_end].replace("$.[", "$[", text.startswith("$.["))
-    return Path(steps, is_legacy, False, scope.encode(), old_steps)
+    return Path(steps, is_legacy, False, scope.encode(), old_steps, source)
+
+
+def steps_under(path: Path, rules: int) -> tuple[Step, ...]:
+    """The steps of a path that has a `source`, under the flags of protocol/json_rules."""
+    is_short = len(path.source) <= CACHED_PATH_BYTES_MAX
+    return (_steps_cached if is_short else _steps_under)(path.source, rules)
+
+
+def _steps_under(text: str, rules: int) -> tuple[Step, ...]:
+    return _Parser(text, rules).steps(NAME)
 
 
 _compile_cached: Final = lru_cache(CACHED_PATHS)(_compile)
+_steps_cached: Final = lru_cache(CACHED_PATHS)(_steps_under)
 
 
 def _syntax_error(position: int, expected: str) -> CommandError:
@@ -138,9 +165,10 @@ def _unescape(found: re.Match[str]) -> str:
 class _Parser:
     """A recursive descent parser that starts after the `$`."""
 
-    def __init__(self, text: str, has_old_rules: bool = False) -> None:
+    def __init__(self, text: str, rules: int = 0) -> None:
         self.text = text
-        self.has_old_rules = has_old_rules
+        self.rules = rules
+        self.has_old_filters = bool(rules & OLD_FILTERS)
         self.at = self.scope_end = 1
         self.depth = 0
 
@@ -174,7 +202,7 @@ class _Parser:
         while True:
             start, count = self.at, len(steps)
             if self.take(".."):
-                steps += [Descent(), self.after_dot(names)]
+                steps += [Descent(self.has_old_filters), self.after_dot(names)]
             elif self.take("."):
                 steps.append(self.after_dot(names))
             elif self.take("["):
@@ -204,14 +232,15 @@ class _Parser:
         if self.take("*"):
             return Wildcard()
         if self.take("?"):
-            return Filter(self.nested(self.any_of))
+            skips_members = bool(self.rules & SKIPS_FILTERED_MEMBERS) and not self.depth
+            return Filter(self.nested(self.any_of), self.has_old_filters, skips_members)
         if (name := self.string()) is not None:
             return name
         start = self.integer()
         if not self.take(":"):
             if start is None:
                 self.fail("a string, an index, a slice, '*' or a filter")
-            return start
+            return Clamped(start) if start < 0 and self.rules & CLAMPS_INDEXES else start
         stop = self.integer()
         step = self.integer() if self.take(":") else None
         if step is not None and step < 1:
@@ -263,7 +292,7 @@ class _Parser:
         left = self.operand()
         self.skip_space()
         if (operator := self.scan(OPERATOR)) is not None:
-            if operator == "!=" and not self.has_old_rules:
+            if operator == "!=" and not self.rules & SHARDIS_0_2:
                 return Not(Comparison("==", left, self.operand()))
             return Comparison(operator, left, self.operand())
         if not isinstance(left, Query):
@@ -272,9 +301,9 @@ class _Parser:
 
     def operand(self) -> Any:
         if self.take("@"):
-            return Query(False, self.steps(NAME_IN_FILTER))
+            return Query(False, self.steps(NAME_IN_FILTER), self.has_old_filters)
         if self.take("$"):
-            return Query(True, self.steps(NAME_IN_FILTER))
+            return Query(True, self.steps(NAME_IN_FILTER), self.has_old_filters)
         if (text := self.string()) is not None:
             return text
         if (digits := self.scan(NUMBER)) is not None:

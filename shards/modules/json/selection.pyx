@@ -30,7 +30,7 @@ cdef dict ORDERS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=":
 
 cdef object Wildcard = path.Wildcard, Descent = path.Descent, Slice = path.Slice
 cdef object Union = path.Union, Query = path.Query, Comparison = path.Comparison
-cdef object Not = path.Not, AnyOf = path.AnyOf
+cdef object Not = path.Not, AnyOf = path.AnyOf, Filter = path.Filter, Clamped = path.Clamped
 
 
 @cython.final
@@ -226,13 +226,19 @@ cdef int apply(Selector selector, Match match, step, list found) except -1:
     kind = type(step)
     selector.spend(1 + (len(<str>step) // BYTES_PER_STEP if kind is str else 0))
     if node == NULL:
+        if kind is Filter and step.tests_scalars and holds(selector, match, step.condition):
+            found.append(match)
+        elif kind is Descent and step.has_scalars:
+            found.append(match)
         return 0
+    if kind is Clamped:
+        step, kind = max(step.offset, -<int64_t>node.count), int
     if kind is str or kind is int:
         slot = slot_of(node, step)
         if slot >= 0:
             found.append(new_match(match, node, slot))
     elif kind is Descent:
-        descend(selector, match, node, found)
+        descend(selector, match, node, found, step.has_scalars)
     elif kind is Union:
         for part in step.selectors:
             apply(selector, match, part, found)
@@ -242,7 +248,7 @@ cdef int apply(Selector selector, Match match, step, list found) except -1:
         selector.spend(len(indexes))
         for slot in indexes:
             found.append(new_match(match, node, slot))
-    else:
+    elif kind is Wildcard or not (node.is_object and step.skips_members):
         condition = None if kind is Wildcard else step.condition
         selector.spend(node.count)
         slot = node.first
@@ -254,7 +260,8 @@ cdef int apply(Selector selector, Match match, step, list found) except -1:
     return 0
 
 
-cdef int descend(Selector selector, Match match, const Node *node, list found) except -1:
+cdef int descend(Selector selector, Match match, const Node *node, list found,
+                 bint has_scalars) except -1:
     cdef uint32_t slot = node.first
     cdef const Node *child
     selector.spend(node.count)
@@ -262,7 +269,9 @@ cdef int descend(Selector selector, Match match, const Node *node, list found) e
     for _ in range(node.count):
         child = node_child(node, slot)
         if child != NULL:
-            descend(selector, new_match(match, node, slot), child, found)
+            descend(selector, new_match(match, node, slot), child, found, has_scalars)
+        elif has_scalars:
+            found.append(new_match(match, node, slot))
         slot = node_next(node, slot)
     return 0
 
@@ -270,8 +279,9 @@ cdef int descend(Selector selector, Match match, const Node *node, list found) e
 # Filters
 
 cdef list query(Selector selector, Match current, operand):
-    is_absolute, steps = operand
-    return follow(selector, selector.root() if is_absolute else current, steps)
+    is_absolute, steps, needs_one_match = operand
+    cdef list found = follow(selector, selector.root() if is_absolute else current, steps)
+    return [] if needs_one_match and len(found) > 1 else found
 
 
 cdef bint holds(Selector selector, Match current, condition) except -1:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from functools import wraps
 from inspect import unwrap
 from typing import TYPE_CHECKING, Any, Final
 
+from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import CommandError
 from protocol.reply import Reply
@@ -69,10 +71,30 @@ def apply_change(ctx: Context, args: list[bytes]) -> None:
         if not ctx.replaying:
             raise
         log_skipped(args, error)
-        effect = None
+        effect = note_failure(ctx, args, error)
     if effect is not None:
         ctx.keyspace.changes += 1
         ctx.propagate(effect)
+
+
+def note_failure(ctx: Context, args: list[bytes], error: CommandError) -> list[bytes] | None:
+    """Note a replayed command that leaves an index missing or incomplete, and return the effect."""
+    command, name, reason = args[0].upper(), args[1], error.message
+    if command == RESTORE:
+        return note(ctx, b"", reason)  # its name is unknown
+    if b"CREATE" in command and not exists(ctx, name):
+        return note(ctx, name, reason)
+    if b"ALTER" in command and exists(ctx, name) and not reason.startswith(b"Duplicate"):
+        name = ctx.search.find(name).definition.name
+        return note(ctx, name, b"FT.ALTER failed: " + reason.removeprefix(b"ERR "))
+    return None
+
+
+def note(ctx: Context, name: bytes, reason: bytes) -> list[bytes]:
+    from shards.modules.search.index.catalog import catalog_of
+
+    catalog_of(ctx).note_skipped(name, reason)
+    return [RESTORE, SKIPPED, name, reason]
 
 
 @command("SHARDIS.FT.AUTHORIZE", arity=-3, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
@@ -111,6 +133,11 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     from shards.modules.search.index.catalog import catalog_of
 
     catalog_of(ctx).create(definition)
+    if b"SVS-VAMANA" in map(bytes.upper, args) and ctx.runner.memory_limit.is_first:
+        logging.getLogger("shardis").warning(
+            "The search index %a uses HNSW without compression in place of SVS-VAMANA",
+            quoted(definition.name).decode(errors="replace"),
+        )
     return [b"FT.CREATE", *args[1:]]
 
 
@@ -120,6 +147,8 @@ def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     """Create an index from Redis's binary definition, unless it exists. O(its size)"""
     from shards.modules.search.schema.serialized import restore_commands
 
+    if ctx.replaying and args[1] == SKIPPED:
+        return note(ctx, args[2], args[3])
     creation, *additions = restore_commands(args)
     if exists(ctx, creation[1]):
         return None
@@ -170,6 +199,9 @@ def drop(ctx: Context, args: list[bytes], option: bytes) -> list[bytes] | None:
     for word in map(bytes.upper, args[2:]):
         if word not in (option, b"", b"_FORCEKEEPDOCS"):  # clients send "" in place of the option
             raise CommandError(b"Unknown argument `%b`" % quoted(word))
+    if not exists(ctx, args[1]) and ctx.search is not None and args[1] in ctx.search.skipped:
+        ctx.search.drop_note(args[1])
+        return [b"FT._DROPINDEXIFX", args[1]]
     if is_conditional(args) and not exists(ctx, args[1]):
         return None
     index = find_index(ctx, args[1], UNKNOWN_INDEX)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.errors import CommandError
 from protocol.modules import INDEX_NOT_READY
+from protocol.search_settings import SEARCH
 from shards.modules.search.index.acl import readable_keys
 from shards.modules.search.schema.parser import quoted
 
@@ -20,6 +21,11 @@ if TYPE_CHECKING:
     from shards.modules.search.index.index import Index
 
 AT_SHARD_PORT: Final = b"ERR Search commands need all shards: send them to the server's main port"
+
+ON_ONE_NODE: Final = (
+    b"ERR A query would cover only this node's part of the cluster. "
+    b"Set 'search-cluster-queries local' to allow that"
+)
 
 
 @dataclass(slots=True)
@@ -84,6 +90,9 @@ def open_index(
     If the caller names the `fields()` that it reads, other new fields may remain incomplete.
     """
     index = find_index(ctx, name)
+    gate = ctx.runner.gate
+    if gate is not None and SEARCH.cluster_queries != "LOCAL" and gate.refresh().view.is_shared():
+        raise CommandError(ON_ONE_NODE)
     follower = ctx.search.follower
     if not follower.catch_up(index, 0):
         needs_pending = fields is None or not index.unready().isdisjoint(fields())

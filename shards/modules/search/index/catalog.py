@@ -7,6 +7,7 @@ from operator import or_
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.errors import CommandError
 from protocol.modules import field_bits, index_bits
 from shards.lane.effects import TO_AOF
@@ -15,7 +16,13 @@ from shards.modules.search.index.follower import Follower
 from shards.modules.search.index.idle import IdleTimes
 from shards.modules.search.index.index import Index
 from shards.modules.search.index.synonyms import Synonyms
-from shards.modules.search.schema.parser import checked_name, log_skipped, parse_create
+from shards.modules.search.schema.parser import (
+    NAME_BYTES_MAX,
+    checked_name,
+    log_skipped,
+    parse_create,
+)
+from shards.modules.search.schema.serialized import expanded
 from shards.modules.search.schema.synonyms import parse_update
 
 if TYPE_CHECKING:
@@ -40,6 +47,8 @@ class Catalog:
         self._ctx = ctx
         self.indexes: dict[bytes, Index] = {}
         self.aliases: dict[bytes, bytes] = {}
+        self.skipped: dict[bytes, bytes] = {}
+        """Why an index of a primary or a file is missing here, or lacks fields."""
         self.on_work: Callable[[], object] = lambda: None
         """Called when `run_slice` has something new to do."""
         self.has_all_keys: Callable[[], bool] = lambda: True
@@ -63,6 +72,7 @@ class Catalog:
         index = self._new_index(definition)
         self._save_for_rollback()
         self.indexes[definition.name] = index
+        self.skipped.pop(definition.name, None)
         has_keys = self._ctx.keyspace.size(0) > 0
         self.follower.add([index], scans=has_keys and not definition.skips_initial_scan)
         index.is_partial = has_keys and definition.skips_initial_scan
@@ -98,9 +108,19 @@ class Catalog:
         self._save_for_rollback()
         name = index.definition.name
         del self.indexes[name]
+        self.skipped.pop(name, None)
         self.aliases = {alias: to for alias, to in self.aliases.items() if to != name}
         self._forget(index)
         self._changed([])
+
+    def note_skipped(self, name: bytes, reason: bytes) -> None:
+        """Keep a note for INFO, until an index of this name is created or dropped."""
+        if len(self.skipped) < INDEXES_MAX:
+            self.skipped[name[:NAME_BYTES_MAX]] = reason[:NAME_BYTES_MAX].removeprefix(b"ERR ")
+
+    def drop_note(self, name: bytes) -> None:
+        self._save_for_rollback()
+        del self.skipped[name]
 
     def set_alias(self, alias: bytes, index: Index, *, may_replace: bool) -> None:
         checked_name(alias, b"The alias")
@@ -146,6 +166,7 @@ class Catalog:
         return [
             *(index.creation() for index in self.indexes.values()),
             *([b"FT.ALIASADD", alias, name] for alias, name in self.aliases.items()),
+            *([RESTORE, SKIPPED, name, reason] for name, reason in self.skipped.items()),
         ]
 
     def restore(self, commands: Iterable[list[bytes]]) -> None:
@@ -153,8 +174,8 @@ class Catalog:
 
         If two definitions have the same name, the later one wins.
         """
-        before, self.indexes, self.aliases = self.indexes, {}, {}
-        for command in commands:
+        before, self.indexes, self.aliases, self.skipped = self.indexes, {}, {}, {}
+        for command in expanded(commands):
             try:
                 match command:
                     case [b"FT.CREATE", name, *_]:
@@ -165,6 +186,14 @@ class Catalog:
                             index = self._new_index(definition)
                         index.synonyms = Synonyms()
                         self.indexes[name] = index
+                        self.skipped.pop(name, None)
+                    case [b"FT._RESTOREIFNX", b"SKIPPED", name, reason]:
+                        self.note_skipped(name, reason)
+                        log_skipped([b"FT.CREATE", name], CommandError(reason))
+                    case [b"FT.ALIASADD", _, name] | [b"FT.SYNUPDATE", name, *_] if (
+                        name in self.skipped and name not in self.indexes
+                    ):
+                        pass
                     case [b"FT.ALIASADD", alias, name] if name in self.indexes:
                         self.aliases[alias] = name
                     case [b"FT.SYNUPDATE", name, _, _, *_] if name in self.indexes:
@@ -173,6 +202,8 @@ class Catalog:
                         raise CommandError(b"not a valid definition")
             except CommandError as error:
                 log_skipped(command, error)
+                if command[0] == b"FT.CREATE":
+                    self.note_skipped(command[1], error.message)
         old, new = set(before.values()), set(self.indexes.values())
         for index in old - new:
             self._forget(index)

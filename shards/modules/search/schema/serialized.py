@@ -1,9 +1,11 @@
-"""Translates the binary definitions that Redis sends with a slot migration into commands."""
+"""Translates the binary definitions in Redis's snapshots and slot migrations into commands."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar
 
+from persistence.rdb.definitions import RESTORE, SKIPPED, SNAPSHOT
 from persistence.rdb.module_fields import read_module_fields
 from protocol.errors import CommandError
 from protocol.numbers import parse_int64
@@ -12,14 +14,25 @@ from shards.modules.search.schema.synonyms import update_command
 
 T = TypeVar("T")
 
-VERSIONS: Final = range(25, 28)
-RERANK_VERSION: Final = 27
+VERSIONS: Final = range(18, 28)
+"""RediSearch 2.2 to 8.10. Earlier releases number the languages differently."""
+SINCE_PATHS, SINCE_BLOB_SIZE, SINCE_MULTI, SINCE_SHAPES = 18, 20, 21, 23
+SINCE_INDEXALL, SINCE_SVS, SINCE_RERANK = 24, 25, 27
 DEFINITION_BYTES_MAX: Final = 8 << 20
+SNAPSHOT_BYTES_MAX: Final = 128 << 20
+CORRUPT: Final = b"ERR The serialized index definition is corrupt or too large"
 
 HAS_STOPWORDS, IS_WIDE, HAS_SYNONYMS, IS_TEMPORARY = 0x8, 0x80, 0x100, 0x200
 OPTIONS_UNLESS: Final = {0x1: b"NOOFFSETS", 0x2: b"NOFIELDS", 0x10: b"NOFREQS", 0x40: b"NOHL"}
-FIELD_TYPES: Final = {1: b"TEXT", 2: b"NUMERIC", 4: b"GEO", 8: b"TAG", 16: b"VECTOR"}
-GEOSHAPE: Final = 32
+FIELD_TYPES: Final = {
+    1: b"TEXT",
+    2: b"NUMERIC",
+    4: b"GEO",
+    8: b"TAG",
+    16: b"VECTOR",
+    32: b"GEOSHAPE",
+}
+DEFAULT_PAYLOAD: Final = [b"PAYLOAD_FIELD", b"__payload"]  # old releases give it to every index
 FIELD_OPTIONS: Final = {
     0x1: b"SORTABLE",
     0x2: b"NOSTEM",
@@ -30,7 +43,7 @@ FIELD_OPTIONS: Final = {
     0x100: b"INDEXEMPTY",
     0x200: b"INDEXMISSING",
 }
-FLAT, HNSW, TIERED = range(3)
+FLAT, HNSW, TIERED, SVS = range(4)
 ELEMENT_TYPES: Final = b"FLOAT32 FLOAT64 BFLOAT16 FLOAT16 INT8 UINT8".split()
 METRICS: Final = (b"L2", b"IP", b"COSINE")
 LANGUAGES: Final = b"""english arabic basque catalan chinese danish dutch finnish french german
@@ -46,22 +59,67 @@ def restore_commands(args: list[bytes]) -> list[list[bytes]]:
     if version not in VERSIONS:
         raise unsupported(b"Index encoding version " + quoted(args[2]))
     try:
-        return Decoder(args[3], version).commands()
+        decoder = Decoder(args[3], version, DEFINITION_BYTES_MAX)
+        commands = decoder.commands()
+        decoder.finish()
     except (ValueError, LookupError):
-        raise CommandError(b"ERR The serialized index definition is corrupt or too large") from None
+        raise CommandError(CORRUPT) from None
+    return commands
+
+
+def expanded(commands: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
+    """Stored commands, with those that stand for a snapshot of Redis translated."""
+    for command in commands:
+        if len(command) == 4 and command[:2] == [RESTORE, SNAPSHOT]:
+            yield from _snapshot_commands(parse_int64(command[2]) or 0, command[3])
+        else:
+            yield command
+
+
+def _snapshot_commands(version: int, payload: bytes) -> Iterator[list[bytes]]:
+    """Each index's commands, or else a note. An unknown encoding is read only for the names."""
+    unknown = (
+        b"" if version in VERSIONS else unsupported(b"Index encoding version %d" % version).message
+    )
+    left, name = 1, b""
+    try:
+        decoder = Decoder(payload, version, SNAPSHOT_BYTES_MAX)
+        for left in range(decoder.index_count(), 0, -1):  # noqa: B007
+            name = b""
+            name = decoder.next_name()
+            commands = decoder.commands()
+            yield from [[RESTORE, SKIPPED, name, unknown]] if unknown else commands
+    except (ValueError, LookupError):
+        others = b", and %d later indexes cannot be read either" % (left - 1) if left > 1 else b""
+        yield [RESTORE, SKIPPED, name, (unknown or CORRUPT) + others]
 
 
 class Decoder:
-    """Decodes a serialized index. Raises ValueError or LookupError for a bad payload.
+    """Decodes serialized indexes. Raises ValueError or LookupError for a bad payload.
 
     The commands' parsers check the rest.
     """
 
-    def __init__(self, payload: bytes, version: int) -> None:
-        self._fields = read_module_fields(payload, DEFINITION_BYTES_MAX)[::-1]
+    def __init__(self, payload: bytes, version: int, bytes_max: int) -> None:
+        self._fields = read_module_fields(payload, bytes_max)[::-1]
         self._version = version
 
+    def index_count(self) -> int:
+        """Read the start of a snapshot's record."""
+        self._next(int)  # whether it precedes the keys
+        return self._next(int)
+
+    def next_name(self) -> bytes:
+        """Peek at the name of the next index."""
+        self._fields.append((name := self._text()) + b"\0")
+        return name
+
+    def finish(self) -> None:
+        if self._fields:
+            raise ValueError("surplus fields")
+
     def commands(self) -> list[list[bytes]]:
+        """Read the next index."""
         name, flags = self._text(), self._next(int)
         schema = [word for _ in range(self._next(int)) for word in self._field()]
         options = self._rule() + [word for bit, word in OPTIONS_UNLESS.items() if not flags & bit]
@@ -78,8 +136,6 @@ class Decoder:
         idle_ms, aliases = self._next(int), self._texts()
         if flags & IS_TEMPORARY:
             options += [b"TEMPORARY", b"%d" % (idle_ms // 1000)]
-        if self._fields:
-            raise ValueError("surplus fields")
         return [
             [b"FT.CREATE", name, *options, b"SCHEMA", *schema],
             *(update_command(name, group, terms) for group, terms in groups.items()),
@@ -101,18 +157,17 @@ class Decoder:
         kind, prefixes = self._text(), self._texts()
         words = [b"ON", kind, b"PREFIX", b"%d" % len(prefixes), *prefixes]
         for option in b"FILTER", b"LANGUAGE_FIELD", b"SCORE_FIELD", b"PAYLOAD_FIELD":
-            if self._next(int):
-                words += [option, self._text()]
+            if self._next(int) and (pair := [option, self._text()]) != DEFAULT_PAYLOAD:
+                words += pair
         words += [b"SCORE", b"%r" % self._next(float), b"LANGUAGE", LANGUAGES[self._next(int)]]
-        self._next(int)  # INDEXALL, which changes no result
+        if self._version >= SINCE_INDEXALL:
+            self._next(int)  # it changes no result
         return words
 
     def _field(self) -> list[bytes]:
         name = self._text()
-        identifier = self._text() if self._next(int) else name
+        identifier = self._text() if self._version >= SINCE_PATHS and self._next(int) else name
         code, flags, _ = self._next(int), self._next(int), self._next(int)
-        if code == GEOSHAPE:
-            raise unsupported(b"Field type GEOSHAPE")
         words = [identifier, b"AS", name, kind := FIELD_TYPES[code]]
         if kind == b"TEXT":
             self._next(int)  # its number among the TEXT fields
@@ -124,23 +179,39 @@ class Decoder:
                 words += [b"SEPARATOR", separator]
         elif kind == b"VECTOR":
             words += self._vector()
+        elif kind == b"GEOSHAPE" and self._version >= SINCE_SHAPES:
+            self._next(int)  # the coordinate system
         return words + [word for bits, word in FIELD_OPTIONS.items() if flags & bits == bits]
 
     def _vector(self) -> list[bytes]:
-        self._next(int)  # the size of a blob
+        version = self._version
+        self._skip(version >= SINCE_BLOB_SIZE)
         algorithm = self._next(int)
         if algorithm == TIERED:
             algorithm, _ = self._next(int), self._next(int)
-        if algorithm not in (FLAT, HNSW):
-            raise unsupported(b"Vector algorithm SVS-VAMANA")
+        name = {FLAT: b"FLAT", HNSW: b"HNSW", SVS: b"SVS-VAMANA"}[algorithm]
         words = [b"TYPE", ELEMENT_TYPES[self._next(int)], b"DIM", b"%d" % self._next(int)]
         words += [b"DISTANCE_METRIC", METRICS[self._next(int)]]
-        self._next(int)  # whether the path can match several vectors
+        self._skip(version >= SINCE_MULTI)  # whether the path can match several vectors
+        if version < SINCE_SVS:
+            self._skip(2 if algorithm == FLAT else 1)  # INITIAL_CAP and BLOCK_SIZE
         if algorithm == HNSW:
-            for attribute in b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME":
-                words += [attribute, b"%d" % self._next(int)]
-            if epsilon := self._next(float):
-                words += [b"EPSILON", b"%r" % epsilon]
-            if self._version >= RERANK_VERSION:
-                self._next(int)
-        return [b"FLAT" if algorithm == FLAT else b"HNSW", b"%d" % len(words), *words]
+            words += self._numbers(b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME")
+        elif algorithm == SVS:
+            self._skip(1)  # COMPRESSION
+            words += self._numbers(b"GRAPH_MAX_DEGREE", b"CONSTRUCTION_WINDOW_SIZE")
+            self._skip(1)  # REDUCE
+            words += self._numbers(b"SEARCH_WINDOW_SIZE")
+        if algorithm != FLAT and version >= SINCE_SVS and (epsilon := self._next(float)):
+            words += [b"EPSILON", b"%r" % epsilon]
+        self._skip(algorithm == HNSW and version >= SINCE_RERANK)
+        return [name, b"%d" % len(words), *words]
+
+    def _skip(self, count: int) -> None:
+        for _ in range(count):
+            self._next(int)
+
+    def _numbers(self, *attributes: bytes) -> list[bytes]:
+        """Each with its value, unless that is 0, which stands for the default."""
+        values = [(attribute, self._next(int)) for attribute in attributes]
+        return [word for attribute, n in values if n for word in (attribute, b"%d" % n)]

@@ -20,6 +20,22 @@ METRICS = ("L2", "IP", "COSINE")
 REQUIRED = ("TYPE", "DIM", "DISTANCE_METRIC")
 SIZING_HINTS = ("INITIAL_CAP", "BLOCK_SIZE")  # storage grows by pages, so these change nothing
 HNSW_ONLY = ("M", "EF_CONSTRUCTION", "EF_RUNTIME", "EPSILON")
+SVS = "SVS-VAMANA"
+SVS_ONLY = (
+    *("GRAPH_MAX_DEGREE", "CONSTRUCTION_WINDOW_SIZE", "SEARCH_WINDOW_SIZE", "EPSILON"),
+    *("COMPRESSION", "TRAINING_THRESHOLD", "REDUCE"),
+)
+SVS_TUNING = ("SEARCH_WINDOW_SIZE", "SEARCH_BUFFER_CAPACITY", "USE_SEARCH_HISTORY")
+COMPRESSIONS = (
+    "LVQ4",
+    "LVQ8",
+    "LVQ4X4",
+    "LVQ4X8",
+    "LEANVEC4X8",
+    "LEANVEC8X8",
+    "GLOBALSQ8",
+    "NO_COMPRESSION",
+)
 
 
 @dataclass(frozen=True)
@@ -72,7 +88,7 @@ def parse_params(words: Sequence[bytes], at: int) -> tuple[VectorParams, int]:
     """Parse `algorithm count name value ...` at `at`. Also return the position after it."""
     if at + 2 > len(words):
         raise CommandError(b"ERR Bad arguments for vector field: expected an algorithm and a count")
-    algorithm = _choice("algorithm", words[at], ("FLAT", "HNSW"))
+    algorithm = _choice("algorithm", words[at], ("FLAT", "HNSW", SVS))
     count = _integer("number of parameters", words[at + 1], 0, COUNT_MAX)
     end = at + 2 + count
     if count % 2 or end > len(words):
@@ -81,7 +97,7 @@ def parse_params(words: Sequence[bytes], at: int) -> tuple[VectorParams, int]:
             % count
         )
     given = {_name(words[i]): words[i + 1] for i in range(at + 2, end, 2)}
-    known = REQUIRED + SIZING_HINTS + (HNSW_ONLY if algorithm == "HNSW" else ())
+    known = REQUIRED + SIZING_HINTS + {"HNSW": HNSW_ONLY, SVS: SVS_ONLY}.get(algorithm, ())
     _refuse_others(given, known, f"{algorithm} index")
     for name in REQUIRED:
         if name not in given:
@@ -89,6 +105,8 @@ def parse_params(words: Sequence[bytes], at: int) -> tuple[VectorParams, int]:
                 f"ERR Missing mandatory parameter: cannot create {algorithm} index "
                 f"without specifying {name} argument".encode()
             )
+    if algorithm == SVS:
+        algorithm, given = "HNSW", given | _as_hnsw(given)
     for name in SIZING_HINTS:
         _integer(name, given.get(name, b"0"), 0, COUNT_MAX)
     optional: dict[str, Any] = {}
@@ -108,15 +126,36 @@ def parse_params(words: Sequence[bytes], at: int) -> tuple[VectorParams, int]:
     return params, end
 
 
+def _as_hnsw(given: Mapping[str, bytes]) -> dict[str, bytes]:
+    """The HNSW attributes that correspond to SVS-VAMANA's. Vectors are not compressed."""
+
+    def number(name: str, default: int) -> int:
+        return _integer(name, given[name], 1, COUNT_MAX) if name in given else default
+
+    _choice("COMPRESSION", given.get("COMPRESSION", b"NO_COMPRESSION"), COMPRESSIONS)
+    for name in "TRAINING_THRESHOLD", "REDUCE":
+        _integer(name, given.get(name, b"0"), 0, COUNT_MAX)
+    return {
+        "M": b"%d"
+        % min(max(number("GRAPH_MAX_DEGREE", 32) // 2, 2), M_MAX),  # layer 0 has 2M links
+        "EF_CONSTRUCTION": b"%d"
+        % min(number("CONSTRUCTION_WINDOW_SIZE", 200), EF_CONSTRUCTION_MAX),
+        "EF_RUNTIME": b"%d" % number("SEARCH_WINDOW_SIZE", 10),
+    }
+
+
 def parse_tuning(params: VectorParams, attributes: Mapping[str, bytes], knn: bool) -> Tuning:
     """Validate the attributes of a KNN or range query."""
     known = ["HYBRID_POLICY", "BATCH_SIZE"] if knn else []
     if params.algorithm == "HNSW":
-        known.append("EF_RUNTIME" if knn else "EPSILON")
+        known += ["EF_RUNTIME" if knn else "EPSILON", *SVS_TUNING]
     _refuse_others(attributes, known, f"{params.algorithm} {'KNN' if knn else 'range'} query")
     ef_runtime, epsilon, policy, batch_size = params.ef_runtime, params.epsilon, None, None
-    if "EF_RUNTIME" in attributes:
-        ef_runtime = _integer("EF_RUNTIME", attributes["EF_RUNTIME"], 1, COUNT_MAX)
+    for name in "SEARCH_BUFFER_CAPACITY", "SEARCH_WINDOW_SIZE", "EF_RUNTIME":
+        if name in attributes:
+            ef_runtime = _integer(name, attributes[name], 1, COUNT_MAX)
+    if "USE_SEARCH_HISTORY" in attributes:
+        _choice("USE_SEARCH_HISTORY", attributes["USE_SEARCH_HISTORY"], ("ON", "OFF", "AUTO"))
     if "EPSILON" in attributes:
         epsilon = _epsilon(attributes["EPSILON"])
     if "HYBRID_POLICY" in attributes:

@@ -11,7 +11,7 @@ from shardctl.migrate.checks import _json_dialect
 
 @pytest.mark.parametrize(
     ("name", "version", "is_risky"),
-    [("json", 10002, True), ("ReJSON", 20808, True), ("ReJSON", 80200, False), ("bf", 1, False)],
+    [("json", 10002, True), ("ReJSON", 20808, False), ("ReJSON", 80200, False), ("bf", 1, False)],
 )
 def test_replicating_another_json_dialect_is_a_risk(name, version, is_risky):
     source = Mock(optional=lambda *_: [["name", name, "ver", version, "path", "", "args", []]])

@@ -1,0 +1,35 @@
+"""Flags for the ways in which a primary's JSON writes act differently from a client's here."""
+
+from __future__ import annotations
+
+from typing import Final
+
+SHARDIS_0_2: Final = 1
+"""`!=` needs a value on both sides, and a value that matches twice is changed once."""
+CLAMPS_INDEXES: Final = 2
+"""A negative index before the start of an array selects its first element."""
+OLD_FILTERS: Final = 4
+"""A filter on a scalar tests that scalar, and an operand with several matches counts as missing."""
+SKIPS_FILTERED_MEMBERS: Final = 8
+"""A write misses the members of an object that a filter selects."""
+KEEPS_EMPTY_ROOT: Final = 16
+"""JSON.DEL of the root's last child keeps the key."""
+ALL_RULES: Final = 31
+
+FIXES: Final = {
+    OLD_FILTERS: (20623, 20818, 80004, 80210, 80403, 80601),
+    SKIPS_FILTERED_MEMBERS: (20621, 20814, 80002, 80201),
+    KEEPS_EMPTY_ROOT: (80100,),
+}
+"""The first RedisJSON release without each rule, in every branch that got the fix."""
+
+
+def rules_of_redis(module_version: int) -> int:
+    """The flags for a version of RedisJSON, such as 20803 for 2.8.3."""
+    rules = CLAMPS_INDEXES
+    for rule, fixes in FIXES.items():
+        if module_version < next(
+            (at for at in fixes if at // 100 == module_version // 100), fixes[-1]
+        ):
+            rules |= rule
+    return rules

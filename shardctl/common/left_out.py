@@ -1,0 +1,35 @@
+"""The keys that --skip-unsupported leaves out, for the reports of import and migrate."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+KEYS_SHOWN_MAX: Final = 100
+
+
+@dataclass(slots=True)
+class LeftOut:
+    counts: Counter[str] = field(default_factory=Counter)
+    """By what the keys hold."""
+    keys: list[tuple[int, str, str]] = field(default_factory=list)
+    """The database, name and contents of the first ones."""
+
+    def add(self, database: int, key: str, what: str) -> None:
+        self.counts[what] += 1
+        if len(self.keys) < KEYS_SHOWN_MAX:
+            self.keys.append((database, key, what))
+
+    def lines(self) -> Iterator[str]:
+        for database, key, what in self.keys:
+            yield f"Left out: key '{key}' in database {database} ({what})."
+        if self.counts:
+            counts = ", ".join(f"{count:,} ({what})" for what, count in self.counts.most_common())
+            yield f"Unsupported keys left out: {counts}."
+
+    def fields(self) -> dict[str, Any]:
+        """For a JSON report."""
+        keys = [{"database": one[0], "key": one[1], "type": one[2]} for one in self.keys]
+        return {"left_out": dict(self.counts), "left_out_keys": keys}

@@ -1,0 +1,92 @@
+"""Removes unsupported types from a snapshot, and from the commands that follow it.
+
+This module needs the compiled extensions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from mmap import mmap
+from struct import pack
+from typing import BinaryIO, Final
+
+from persistence.files.crc64 import checksum
+from persistence.rdb.filtering import METADATA, UnsupportedRecords
+from persistence.rdb.merging import CHECKSUM_BYTES, PIECE_BYTES
+from persistence.rdb.unsupported import payload_type
+from persistence.rdb.validation import DATABASES_MAX, STEP_US
+from protocol.unsupported import data_type
+from router.table import full_table
+
+CHECKSUM_VERSION: Final = 5
+
+
+class TypeFilter:
+    """Filters one server's data, in order. It reports each database, key and type once."""
+
+    def __init__(self, report: Callable[[int, str, str], None] = lambda *_: None) -> None:
+        self._report = report
+        self._table = full_table()
+        self._database = 0
+        self.names: set[bytes] = set()
+        """Every name that may hold, or has held, an unsupported value in some database."""
+
+    def copy_snapshot(self, data: bytes | mmap, output: BinaryIO) -> int:
+        """Write the RDB file that `data` starts with, and return its length. Raises RdbError."""
+        records, copied, crc = UnsupportedRecords(DATABASES_MAX, data), 0, 0
+
+        def copy_until(end: int) -> None:
+            nonlocal crc
+            for at in range(copied, end, PIECE_BYTES):
+                piece = data[at : min(at + PIECE_BYTES, end)]
+                crc = checksum(piece, crc)
+                output.write(piece)
+
+        try:
+            while not records.done:
+                records.step(STEP_US)
+                for start, end, database, key, what in records.found:
+                    copy_until(start)
+                    copied = end
+                    if what == METADATA:
+                        what = f"only its {METADATA}"
+                    else:
+                        self.names.add(key)
+                    self._report(database, key.decode(errors="surrogateescape"), what)
+                records.found.clear()
+            has_checksum = records.version >= CHECKSUM_VERSION
+            copy_until(records.position - CHECKSUM_BYTES * has_checksum)
+            output.write(pack("<Q", crc) * has_checksum)
+            return records.position
+        finally:
+            del records  # it pins the mapping
+
+    def translate(self, words: list[bytes]) -> list[list[bytes]]:
+        """The commands that have this one's effect on the supported keys."""
+        match [name := words[0].upper(), *words[1:]]:
+            case [b"SELECT", database] if database.isdigit():
+                self._database = int(database)
+            case [b"RESTORE" | b"RESTORE-ASKING", key, _, payload, *_] if (
+                what := payload_type(payload)
+            ) and what != METADATA:
+                self._leave_out(key, what)
+                return [[b"DEL", key]]
+            # The source may be missing here, or its name reused. These work in both cases.
+            case [b"RENAME" | b"RENAMENX", source, key] if source in self.names and source != key:
+                self.names.add(key)
+                return [[b"DEL", key], [b"COPY", source, key], [b"DEL", source]]
+            case [b"COPY", source, key, *options] if source in self.names:
+                self.names.add(key)
+                own = b"%d" % self._database
+                other = next(filter(bytes.isdigit, reversed(options)), own)
+                return [[b"SELECT", other], [b"DEL", key], [b"SELECT", own], words]
+            case [_, key, *_] if (text := name.decode(errors="replace")) not in self._table:
+                if what := data_type(text):
+                    self._leave_out(key, what)
+                    return []
+        return [words]
+
+    def _leave_out(self, key: bytes, what: str) -> None:
+        if key not in self.names:
+            self.names.add(key)
+            self._report(self._database, key.decode(errors="surrogateescape"), what)

@@ -1,0 +1,28 @@
+"""Finds the source's keys whose types this server does not support."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from protocol.datatypes import BY_NAME
+from shardctl.migrate.servers import SCAN_COUNT, Server
+
+TYPES: Final = frozenset({"none", *BY_NAME})
+
+
+def unsupported_keys(source: Server, keys: Sequence[str]) -> dict[str, str]:
+    """Those among some keys of the selected database, with their types."""
+    found: dict[str, str] = {}
+    for at in range(0, len(keys), SCAN_COUNT):
+        batch = keys[at : at + SCAN_COUNT]
+        kinds = source.pipeline([("TYPE", key) for key in batch])
+        found |= {key: kind for key, kind in zip(batch, kinds, strict=True) if kind not in TYPES}
+    return found
+
+
+def may_have_other_types(source: Server) -> bool:
+    return source.version() >= (8, 0) or any(
+        line.startswith("module:") and not line.startswith("module:name=lua,")
+        for line in source.call("INFO", "modules").split("\n")
+    )
