@@ -144,6 +144,7 @@ class Cluster(Group):
         self._settings = self._settings | {
             "cluster-enabled": "yes",
             "cluster-member": "server",
+            "search-cluster-queries": "local",
             "cluster-ping-interval": 300,
             "cluster-replica-no-failover": "yes",
         }
