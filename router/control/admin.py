@@ -169,8 +169,9 @@ class Admin:
         self.regrouping = Regrouping(
             config,
             supervisor,
+            rewriter.place,
+            growth.adding,
             saver.busy,
-            moves.ownership.lock,
             lambda: self.restarts.turn.locked() or shutdown.begun.is_set() or saver.is_ending,
         )
         self.growth = growth  # shard resizing

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from shards.execution.batch.executor import Executor
 
 OPERATIONS: Final = frozenset({"regroup-begin", "regroup-step"})
-STEP_US: Final = 1000
+STEP_US: Final = 2000
 DOCUMENTS_PER_STEP: Final = 5000
 
 

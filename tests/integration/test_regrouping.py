@@ -20,6 +20,7 @@ from tests.support.shardctl import as_json, shardctl
 pytestmark = pytest.mark.usefixtures("ours_only")
 DATA = sample_data()
 OK = b"+OK\r\n"
+AT_ONCE = ("--repl-diskless-sync-delay", "0")
 
 
 def status(server: Server, subcommand: str) -> dict:
@@ -86,8 +87,32 @@ def test_a_restart_after_a_change_and_a_split_converts_nothing(
         assert not (tmp_path / "before-resharding" / "shard-0").exists()
 
 
+def test_watched_and_tracked_keys_stay_so(own_server) -> None:
+    server = own_server(shards=1, workers=1)
+    with server.client(resp=3) as client:
+        client.pipeline([("CLIENT", "TRACKING", "ON"), ("GET", "jobs:1:2"), ("WATCH", "jobs:1:2")])
+        regroup(server, "jobs:", "2")
+        assert client.call("PING") == b"+PONG\r\n"
+        call(server, "SET", "jobs:1:2", 1)
+        assert client.read_reply().endswith(b"invalidate\r\n*1\r\n" + bulk(b"jobs:1:2"))
+        assert client.pipeline([("MULTI",), ("EXEC",)]) == [OK, b"_\r\n"]
+
+
+def test_a_split_waits_for_a_change_but_an_admin_block_does_not(tmp_path: Path) -> None:
+    with started(ours(tmp_path, workers=1)) as server, server.client() as client:
+        fill(server, DATA)
+        client.call("DEBUG", "POPULATE", 20_000, "jobs")
+        block = [("MULTI",), ("CONFIG", "SET", "appendonly", "yes"), ("EXEC",)]
+        replies = client.pipeline([("SHARDIS", "REGROUP", "jobs:", "{x}"), *block])
+        assert replies[-1] == b"*1\r\n" + OK
+        until(lambda: not status(server, "KEY-GROUPS")["regrouping"])
+        assert client.call("SHARDIS", "REGROUP", "jobs:") == OK
+        resize(server, 2)
+        check(server, DATA | {b"jobs:%d" % n: b"value:%d" % n for n in range(20_000)})
+
+
 def test_a_replica_routes_by_its_new_rules(own_server) -> None:
-    primary, replica = (own_server(shards=1, workers=1) for _ in range(2))
+    primary, replica = (own_server(shards=1, workers=1, extra=AT_ONCE) for _ in range(2))
     follow(replica, primary)
     fill(primary, dict.fromkeys(DATA, b"old"))
     await_sync(primary, replica)

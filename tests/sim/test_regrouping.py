@@ -17,6 +17,7 @@ from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.regrouping import change_groups, end_relinking
 from protocol.slots import SLOTS, active_groups, key_slot
 from router.config import Config
+from router.control.durability.log_place import LogPlace
 from router.control.topology.regrouping import RegroupError, Regrouping
 from shards.process import regrouping as shard_side
 from tests.sim.router import MovingWorld, SimSupervisor
@@ -61,8 +62,10 @@ class RegroupingWorld(MovingWorld):
         del self.supervisor.shards[1:]
         self.config = Config()
         self.config.values["dir"] = str(directory)
+        self.adding = asyncio.Lock()
+        place = LogPlace(self.config)
         self.regrouping = Regrouping(
-            self.config, self.supervisor, asyncio.Lock(), self.moves.ownership.lock, lambda: False
+            self.config, self.supervisor, place, self.adding, asyncio.Lock(), lambda: False
         )
 
     def equip(self, shard: SimShard) -> None:
@@ -201,7 +204,7 @@ def test_a_shard_that_dies_while_it_relinks_ends_the_change(tmp_path: Path) -> N
             world.kill_shard()
         end_relinking()  # that state dies with a real process
         await task
-        assert not world.moves.ownership.lock.locked()
+        assert not world.adding.locked()
 
     world.play(script(), [])
     assert active_groups() == TAGGED

@@ -126,9 +126,6 @@ async def _store(admin: Admin, groups: KeyGroups, *, is_pending: bool = False) -
     except (OSError, ConfigError, ValueRefused) as error:
         regrouping.has_pending = had_pending
         raise RegroupError(f"can't store the key groups: {error}") from None
-    if config.requested(DIRECTIVE) and not is_pending:
-        with contextlib.suppress(OSError):  # only a start without the directive reads it
-            await DATA_DISK.run(group_file.write_groups, Path(config["dir"]), groups)
 
 
 @contextlib.contextmanager

@@ -83,6 +83,7 @@ class Growth:
         self._members = members
         self._task: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()  # asks the task to stop
+        self.adding = asyncio.Lock()  # hold it to keep shards from being added; before `busy`
         self._jobs: list[Job] = []
         self._chosen: list[int] = []  # shards chosen for removal, instead of the last
         self._wanted = 0
@@ -220,7 +221,7 @@ class Growth:
         Raises ListenError, MoveError, OSError, SaveError, StartError.
         """
         supervisor = self._supervisor
-        async with self._saver.busy:
+        async with self.adding, self._saver.busy:
             if self._config["appendonly"]:
                 await self._rewriter.nest(is_required=is_automatic)
             number = len(supervisor.shards)

@@ -4,8 +4,8 @@
     the workers and the replicator switch -> the shard relinks its entries in steps
 
 The shard finds a key under either set of rules (protocol/regrouping), so the others may lag. The
-files of one shard hold all keys under any rules, so a crash at any step needs no repair. The slot
-map stays locked to the end: a split starts only when every key is in its new slot.
+files of one shard hold all keys under any rules, so a crash at any step needs no repair. No shard
+is added until every key is in its new slot.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import group_file
+from persistence.files.layout import LayoutError
 from protocol.key_groups import KeyGroups
 from protocol.regrouping import change_groups, generation
 from protocol.slots import active_groups
 from router.config import Config
 from router.config.key_groups import DIRECTIVE, IN_CLUSTER_MODE
+from router.control.durability.log_place import LogPlace
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import Lost, MoveError, ask, insist
 
@@ -48,15 +50,17 @@ class Regrouping:
         self,
         config: Config,
         supervisor: Supervisor,
+        place: LogPlace,
+        adding: asyncio.Lock,
         busy: asyncio.Lock,
-        map_lock: asyncio.Lock,
         is_restarting: Callable[[], bool],
     ) -> None:
-        """`busy` excludes saves, rewrites and new shards. `map_lock` is `Ownership.lock`."""
+        """`adding` excludes new shards, and `busy` saves and rewrites."""
         self._config = config
         self._supervisor = supervisor
         self._busy = busy
-        self._map_lock = map_lock
+        self._place = place
+        self._adding = adding
         self._is_restarting = is_restarting
         self._task: asyncio.Task[None] | None = None
         self.error = ""  # of the last change
@@ -116,9 +120,8 @@ class Regrouping:
             _log.warning("Cannot change the key groups: %s", self.error)
 
     async def _run(self, groups: KeyGroups, store: Store | None) -> None:
-        async with contextlib.AsyncExitStack() as until_end:
+        async with self._adding:
             async with self._busy:
-                await until_end.enter_async_context(self._map_lock)
                 if conflict := self._conflict():
                     raise RegroupError(conflict)
                 if store is None:
@@ -134,6 +137,7 @@ class Regrouping:
                 except MoveError as error:
                     await store(before)  # if this fails, the next start applies the change
                     raise RegroupError(str(error)) from None
+                await DATA_DISK.run(self._update_copies, groups)
             await self._tell_coordinators(groups)
             moved = await self._relink()
         _log.info(
@@ -148,6 +152,13 @@ class Regrouping:
         except OSError as error:
             if config["appendonly"] or config["save"]:  # a cache may have a read-only directory
                 raise RegroupError(f"can't store the key groups: {error}") from None
+
+    def _update_copies(self, groups: KeyGroups) -> None:
+        """Outdated rules beside the data would cost a conversion, in a copy or after an edit."""
+        for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
+            with contextlib.suppress(OSError, LayoutError):
+                if group_file.read_groups(directory) not in (None, groups):
+                    group_file.write_groups(directory, groups)
 
     async def _switch(self, groups: KeyGroups) -> None:
         """Raises Lost, MoveError; the shard then has the old rules, or has died."""
@@ -181,8 +192,9 @@ class Regrouping:
         while True:
             try:
                 moved: int | None = await ask(self._supervisor.shards[0], {"op": "regroup-step"})
-            except Lost:
-                return 0  # its successor loads the keys under the new rules
+            except Lost:  # its successor loads the keys under the new rules, and then answers 0
+                await asyncio.sleep(RETRY_SECONDS)
+                continue
             if moved is not None:
                 return moved
             await asyncio.sleep(STEP_PAUSE_SECONDS)
