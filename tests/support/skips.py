@@ -9,6 +9,7 @@ import pytest
 EXPECTED = {  # reasons that installing a tool cannot remove
     "a shard has no unix socket",
     "already covered over TCP",
+    "needs root",
     "no permission to create network namespaces",
     "release builds count no blocks",
     "sanitizers take their own time and memory",
