@@ -33,6 +33,7 @@ class Settings:
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
     aof_file: object  # identifies the incr file that is being written; None without one
     reserve_aof: Callable[[int], bytes] | None  # disk space in bytes; returns an error, or b""
+    request_sampler: object  # see Runner.sample_requests
     lazyfree_lazy_expire: bool
     lazyfree_lazy_server_del: bool
     lazyfree_lazy_user_flush: bool

@@ -55,6 +55,7 @@ class Settings:
         self.lazyfree_lazy_expire = False
         self.aof_file = None
         self.reserve_aof = None
+        self.request_sampler = None
         self.lazyfree_lazy_server_del = False
         self.lazyfree_lazy_user_flush = False
         self.cluster_enabled = False

@@ -64,6 +64,7 @@ from shards.process.ordered_census import OrderedCensus
 from shards.process.regrouping import OPERATIONS as REGROUPING
 from shards.process.regrouping import Regrouping
 from shards.process.router_client import RouterClient
+from shards.process.sampling import Sampling
 from shards.process.scheduler import Scheduler
 from shards.process.stats import StatsReporter
 from shards.process.surveying import Surveying
@@ -71,7 +72,7 @@ from shards.replica.replica import ShardReplica, SyncStep
 
 HARMLESS = (
     frozenset({"heartbeat", "histogram", "histograms", "stats"})
-    | {"malloc", "purge", "slots-count", "survey"}
+    | {"load", "malloc", "purge", "slots-count", "survey"}
     | slowlog.OPERATIONS
 )
 """The control operations that are safe to handle in the middle of a script."""
@@ -110,6 +111,7 @@ class ShardProcess:
         self.monitor = Monitor(boot.page.next_slow_id)
         self.loop = uvloop.new_event_loop()
         self.scheduler = Scheduler(self.loop, self.executor)
+        self.sampling = Sampling(self.loop, self.runner)
         self.values = dict(config)  # the values of all directives
         self.appendonly = AppendOnly(
             self.keyspace,
@@ -367,6 +369,10 @@ class ShardProcess:
                 return self.stats.answer(message)
             case "survey":
                 return self.surveying.answer(slots=message["slots"])
+            case "load":
+                return self.runner.load_figures()
+            case "sample":
+                return self.sampling.answer(message)
             case "libraries":
                 return current_definitions(self.runner.context)
             case "cached-scripts":

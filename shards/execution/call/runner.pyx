@@ -36,6 +36,7 @@ from shards.execution.state.memory_limit cimport MemoryLimit
 from shards.keyspace.keyspace cimport (
     Entry, Key, Keyspace, Store, blob_release, store_find, store_hash, store_is_expired,
 )
+from shards.inspect.request_sampler cimport BURST_OVER, KEYS_MAX, WANTS_KEYS, RequestSampler
 from shards.inspect.survey cimport Survey
 from shards.execution.state.tracking cimport LIMITED_AT_ONCE, TrackingTable, remember
 from shards.lane cimport wall_clock
@@ -115,6 +116,7 @@ cdef int run_with_context(Runner runner, const Call *call, Buffer *out) except -
 
 cdef enum:
     GUARD_DISK = 1 << 12        # beside Guard: the AOF is down to its reserved space
+    GUARD_REQUESTS = 1 << 13    # a burst of request sampling is running
     LARGE_WRITE_BYTES = 64 << 10
 
 
@@ -134,6 +136,20 @@ cdef bint lacks_disk_space(Runner runner, const Call *call, Buffer *out) except 
     if error:
         reply_error(out, PyBytes_AS_STRING(error), PyBytes_GET_SIZE(error))
     return len(error) > 0
+
+
+cdef int sample_request(Runner runner, const Call *call) except -1:
+    cdef RequestSampler sampler = runner.context.settings.request_sampler
+    cdef uint32_t i
+    cdef int verdict = sampler.note(
+        &runner.table.specs[call.id], &call.argv, runner.depth != 0,
+        call.flags & (RUN_MULTI | RUN_ATOMIC) != 0, &runner.command_ticks[call.id])
+    if verdict == BURST_OVER:
+        set_guard(runner, GUARD_REQUESTS, False)
+    elif verdict == WANTS_KEYS:
+        for i in range(min(runner.find_keys(call.id, &call.argv), <uint32_t>KEYS_MAX)):
+            sampler.add_key(&call.argv.args[runner.key_indexes[i]])
+    return 0
 
 
 cdef void set_guard(Runner runner, uint32_t guard, bint on) noexcept:
@@ -516,6 +532,8 @@ cdef class Runner:
         if (unlikely(self.guards & GUARD_DISK or call.argv.raw_length >= LARGE_WRITE_BYTES)
                 and lacks_disk_space(self, call, out)):
             return True
+        if unlikely(self.guards & GUARD_REQUESTS):
+            sample_request(self, call)
         if unlikely(self.guards & (GUARD_PAUSED | GUARD_SAMPLED)):
             if self.guards & GUARD_PAUSED:
                 self.shard.store.quiet = (
@@ -564,6 +582,16 @@ cdef class Runner:
         """Show the next commands to a survey, until it has seen enough; None: to none."""
         self.survey = survey
         set_guard(self, GUARD_SAMPLED, survey is not None)
+
+    def new_sampler(self):
+        return RequestSampler(self.ticks_per_ms)
+
+    def sample_requests(self, RequestSampler sampler):
+        """Start a burst of request sampling. None stops it."""
+        self.context.settings.request_sampler = sampler
+        set_guard(self, GUARD_REQUESTS, sampler is not None)
+        if sampler is not None:
+            sampler.begin()
 
     def set_tracking(self, bint on):
         """Tell `tracking` whose commands run, and what they read for clients that track."""
@@ -711,6 +739,13 @@ cdef class Runner:
         self.errors.clear()
         self.histograms.clear()
         self.commands_processed = 0
+
+    def load_figures(self):
+        """The commands so far, and their microseconds. A script's calls count twice in those."""
+        cdef uint64_t total = 0
+        for i in range(self.table.count):
+            total += self.command_ticks[i]
+        return self.commands_processed, total * 1000 / self.ticks_per_ms
 
     def command_statistics(self):
         """{name: [calls, microseconds, rejected, failed]} of commands that ran here."""

@@ -1,0 +1,14 @@
+from typing import final
+
+from shards.keyspace.keyspace import Keyspace
+
+@final
+class RequestSampler:
+    """Samples whole requests with their keys; see request_sampler.pxd."""
+
+    def __init__(self, ticks_per_ms: float) -> None: ...
+    def begin(self) -> None: ...
+    # command IDs, whether it is an EXEC, commands, microseconds, weight, keys
+    def take(self) -> list[tuple[list[int], bool, int, float, int, list[bytes]]]: ...
+
+def stored_keys(keyspace: Keyspace, databases: int, count: int) -> list[tuple[bytes, int]]: ...

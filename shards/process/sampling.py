@@ -1,0 +1,45 @@
+"""Samples requests and stored keys for `shards auto`, for as long as the router keeps asking."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from shards.execution.call.runner import Runner
+from shards.inspect.request_sampler import RequestSampler, stored_keys
+
+BURSTS_PER_TICK: Final = 10
+BURSTS_MAX: Final = 2 * BURSTS_PER_TICK
+"""Sampling stops after this many bursts without a request from the router."""
+
+
+class Sampling:
+    """Spreads short bursts of sampling over time, so that it costs well under 1% of a CPU."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, runner: Runner) -> None:
+        self._loop = loop
+        self._runner = runner
+        self._sampler: RequestSampler | None = None
+        self._bursts_left = 0
+        self._pause = 0.0
+
+    def answer(self, message: dict[str, Any]) -> dict[str, Any]:
+        """Return the requests since the last call, and `message["keys"]` random stored keys."""
+        self._bursts_left = BURSTS_MAX
+        self._pause = message["tick"] / BURSTS_PER_TICK
+        if self._sampler is None:
+            self._sampler = self._runner.new_sampler()
+            self._burst()
+        runner = self._runner
+        return {
+            "requests": self._sampler.take(),
+            "stored": stored_keys(runner.keyspace, runner.context.databases, message["keys"]),
+        }
+
+    def _burst(self) -> None:
+        if self._bursts_left:
+            self._bursts_left -= 1
+            self._loop.call_later(self._pause, self._burst)
+        else:
+            self._sampler = None
+        self._runner.sample_requests(self._sampler)
