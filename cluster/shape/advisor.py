@@ -1,0 +1,95 @@
+"""Applies the policy over time: gathers samples, and lets only steady advice through."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from cluster.shape import policy
+from cluster.shape.policy import Advice, Load, Machine
+from cluster.shape.traffic import Request, Sample
+from protocol.key_groups import KeyGroups
+
+STEADY_TICKS: Final = 3
+"""A change needs this many ticks of evidence. A tick is a second."""
+REST_TICKS: Final = 27
+"""The pause in sampling after a refused split, if only the size of the data had suggested it."""
+BACKOFF: Final = 4
+"""Each recent merge after the first multiplies the evidence that a split needs by this."""
+RECENT_TICKS: Final = 86_400
+REQUESTS_MIN: Final = 100
+"""A sample that represents fewer requests is added to the last one, instead of replacing it."""
+REQUESTS_MAX: Final = 4096
+
+
+class Advisor:
+    """Call `step` once per tick, with the shard's new sample if `wants_sample` was true."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self._tick = 0
+        self._sampled_ticks = 0  # consecutive ones, in the current window
+        self._window: list[Request] = []
+        self._evidence: list[Request] = []  # what the last decision was based on
+        self._rests_until = 0
+        self._direction = 0
+        self._since = 0  # the tick from which the advice has pointed that way
+        self._merges: list[int] = []  # the ticks of recent ones
+
+    def wants_sample(self, load: Load) -> bool:
+        if load.shards > 1 or not policy.needs_sample(self.machine, load):
+            return False
+        return self._tick >= self._rests_until or policy.allowance(self.machine, load)[0] > 1
+
+    def step(
+        self, load: Load, sample: Sample | None, groups: KeyGroups, *, may_learn: bool
+    ) -> Advice | None:
+        """Return the advice for now, or None if the last one stands."""
+        self._tick += 1
+        if sample is None:
+            self._sampled_ticks, self._window = 0, []
+            if load.shards > 1:
+                return self._damp(policy.advise_several(self.machine, load), load.shards, 1)
+            if policy.needs_sample(self.machine, load):
+                return None
+            return self._damp(policy.advise_quiet(self.machine), 1, 1)
+        self._window += sample.requests
+        self._sampled_ticks += 1
+        if self._sampled_ticks <= STEADY_TICKS:  # the first one only started the sampling
+            return None
+        sample = replace(sample, requests=self._close_window())
+        advice = policy.advise_split(self.machine, load, sample, groups, may_learn=may_learn)
+        if advice.shards == 1:
+            self._rests_until = self._tick + REST_TICKS
+        return self._damp(advice, 1, STEADY_TICKS)
+
+    def note_change(self, before: int, after: int) -> None:
+        """Start over after a resize, or an attempt at one."""
+        self._direction = self._sampled_ticks = self._rests_until = 0
+        self._window = []
+        if after < before:
+            self._merges.append(self._tick)
+
+    def _close_window(self) -> Sequence[Request]:
+        """A quiet night must not erase what the day's traffic has shown."""
+        window, self._window, self._sampled_ticks = self._window, [], 1
+        if sum(request.weight for request in window) < REQUESTS_MIN:
+            window = [*self._evidence, *window]
+        self._evidence = window[-REQUESTS_MAX:]
+        return self._evidence
+
+    def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
+        """Keep the count unless the advice, which covers `ticks`, has been steady."""
+        direction = (advice.shards > shards) - (advice.shards < shards)
+        if direction != self._direction:
+            self._direction, self._since = direction, self._tick - ticks
+        self._merges = [tick for tick in self._merges if self._tick - tick < RECENT_TICKS]
+        # The first merge is free, since the next split can learn from what caused it.
+        repeats = max(len(self._merges) - 1, 0) if direction > 0 else 0
+        wait = min(STEADY_TICKS * BACKOFF**repeats, RECENT_TICKS) - (self._tick - self._since)
+        if not direction or wait <= 0:
+            return advice
+        reason = "earlier splits had to be merged again" if repeats else ""
+        outlook = f"It changes to {advice.shards} if the load stays like this for {wait} seconds"
+        return Advice(shards, reason, outlook)

@@ -1,0 +1,95 @@
+"""Predicts what sampled traffic would cost on any number of shards.
+
+Slots are assumed to land on shards at random, so a forecast holds for any slot map. The prices are
+rounded measurements; only their order of magnitude affects a decision.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import Final
+
+from cluster.shape.traffic import Kind, Request, Sample
+from protocol.key_groups import KeyGroups
+
+DEPENDENT_US: Final = 30.0
+"""The extra CPU time of a dependent request that spans shards."""
+EXEC_US: Final = 8.0
+"""The same for an EXEC of independent commands."""
+COMMAND_US: Final = 0.1
+"""The extra time for each command of any request that spans shards."""
+PART_US: Final = 0.5
+"""The extra time for each shard of a request, after its first."""
+EVERYWHERE: Final = 1 << 20
+"""The number of slots that stands for all shards."""
+
+_PRICES: Final = {Kind.SPLIT: 0.0, Kind.EXEC: EXEC_US, Kind.DEPENDENT: DEPENDENT_US}
+
+
+class Forecast:
+    """The costs of a sample under some key groups. O(keys) to build."""
+
+    def __init__(self, sample: Sample, groups: KeyGroups) -> None:
+        self.groups = groups
+        self.requests = 0
+        self.work_us = 0.0
+        """The time that one shard needs for the requests."""
+        self._spanning: Counter[tuple[Kind, int]] = Counter()  # requests, by kind and slot count
+        self._spanning_us: defaultdict[int, float] = defaultdict(float)  # by slot count
+        slot_us: defaultdict[bytes, float] = defaultdict(float)
+        for request in sample.requests:
+            parts = {groups.hashed_part(key) for key in request.keys}
+            serial_us = self._add(request, EVERYWHERE if request.everywhere else len(parts))
+            for part in parts:
+                slot_us[part] += serial_us
+        self._hottest_us = max(slot_us.values(), default=0.0)
+        sizes: Counter[bytes] = Counter()
+        for key, size in sample.stored:
+            sizes[groups.hashed_part(key)] += size
+        self.largest_share = max(sizes.values(), default=0) / max(sizes.total(), 1)
+        """The share of the data that is in the largest slot."""
+
+    def _add(self, request: Request, slots: int) -> float:
+        """Count a request. Return the time for which it occupies each of its slots."""
+        work_us = request.microseconds * request.weight
+        self.requests += request.weight
+        self.work_us += work_us
+        if slots < 2:
+            return work_us
+        extra_us = (_PRICES[request.kind] + COMMAND_US * request.commands) * request.weight
+        self._spanning[request.kind, slots] += request.weight
+        self._spanning_us[slots] += extra_us
+        return work_us / slots if request.kind is Kind.SPLIT else work_us + extra_us
+
+    def share(self, kind: Kind, shards: int) -> float:
+        """The share of all requests that are of this kind and would span shards."""
+        spanning = (
+            count * _chance_to_span(slots, shards)
+            for (other, slots), count in self._spanning.items()
+            if other is kind
+        )
+        return sum(spanning) / max(self.requests, 1)
+
+    def overhead(self, shards: int) -> float:
+        """The time spent on coordination, as a multiple of the useful work."""
+        extra_us = sum(us * _chance_to_span(n, shards) for n, us in self._spanning_us.items())
+        for (_, slots), count in self._spanning.items():
+            shards_used = shards * (1 - (1 - 1 / shards) ** slots)
+            extra_us += count * PART_US * (shards_used - 1)
+        return extra_us / self.work_us if self.work_us else 0.0
+
+    def speedup(self, shards: int) -> float:
+        """How many times more traffic the shards could take than one, if workers are no limit."""
+        if shards == 1 or not self.work_us:
+            return 1.0
+        total_us = self.work_us * (1 + self.overhead(shards))
+        return self.work_us / (self._hottest_us + max(total_us - self._hottest_us, 0) / shards)
+
+    @property
+    def hottest_share(self) -> float:
+        """The share of the work that depends on the busiest slot."""
+        return min(self._hottest_us / self.work_us, 1.0) if self.work_us else 0.0
+
+
+def _chance_to_span(slots: int, shards: int) -> float:
+    return 1 - (1 / shards) ** (slots - 1)

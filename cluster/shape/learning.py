@@ -1,0 +1,194 @@
+"""Learns key groups from which keys are used together.
+
+There are two kinds of candidate. If the keys of a request start alike, as `user:7:cart` and
+`user:7:name` do, a rule can hash them up to a separator. Otherwise their stems, such as `pending`
+and `working:`, can share a tag. Candidates are added greedily, best first.
+
+A rule outlives the sample, so it is as narrow as the sample allows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
+from typing import Final
+
+from cluster.shape.traffic import Kind, Sample
+from protocol.key_groups import COLONS_MAX, NO_GROUPS, KeyGroups, Rule, RuleError
+
+SEPARATORS: Final = (b":", b"/", b".", b"|", b"#", b"_", b"-")
+BOUNDARY: Final = re.compile(rb"(?<=[:/.|#_-])|(?<=[^0-9])(?=[0-9])|\Z")
+"""Where a stem may end: after a separator, before a number, or with the key."""
+SUPPORT_MIN: Final = 3
+"""A rule must unite this many sampled requests."""
+NAMED_GROUPS_MAX: Final = 4
+"""Up to this many groups of one family get a rule each, rather than one for the family."""
+STEM_SHARE: Final = 1 / 4
+"""A stem grows by a word if this share of its keys continue with that word."""
+DATA_SHARE_MAX: Final = 1 / 2
+"""No rule may put more of the keys, or of the bytes, into one slot."""
+SMALL_BYTES: Final = 64 << 20
+"""A slot of this size may hold any share of the bytes."""
+REQUESTS_MAX: Final = 256
+"""This many of the most frequent key sets are considered, and as many from across the sample."""
+CANDIDATES_MAX: Final = 12
+ROUNDS_MAX: Final = 8
+
+Keys = frozenset[bytes]
+Candidate = tuple[Rule, ...]
+
+
+def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
+    """Return `groups` plus rules that keep the sample's scripts and transactions in one slot."""
+    counts = Counter(
+        frozenset(request.keys)
+        for request in sample.requests
+        if request.kind is not Kind.SPLIT and len(request.keys) > 1 and not request.everywhere
+    )
+    spread = list(counts.items())[:: len(counts) // REQUESTS_MAX + 1]
+    requests = dict(counts.most_common(REQUESTS_MAX) + spread)
+    for _ in range(ROUNDS_MAX):
+        if (better := _improve(groups, requests, sample)) is None:
+            break
+        groups = better
+    return groups
+
+
+def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
+    """Add the candidate that unites the most requests. Shared tags are the last resort."""
+    apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
+    movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
+    for propose in (_prefix_rules, _tag_rules):
+        best, best_gain = None, SUPPORT_MIN - 1
+        for candidate in propose(groups, movable)[:CANDIDATES_MAX]:
+            try:
+                trial = groups.with_learned([*groups.learned, *candidate])
+            except RuleError:
+                continue  # too many rules, or too long
+            prefixes = tuple(rule.prefix for rule in candidate)
+            gain = sum(
+                count * ((keys in apart) - _spans(trial, keys))
+                for keys, count in requests.items()
+                if any(key.startswith(prefixes) for key in keys)
+            )
+            if gain > best_gain and not _gathers_data(trial, prefixes, sample):
+                best, best_gain = trial, gain
+        if best is not None:
+            return best
+    return None
+
+
+def _spans(groups: KeyGroups, keys: Keys) -> bool:
+    return len({groups.hashed_part(key) for key in keys}) > 1
+
+
+def _has_tag(key: bytes) -> bool:
+    return NO_GROUPS.hashed_part(key) != key
+
+
+def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
+    """Whether a slot that these prefixes feed would hold most of the data."""
+    fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
+    counts: Counter[bytes] = Counter()
+    sizes: Counter[bytes] = Counter()
+    for key, size in sample.stored:
+        if (part := groups.hashed_part(key)) in fed:
+            counts[part] += 1
+            sizes[part] += size
+    key_share = max(counts.values(), default=0) / max(len(sample.stored), 1)
+    byte_share = max(sizes.values(), default=0) / max(sum(n for _, n in sample.stored), 1)
+    is_large = byte_share * sample.data_bytes > SMALL_BYTES
+    return key_share > DATA_SHARE_MAX or (is_large and byte_share > DATA_SHARE_MAX)
+
+
+def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
+    """Rules that hash keys up to a separator, the best supported first."""
+    # By separator, first word and depth: how often each group occurs.
+    families: defaultdict[tuple[bytes, bytes, int], Counter[bytes]] = defaultdict(Counter)
+    for keys, count in requests.items():
+        for separator in SEPARATORS:
+            shared = _shared_segments(keys, separator)
+            if shared and (word := _before_digits(shared[0])):
+                families[separator, word, len(shared)][separator.join(shared)] += count
+    ranked: list[tuple[int, int, Candidate]] = []
+    for (separator, word, depth), names in families.items():
+        common = names.most_common(NAMED_GROUPS_MAX)
+        named = tuple(
+            Rule(name + separator, depth, separator) for name, n in common if n >= SUPPORT_MIN
+        )
+        if named:
+            ranked.append((sum(n for _, n in common), depth, named))
+        if len(names) > NAMED_GROUPS_MAX:
+            shared = _shared_segments(names, separator)
+            prefix = separator.join(shared) + separator if shared else word
+            ranked.append((names.total(), depth, (Rule(prefix, depth, separator),)))
+    ranked.sort(key=lambda entry: entry[:2], reverse=True)
+    return [candidate for _, _, candidate in ranked]
+
+
+def _shared_segments(names: Iterable[bytes], separator: bytes) -> list[bytes]:
+    columns = zip(*(name.split(separator, COLONS_MAX)[:COLONS_MAX] for name in names), strict=False)
+    return [column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns)]
+
+
+def _before_digits(word: bytes) -> bytes:
+    return re.split(rb"[0-9]", word, maxsplit=1)[0]
+
+
+def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
+    """For each set of stems that are used together, rules that give them one tag."""
+    stems = _stems(requests)
+    components: list[Counter[bytes]] = []  # the keys of each, with their counts
+    owners: dict[bytes, Counter[bytes]] = {}  # by stem
+    for keys, count in requests.items():
+        if all(stems[key] for key in keys):
+            joined = Counter(dict.fromkeys(sorted(keys), count))
+            used = {id(owners[stems[key]]) for key in keys if stems[key] in owners}
+            for component in components:
+                if id(component) in used:
+                    joined.update(component)
+            components = [joined, *(other for other in components if id(other) not in used)]
+            owners.update((stems[key], joined) for key in joined)
+    components.sort(key=Counter.total, reverse=True)
+    return [tuple(_tag_component(groups, keys, stems)) for keys in components]
+
+
+def _tag_component(
+    groups: KeyGroups, keys: Counter[bytes], stems: dict[bytes, bytes]
+) -> Iterator[Rule]:
+    """Tag all stems with the hashed part of the most used key, whose slot then stays the same."""
+    parts: Counter[bytes] = Counter()
+    for key, count in keys.items():
+        parts[groups.hashed_part(key)] += count
+    tag, count = parts.most_common(1)[0]
+    if count < SUPPORT_MIN:
+        tag = min(stems[key] for key in keys)
+    for stem in sorted({stems[key] for key in keys if groups.hashed_part(key) != tag}):
+        yield Rule(stem, tag=tag)
+
+
+def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
+    """The part of each key that it shares with its family; empty if there is none."""
+    uses: Counter[bytes] = Counter()
+    for keys, count in requests.items():
+        uses.update(dict.fromkeys(keys, count))
+    prefixes = {key: _prefixes_of(key) for key in uses}
+    seen: Counter[bytes] = Counter()
+    for key, count in uses.items():
+        seen.update(dict.fromkeys(prefixes[key], count))
+    return {key: _stem(prefixes[key], seen) for key in uses}
+
+
+def _prefixes_of(key: bytes) -> list[bytes]:
+    return [key[: found.start()] for found in BOUNDARY.finditer(key) if found.start()]
+
+
+def _stem(prefixes: Sequence[bytes], seen: Counter[bytes]) -> bytes:
+    stem = b""
+    for prefix in prefixes:
+        if seen[prefix] < max(SUPPORT_MIN, STEM_SHARE * seen[stem]):
+            break
+        stem = prefix
+    return stem

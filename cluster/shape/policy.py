@@ -1,0 +1,196 @@
+"""Decides the shard count from the load, and from a sample of requests and keys.
+
+A split must be worth its coordination. Where CPUs are spare and the forecast is clean, it happens
+early, while the load is still low. Otherwise it waits until the shard is the limit, or until the
+data is large enough for saves and restarts to matter. The bounds for a split and for a merge are
+far apart. All functions are pure; advisor.py adds the history.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from cluster.shape.forecast import COMMAND_US, DEPENDENT_US, EXEC_US, Forecast
+from cluster.shape.learning import learn_groups
+from cluster.shape.traffic import Kind, Sample
+from protocol.key_groups import KeyGroups
+from protocol.knobs import knob
+
+EARLY_RATE: Final = knob("shape-early-rate", 20_000, lowest=50)
+"""Commands per second from which spare CPUs are used."""
+EARLY_WORK: Final = 0.25
+"""The same as a share of the shard's time, for slow commands."""
+SATURATED_WORK: Final = 0.7
+LARGE_KEYS: Final = knob("shape-large-keys", 2_000_000, lowest=16)
+LARGE_BYTES: Final = 1 << 30
+DATA_SHARE_MAX: Final = 0.75
+"""Data is not split for its size if one slot holds more of it."""
+
+EARLY_OVERHEAD_MAX: Final = 0.5
+SATURATED_OVERHEAD_MAX: Final = 1.5
+MERGE_OVERHEAD_MIN: Final = 2.0
+"""Bounds on the time spent on coordination, as a multiple of the useful work."""
+SPEEDUP_MIN: Final = 1.3
+SPEEDUP_TOLERANCE: Final = 0.95
+"""The smallest count with this share of the best speedup is chosen."""
+
+MERGE_COORDINATION_MIN: Final = 0.02
+"""Coordination below this share of a CPU is not worth a merge."""
+MERGE_WORK_MAX: Final = 0.9
+MERGE_KEYS_MAX: Final = 20_000_000
+MERGE_BYTES_MAX: Final = 16 << 30
+
+MERGE_OUTLOOK: Final = "It merges if cross-shard scripts and transactions cost more than they gain"
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    cpus: int
+    workers: int
+    shards_max: int
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """One tick's measurements. Rates are per second, and times are in CPUs."""
+
+    shards: int = 1
+    commands: float = 0.0
+    work: float = 0.0
+    """The shards' total time for commands and their messages, without polling."""
+    worker_time: float = 0.0
+    dependent: float = 0.0
+    """Dependent requests that spanned shards. The next field has other EXECs that did."""
+    execs: float = 0.0
+    cross_commands: float = 0.0
+    keys: int = 0
+    data_bytes: int = 0
+
+    @property
+    def coordination(self) -> float:
+        prices = self.dependent * DEPENDENT_US + self.execs * EXEC_US
+        return (prices + self.cross_commands * COMMAND_US) / 1e6
+
+    @property
+    def is_large(self) -> bool:
+        return self.keys >= LARGE_KEYS or self.data_bytes >= LARGE_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class Advice:
+    """The shard count to have. The texts contain no key names."""
+
+    shards: int
+    reason: str
+    """Why this count; empty if the reason for the last change still holds."""
+    outlook: str
+    """What would change it."""
+    groups: KeyGroups | None = None
+    """The rules to apply before a split."""
+    is_stuck: bool = False
+    """Whether cross-shard requests cost too much, and only the operator can help."""
+
+
+def allowance(machine: Machine, load: Load) -> tuple[int, float]:
+    """The shards that the load can use, and the overhead that is acceptable for them."""
+    spare = min(machine.shards_max, machine.cpus - machine.workers)
+    if load.work >= SATURATED_WORK * load.shards:
+        idle = int(machine.cpus - load.worker_time + 0.15)  # a nearly idle CPU counts
+        return max(spare, min(machine.shards_max, idle)), SATURATED_OVERHEAD_MAX
+    if load.commands >= EARLY_RATE or load.work >= EARLY_WORK:
+        return spare, EARLY_OVERHEAD_MAX
+    return 1, EARLY_OVERHEAD_MAX
+
+
+def needs_sample(machine: Machine, load: Load) -> bool:
+    """Whether a server with one shard has a reason to split, if its traffic allows."""
+    return machine.shards_max > 1 and (load.is_large or allowance(machine, load)[0] > 1)
+
+
+def advise_split(
+    machine: Machine, load: Load, sample: Sample, groups: KeyGroups, *, may_learn: bool
+) -> Advice:
+    """Advise a server with one shard. O(sample)"""
+    if not needs_sample(machine, load):
+        return advise_quiet(machine)
+    forecasts = [Forecast(sample, groups)]
+    if may_learn and (learned := learn_groups(sample, groups)) != groups:
+        forecasts.insert(0, Forecast(sample, learned))
+    limit, overhead_max = allowance(machine, load)
+    # Learned rules come first: even a rare script should not start to span shards.
+    for forecast in forecasts:
+        if (shards := _best_count(forecast, limit, overhead_max)) > 1:
+            reason = f"{load.commands:,.0f} commands per second can use more CPUs"
+        elif load.is_large and (shards := _count_for_size(forecast, machine.shards_max)) > 1:
+            reason = f"{load.keys:,} keys in {load.data_bytes >> 20:,} MiB save and load faster"
+        else:
+            continue
+        share = _percent(forecast.share(Kind.DEPENDENT, shards))
+        reason += f", and {share} of requests would depend on other shards"
+        return Advice(shards, reason, MERGE_OUTLOOK, forecast.groups)
+    return _objection(forecasts[0], max(limit, 2), overhead_max)
+
+
+def _best_count(forecast: Forecast, limit: int, overhead_max: float) -> int:
+    counts = [n for n in range(1, limit + 1) if forecast.overhead(n) <= overhead_max]
+    best = max(map(forecast.speedup, counts), default=1.0)
+    if best < SPEEDUP_MIN:
+        return 1
+    return next(n for n in counts if forecast.speedup(n) >= SPEEDUP_TOLERANCE * best)
+
+
+def _count_for_size(forecast: Forecast, limit: int) -> int:
+    if forecast.largest_share > DATA_SHARE_MAX:
+        return 1
+    return max(n for n in range(1, limit + 1) if forecast.overhead(n) <= EARLY_OVERHEAD_MAX)
+
+
+def advise_quiet(machine: Machine) -> Advice:
+    """Advise a server with one shard and no reason to split."""
+    if machine.shards_max < 2:
+        return Advice(1, "there is only one CPU", "It needs a second CPU to split")
+    trigger = "a saturated shard beside idle CPUs"
+    if machine.cpus - machine.workers > 1:
+        trigger = f"{EARLY_RATE:,} commands per second"
+    outlook = f"It splits with {trigger}, or with {LARGE_KEYS:,} keys or {LARGE_BYTES >> 30} GiB"
+    return Advice(1, "one shard keeps up with the load", outlook)
+
+
+def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
+    """Explain why a split would not pay."""
+    if forecast.overhead(shards) > overhead_max:
+        share = forecast.share(Kind.DEPENDENT, shards) + forecast.share(Kind.EXEC, shards)
+        share = share or forecast.share(Kind.SPLIT, shards)
+        reason = f"{_percent(share)} of requests would span shards, which costs more than it gains"
+        return Advice(1, reason, "It splits if hash tags keep the keys of each request together")
+    if forecast.largest_share > DATA_SHARE_MAX:
+        reason = f"one key or key group holds {_percent(forecast.largest_share)} of the data"
+    else:
+        reason = f"{_percent(forecast.hottest_share)} of the work is on one key or key group"
+    return Advice(1, reason, "It splits once other keys have more of the load and the data")
+
+
+def advise_several(machine: Machine, load: Load) -> Advice:
+    """Advise a server with several shards, from what its cross-shard requests really cost."""
+    shards = load.shards
+    if shards > machine.shards_max:
+        return Advice(machine.shards_max, f"there are only {machine.cpus} CPUs", MERGE_OUTLOOK)
+    if load.coordination >= max(MERGE_OVERHEAD_MIN * load.work, MERGE_COORDINATION_MIN):
+        rate = f"{load.dependent + load.execs:,.0f} scripts and transactions per second span shards"
+        remedy = "'shardctl doctor' names the keys that need a hash tag or a key group"
+        if load.work > MERGE_WORK_MAX:
+            return Advice(shards, f"{rate}, but one shard could not take the load", remedy)
+        if load.keys > MERGE_KEYS_MAX or load.data_bytes > MERGE_BYTES_MAX:
+            reason = f"{rate}, but the data is too large to merge automatically"
+            return Advice(shards, reason, remedy, is_stuck=True)
+        return Advice(1, f"{rate}, and one shard can take the load", "")
+    limit, _ = allowance(machine, load)
+    is_saturated = load.work >= SATURATED_WORK * shards
+    if is_saturated and limit > shards and load.coordination <= EARLY_OVERHEAD_MAX * load.work:
+        return Advice(limit, f"all {shards} shards were saturated", MERGE_OUTLOOK)
+    return Advice(shards, "", MERGE_OUTLOOK)
+
+
+def _percent(share: float) -> str:
+    return f"{share:.0%}" if share >= 0.095 or not share else f"{share:.1%}"

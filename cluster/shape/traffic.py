@@ -1,0 +1,65 @@
+"""Sampled requests, classified by what they cost when their keys are on several shards."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple
+
+from protocol.commands import F
+from protocol.declaration import Command, has_several
+from protocol.strategies import FanOut, PerKey
+
+
+class Kind(Enum):
+    """How a request runs if it spans shards. See docs/internals/transactions.md."""
+
+    SPLIT = auto()
+    """Each shard runs its own part at once, as for MGET. All single-key commands count here."""
+    EXEC = auto()
+    """A block of such commands, which may need locks and a second round trip."""
+    DEPENDENT = auto()
+    """One shard's work depends on another's data, as for LMOVE or a script."""
+
+
+class Request(NamedTuple):
+    """A command, an EXEC, or a script with its calls."""
+
+    kind: Kind
+    keys: tuple[bytes, ...]
+    commands: int = 1
+    microseconds: float = 1.0
+    """Its cost on a single shard."""
+    weight: int = 1
+    """The number of requests that it represents."""
+    everywhere: bool = False
+    """Whether it needs every shard, as DBSIZE does."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """What the policy knows of the traffic and the data."""
+
+    requests: Sequence[Request] = ()
+    stored: Sequence[tuple[bytes, int]] = ()
+    """The names and sizes of random keys."""
+    data_bytes: int = 0
+    """The size of the whole dataset."""
+
+
+def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:
+    """Classify a request by its commands, including those that its scripts have called."""
+    if any(map(_is_dependent, commands)):
+        return Kind.DEPENDENT
+    return Kind.EXEC if is_exec else Kind.SPLIT
+
+
+def needs_every_shard(commands: Collection[Command]) -> bool:
+    return any(isinstance(command.cross, FanOut) for command in commands)
+
+
+def _is_dependent(command: Command) -> bool:
+    if F.NO_MANDATORY_KEYS in command.flags:  # a script
+        return True
+    return not isinstance(command.cross, PerKey | FanOut) and has_several(command.keys)

@@ -1,0 +1,120 @@
+"""Key groups are learned from which keys are used together, whatever their names."""
+
+from random import Random
+
+import pytest
+
+from cluster.shape.learning import SMALL_BYTES, SUPPORT_MIN, learn_groups
+from cluster.shape.traffic import Kind, Request
+from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups
+from tests.support.traffic import cache, flow, names, sample, script, stored
+
+
+def slots(groups, templates, seed=0):
+    return {groups.hashed_part(key) for key in names(Random(seed), templates)}
+
+
+APPLICATIONS = [
+    ["q:id q:wait q:events q:job:@a", "q:wait q:events q:job:@a"],
+    ["app.jobs.mail.wait app.jobs.mail.active app.jobs.mail.@a"],
+    ["queue/7/x queue/7/y"],
+    ["jobs jobs:processing"],
+    ["pending working:@a"],
+    ["pending worker@a"],
+    ["celery unacked unacked_index"],
+    ["queues job:@a queue:default stat:enqueued", "schedule queue:default"],
+    ["rq:job:@a rq:queue:default rq:queues", "rq:wip:default rq:worker:@a rq:job:@b"],
+    ["bull:mail:wait bull:mail:@a audit"],
+]
+
+
+@pytest.mark.parametrize("flows", APPLICATIONS, ids=lambda flows: flows[0])
+def test_a_queue_gets_one_slot_and_the_cache_stays_spread(flows):
+    groups = learn_groups(sample(cache(), *map(script, flows)), BUILT_IN)
+    for templates in flows:
+        assert len(slots(groups, templates, seed=1)) == 1, groups
+    assert len(slots(groups, "k:@a k:@b k:@c")) == 3
+    assert KeyGroups.decode(groups.encode()) == groups
+
+
+@pytest.mark.parametrize("separator", ":/.|#_-")
+@pytest.mark.parametrize("templates", ["user:@a:cart user:@a:name", "t@a:cart t@a"])
+def test_each_user_gets_a_slot(separator, templates):
+    templates = templates.replace(":", separator)
+    traffic = sample(flow(Kind.EXEC, templates), keys=stored(templates.split()[0], 256))
+    groups = learn_groups(traffic, NO_GROUPS)
+    assert len(groups.rules) == 1
+    first, second = slots(groups, templates, 1), slots(groups, templates, 2)
+    assert len(first) == len(second) == 1
+    assert first != second
+
+
+def test_separate_queues_keep_separate_slots():
+    flows = [f"app:{name}:wait app:{name}:job:@a" for name in ("mail", "video")]
+    groups = learn_groups(sample(*map(script, flows)), NO_GROUPS)
+    assert [slots(groups, one) for one in flows] == [{b"app:mail"}, {b"app:video"}]
+
+
+def test_a_rule_leaves_alone_families_that_the_sample_lacks():
+    groups = learn_groups(sample(script("app:mail:wait app:mail:job:@a")), NO_GROUPS)
+    assert len(slots(groups, "app:sessions:@a app:sessions:@b")) == 2
+
+
+def test_a_family_rule_gives_way_to_narrow_ones_if_it_would_gather_the_cache():
+    flows = [f"app:{name}:wait app:{name}:job:@a" for name in "abcdefg"]
+    traffic = sample(*map(script, flows), keys=stored("app:cache:@a", 256))
+    groups = learn_groups(traffic, NO_GROUPS)
+    assert all(len(slots(groups, one)) == 1 for one in flows)
+    assert len(slots(groups, "app:cache:@a app:cache:@b")) == 2
+
+
+@pytest.mark.parametrize(
+    "templates", ["a:@a a:@b", "tmp:@a@b a:@a", "a:@a:cart a:@a:name stats:total"]
+)
+@pytest.mark.parametrize(("count", "learns"), [(128, True), (129, False)])
+def test_no_rule_gathers_most_of_the_keys(templates, count, learns):
+    keys = stored("a:@a", count) + stored("k:@a", 256 - count)
+    groups = learn_groups(sample(script(templates), keys=keys), NO_GROUPS)
+    assert (groups != NO_GROUPS) == learns
+
+
+@pytest.mark.parametrize(("data_bytes", "learns"), [(SMALL_BYTES, True), (SMALL_BYTES * 2, False)])
+def test_no_rule_gathers_most_of_a_large_dataset(data_bytes, learns):
+    keys = stored("q:job:@a", 10, size=1 << 20) + stored("k:@a", 246)
+    traffic = sample(script("q:wait q:job:@a"), keys=keys, data_bytes=data_bytes)
+    assert (learn_groups(traffic, NO_GROUPS) != NO_GROUPS) == learns
+
+
+@pytest.mark.parametrize("count", [SUPPORT_MIN - 1, SUPPORT_MIN])
+def test_a_rule_needs_support(count):
+    groups = learn_groups(sample(script("q:a q:b", count)), NO_GROUPS)
+    assert (groups != NO_GROUPS) == (count == SUPPORT_MIN)
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        flow(Kind.SPLIT, "m:@a m:@b"),
+        script("{a}:x {b}:x"),
+        script("bull:mail:wait bull:mail:@a"),
+        script("limit:@a"),
+    ],
+    ids=["mget", "tags", "grouped", "one key"],
+)
+def test_nothing_is_learned_where_it_would_not_help(requests):
+    assert learn_groups(sample(requests), BUILT_IN) == BUILT_IN
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_any_names_give_valid_rules_that_separate_fewer_requests(seed):
+    rng = Random(seed)
+    words = [b"", b":", b"::", b"_", b"{", b"}", b"7", b"a", b"\xff", b"\0", b" ", b"x" * 300]
+    keys = [b"".join(rng.choices(words, k=rng.randrange(5))) for _ in range(40)]
+    requests = [Request(Kind.DEPENDENT, tuple(rng.sample(keys, 2))) for _ in range(12)] * 5
+    groups = learn_groups(sample(requests), BUILT_IN)
+    assert KeyGroups.decode(groups.encode()) == groups
+
+    def apart(rules):
+        return sum(len(set(map(rules.hashed_part, request.keys))) > 1 for request in requests)
+
+    assert groups == BUILT_IN or apart(groups) < apart(BUILT_IN)
