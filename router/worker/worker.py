@@ -330,6 +330,9 @@ class Worker(Host):
                 self.transactions.give_up()
             case "stats":
                 return self.statistics()
+            case "load":  # see router/control/shape/meter.py
+                spanning = self.batcher.stats["dependent"], self.sampler.prefixes.execs
+                return self.reactor.reads, time.thread_time(), *spanning, self.coordinator.commands
             case "resetstat":
                 self.connections.reset_statistics()
                 self.cron_us = self.coordinator.commands = 0

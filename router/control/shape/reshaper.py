@@ -62,6 +62,7 @@ class Reshaper:
         self._retry_at = self._forced_until = 0.0
         self._retry_seconds = RETRY_SECONDS
         self._reason = self._outlook = ""
+        self.is_stuck = False  # the policy would merge, but the data is too large
         self.shards_max = default_shards()  # the most that this machine should have
         self.decisions: Counter[str] = Counter()  # by the names in DECISIONS
         self.changed_at = time.monotonic()  # the start, or the end of the last resize
@@ -294,6 +295,7 @@ class Reshaper:
             "target": self._target or self._growth.wanted,
             "reason": _as_field(reason),
             "outlook": _as_field(outlook),
+            "stuck": int(self.active and self.is_stuck),
             "obstacle": _as_field(self.obstacle() or "") if self.active else "",
             **{name: self.decisions[name] for name in DECISIONS},
         }

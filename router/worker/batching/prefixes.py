@@ -19,7 +19,7 @@ KEY_BYTES_MAX: Final = 256
 SCRIPT_KEYS_MAX: Final = 32
 """The limit on sampled keys, applied to declared and undeclared keys separately."""
 DENSE_EXECS: Final = 7
-SPARSE_EXECS: Final = 1021
+SPARSE_EXECS: Final = 251
 DENSE_SAMPLES_MAX: Final = 32
 """EXECs per sample, before and after this many samples in one second."""
 
@@ -35,6 +35,7 @@ class PrefixCounts:
         self._second = 0
         self._samples = 0  # EXEC samples in that second
         self._interval = 1
+        self.execs = 0  # an estimate of all that the native coordinator has run
         self._requests: Counter[Candidate] = Counter()
         self._prefixes: dict[Candidate, bytes] = {}  # common to all samples; no final colon
 
@@ -59,6 +60,7 @@ class PrefixCounts:
     def note_exec(self, keys: list[bytes]) -> int:
         """Count an EXEC of the native coordinator, and return how many to skip after it."""
         self.note(keys, self._interval)
+        self.execs += self._interval
         second, self._second = self._second, int(self._clock())
         self._samples = self._samples + 1 if second == self._second else 0
         self._interval = DENSE_EXECS if self._samples < DENSE_SAMPLES_MAX else SPARSE_EXECS

@@ -1,0 +1,90 @@
+"""Runs the policy of `shards auto`: measure, decide, learn key groups, resize."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Final
+
+from actors.system.container import processors
+from cluster.shape.advisor import Advisor
+from cluster.shape.policy import Advice, Machine
+from protocol.knobs import knob
+from protocol.slots import active_groups
+from router.common.log import logger
+from router.config import Config
+from router.control.shape.meter import Meter
+from router.control.shape.reshaper import Reshaper
+from router.control.topology.regrouping import RegroupError, Regrouping
+
+TICK_MS: Final = knob("shape-tick-ms", 1000, lowest=20)
+RETRY_SECONDS: Final = 60.0
+
+
+class Driver:
+    """Connects the policy to the running server."""
+
+    def __init__(
+        self, config: Config, meter: Meter, reshaper: Reshaper, regrouping: Regrouping
+    ) -> None:
+        self._config = config
+        self._meter = meter
+        self._reshaper = reshaper
+        self._regrouping = regrouping
+        self._advisor = Advisor(self._machine())
+        self._was_stuck = False
+
+    async def run(self) -> None:
+        while True:
+            began = time.monotonic()
+            if self._reshaper.active and self._reshaper.obstacle() is None:
+                try:
+                    await self._tick()
+                except Exception:  # the server works in any shape, so this must not end it
+                    logger.exception("shards auto: the policy failed, and will be retried")
+                    await asyncio.sleep(RETRY_SECONDS)
+            elapsed_ms = (time.monotonic() - began) * 1000
+            await asyncio.sleep((TICK_MS - (elapsed_ms if elapsed_ms < TICK_MS else 0)) / 1000)
+
+    def _machine(self) -> Machine:
+        return Machine(processors(), self._config["io-workers"], self._reshaper.shards_max)
+
+    async def _tick(self) -> None:
+        advisor, reshaper = self._advisor, self._reshaper
+        if (load := await self._meter.load()) is None:
+            return
+        advisor.machine = self._machine()
+        sample = None
+        if advisor.wants_sample(load):
+            sample = await self._meter.sample(load, TICK_MS / 1000)
+            if sample is None:
+                return
+        advice = advisor.step(load, sample, active_groups(), may_learn=self._regrouping.may_learn)
+        if advice is None or reshaper.obstacle() or reshaper.shards != load.shards:
+            return
+        if advice.shards == load.shards:
+            self._explain(advice)
+            return
+        if await self._regroup(advice) and reshaper.obstacle() is None:
+            await reshaper.resize(advice.shards, advice.reason)
+        advisor.note_change(load.shards, reshaper.shards)
+
+    def _explain(self, advice: Advice) -> None:
+        self._reshaper.explain(advice.reason, advice.outlook)
+        self._reshaper.is_stuck = advice.is_stuck
+        if advice.is_stuck and not self._was_stuck:
+            self._was_stuck = True
+            logger.warning("shards auto: %s. %s", advice.reason, advice.outlook)
+
+    async def _regroup(self, advice: Advice) -> bool:
+        """Apply the rules that a split depends on. False: the split must not happen now."""
+        if advice.groups is None or advice.groups == active_groups():
+            return True
+        try:
+            await self._regrouping.regroup(advice.groups)
+        except RegroupError as error:
+            self._reshaper.decisions["postponed"] += 1
+            self._reshaper.explain("", f"It splits once it can change its key groups: {error}")
+            return False
+        self._reshaper.decisions["regroupings"] += 1
+        return True

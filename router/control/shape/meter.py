@@ -1,0 +1,104 @@
+"""Measures the load and samples the traffic, for the policy of `shards auto`."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from statistics import median
+from typing import Any, Final
+
+from cluster.shape.policy import Load
+from cluster.shape.traffic import Request, Sample, kind_of, needs_every_shard
+from protocol.commands import CommandTable
+from router.control.supervisor.supervisor import Supervisor
+
+ROUND_TRIP_US: Final = 1.2
+"""A shard's time for its share of the messages that a client's round trip needs."""
+COMMAND_US: Final = 0.1
+"""A shard's time for a command outside its handler."""
+STORED_KEYS: Final = 256
+
+
+class Meter:
+    """Turns the counters of the workers and shards into rates."""
+
+    def __init__(self, supervisor: Supervisor, table: CommandTable) -> None:
+        self._supervisor = supervisor
+        self._table = table
+        self._read_at = 0.0
+        self._activity = -1  # the published command count
+        self._is_idle = False
+        self._processes: list[int] = []  # the pids that `_totals` came from
+        self._totals: list[float] = []
+        self._unmeasured_us = COMMAND_US  # per command
+
+    async def load(self) -> Load | None:
+        """The load since the last call. None if a process was replaced, reset or silent."""
+        supervisor, page = self._supervisor, self._supervisor.plan.page
+        shards, workers = list(supervisor.shards), list(supervisor.workers)
+        keys, data_bytes = page.total("keys"), page.total("used_memory")
+        before, self._activity = self._activity, page.total("commands")
+        if self._is_idle and before == self._activity:  # an idle server's processes may sleep on
+            self._read_at = time.monotonic()
+            return Load(len(shards), keys=keys, data_bytes=data_bytes)
+        answers = await supervisor.ask([*shards, *workers], {"op": "load"}, patient=False)
+        totals = []
+        if None not in answers:
+            totals = _sums(answers[: len(shards)]) + _sums(answers[len(shards) :])
+        rates = self._rates(totals, [child.pid for child in (*shards, *workers)])
+        self._is_idle = bool(rates) and not rates[0]
+        if not rates:
+            return None
+        commands, command_us, reads, worker_time, dependent, execs, cross_commands = rates
+        self._unmeasured_us = COMMAND_US + ROUND_TRIP_US * min(reads / max(commands, 1), 1)
+        work = (command_us + self._unmeasured_us * commands) / 1e6
+        return Load(
+            len(shards),
+            commands=commands,
+            work=work,
+            worker_time=worker_time,
+            dependent=dependent,
+            execs=execs,
+            cross_commands=cross_commands,
+            keys=keys,
+            data_bytes=data_bytes,
+        )
+
+    def _rates(self, totals: list[float], processes: list[int]) -> list[float]:
+        now = time.monotonic()
+        earlier, seconds = self._totals, now - self._read_at
+        is_comparable = totals and earlier and processes == self._processes and seconds > 0
+        self._totals, self._processes, self._read_at = totals, processes, now
+        if not is_comparable:
+            return []
+        rates = [(new - old) / seconds for new, old in zip(totals, earlier, strict=True)]
+        return rates if min(rates) >= 0 else []
+
+    async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
+        """What the only shard has sampled since the last call. None if it did not answer."""
+        message = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
+        (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)
+        if answer is None:
+            return None
+        return Sample(self._requests(answer["requests"]), answer["stored"], load.data_bytes)
+
+    def _requests(self, sampled: Sequence[Sequence[Any]]) -> list[Request]:
+        """Requests of one form get their median time, since any one may have been preempted."""
+        forms: defaultdict[tuple[Any, ...], list[Sequence[Any]]] = defaultdict(list)
+        for ids, is_exec, commands, *rest in sampled:
+            forms[tuple(ids), is_exec, commands].append(rest)
+        requests: list[Request] = []
+        for (ids, is_exec, commands), alike in forms.items():
+            used = [self._table.by_id[id] for id in ids]
+            kind, everywhere = kind_of(used, is_exec=is_exec), needs_every_shard(used)
+            microseconds = median(us for us, _, _ in alike) + self._unmeasured_us * commands
+            requests += (
+                Request(kind, tuple(keys), commands, microseconds, weight, everywhere)
+                for _, weight, keys in alike
+            )
+        return requests
+
+
+def _sums(answers: Sequence[Sequence[float]]) -> list[float]:
+    return [sum(column) for column in zip(*answers, strict=True)]
