@@ -25,6 +25,7 @@ from sessions.core.admission cimport (
     refuse_busy,
 )
 from sessions.core.exposure cimport EXPOSED_BY_REPLY, expose
+from sessions.core.late_subscriptions cimport PUBLISHING_FLAGS, may_publish, may_subscribe_to
 from sessions.core.multi cimport host_command, queue_command
 from sessions.core.session cimport DispatcherBase, Session
 from sessions.core.state cimport (
@@ -47,6 +48,7 @@ cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their rela
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_DATA = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_WITHOUT_DATA = F.LOADING | F.STALE
+assert F.MAY_REPLICATE | F.NO_MANDATORY_KEYS == PUBLISHING_FLAGS
 
 
 cdef inline void note_exposure(Session session, uint32_t flags) noexcept:
@@ -61,6 +63,16 @@ cdef bint lacks_disk_space(Session session, const CommandSpec *spec, size_t leng
         return False
     settings = session.dispatcher.host.settings
     return bool(settings.get("appendonly")) and disk_space.free_bytes(settings["dir"]) < length
+
+
+cdef bint may_reach_itself(DispatcherBase dispatcher, const CommandSpec *spec, const char *raw,
+                           const char *data, size_t n) noexcept:
+    """Whether the rest of this input may subscribe to what its first command publishes."""
+    cdef size_t length = dispatcher.scan.length
+    if not spec.flags & FLAG_PUBSUB or dispatcher.scan.argc < 2 or dispatcher.renames is not None:
+        return True
+    return may_subscribe_to(raw + dispatcher.scan.spans[1].offset, dispatcher.scan.spans[1].length,
+                            data + length, n - length)
 
 
 cdef int consume(Session session, const char *data, size_t n, size_t *consumed) except -1:
@@ -129,6 +141,9 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
                 session._command_ended()
             continue
         spec = &dispatcher.table.specs[id]
+        if unlikely(may_publish(dispatcher, spec)) and session.arrived_ns and may_reach_itself(
+                dispatcher, spec, raw, data + position, n - position):
+            session.arrived_ns = 0
         if unlikely(
             not takes(spec, dispatcher.scan.argc)
             or (spec.flags & FLAG_INTERNAL and session.pinned < 0)

@@ -26,6 +26,7 @@ from sessions.buffers.input cimport (
 from sessions.buffers.output cimport output_free
 from sessions.buffers.queue cimport CommandQueue
 from sessions.buffers.ring cimport ring_clear_outputs, ring_complete, ring_is_empty
+from sessions.core.late_subscriptions cimport may_publish
 from sessions.core.pushes cimport ClientPushes
 from sessions.core.replies cimport SESSION_BYTES_IN_FLIGHT_MAX
 from sessions.core.rules cimport ClientRules
@@ -117,6 +118,15 @@ cdef inline bint exceeds_query_limit(Session session, size_t end) except -1:
     )
 
 
+cdef bint times_pipelines(Session session) except -1:
+    """Whether the time of arrival also holds for a SUBSCRIBE behind commands that do not publish.
+
+    On a Unix socket it is that of the first byte. With keyspace events, any command may publish.
+    """
+    return session.transport != "unix" and not session.dispatcher.host.settings.get(
+        "notify-keyspace-events")
+
+
 cdef int close_over_query_limit(Session session) except -1:
     """Close the connection without a reply, as redis-server does."""
     begin = PyBytes_FromStringAndSize(
@@ -141,6 +151,8 @@ cdef class Session(ClientPushes):
         """Bytes have arrived. `data` is not kept."""
         cdef size_t consumed = 0
         self.is_active = True
+        if not ring_is_empty(&self.ring):
+            self.arrived_ns = 0     # a command in flight may publish
         if unlikely(self.attention & ATTENTION_SUBSCRIBED):
             self.dispatcher.subscriptions.speaks(self)
         if likely(self.input.buffer.used == 0 and self.state == 0):
@@ -415,8 +427,9 @@ cdef class Session(ClientPushes):
         self.dispatcher.finish(self)
         if unlikely(self.state & STATE_CLOSING):
             return HOLD         # a command in front of this one was its last
-        if not ring_is_empty(&self.ring) or raw != self.chunk:
-            self.arrived_ns = 0         # what its client has sent before counts as earlier
+        if self.arrived_ns and (raw != self.chunk or not ring_is_empty(&self.ring)) and (
+                not times_pipelines(self)):
+            self.arrived_ns = 0
         if not ring_is_empty(&self.ring):
             self.waits_for_barrier = True
             self.state |= STATE_BARRIER
@@ -448,7 +461,9 @@ cdef class Session(ClientPushes):
             self.release_after_barrier()
         self.running_bytes = 0
         self.argument_bytes = 0
-        if self.arrived_ns and self.last_command not in self.dispatcher.subscriber_ids:
+        if self.arrived_ns and self.last_command not in self.dispatcher.subscriber_ids and (
+                self.last_command < 0 or not times_pipelines(self)
+                or may_publish(self.dispatcher, &self.dispatcher.table.specs[self.last_command])):
             self.arrived_ns = 0
         if self.attention:
             self._command_ended()

@@ -65,6 +65,8 @@ cdef extern from "sys/epoll.h" nogil:
 
 cdef enum:
     READ_BYTES = 65536
+    TLS_HEADER_BYTES = 5
+    TLS_RECORD_BYTES = 16384    # `TlsStream.receive` reads this much less than it is offered
     LARGE_READ_BYTES_MAX = 1 << 20      # read at once of a large value
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
@@ -119,6 +121,17 @@ cdef size_t burst_length(Session session, char *data, size_t n, int64_t arrived_
             break
         size = end
     return size
+
+
+cdef size_t size_for_one_record(int fd) noexcept:
+    """What to offer `TlsStream.receive`, so that the next record has its own time of arrival.
+
+    After a partial record the length is arbitrary, which only moves the end of the read.
+    """
+    cdef uint8_t header[TLS_HEADER_BYTES]
+    if c_recv(fd, header, sizeof(header), MSG_PEEK) != TLS_HEADER_BYTES:
+        return READ_BYTES
+    return <size_t>TLS_RECORD_BYTES + sizeof(header) + (header[3] << 8 | header[4])
 
 
 cdef inline bint has_more_commands(Session session, char *data, size_t n) noexcept:
@@ -381,6 +394,7 @@ cdef class Reactor(Poller):
         cdef size_t size = READ_BYTES
         cdef ssize_t n
         cdef TlsStream tls = tls_of(self, session.fd)
+        cdef bint is_apart = False
         cdef bint direct = (
             session.input.buffer.used and session.wanted > READ_BYTES and session.state == 0
         )
@@ -390,13 +404,18 @@ cdef class Reactor(Poller):
             target = buffer_reserve(&session.input.buffer, size)
         elif session.transport is UNIX and self.unread is not None:
             return read_unix(self, session)
-        elif unlikely(session.attention & ATTENTION_SUBSCRIBED) and tls is None:
-            return self._read_apart(session)
+        elif unlikely(session.attention & ATTENTION_SUBSCRIBED):
+            if tls is None:
+                return self._read_apart(session)
+            is_apart, size = True, min(size, size_for_one_record(session.fd))
         if tls is None:
             n = receive_stamped(session.fd, target, size, &session.arrived_ns)
             return self._take(session, target, n, direct)
         n = tls.receive(target, size, &session.arrived_ns)
         if likely(n > 0):
+            if unlikely(is_apart):
+                session.note_arrival(n)
+                keep_arrivals_apart(session.fd)
             self._take(session, target, n, direct)
         if unlikely(tls.state != TLS_OPEN) and session.fd >= 0:
             if tls.state == TLS_ENDED:

@@ -33,6 +33,7 @@ cdef class TlsStream:
     cdef object encrypt
     cdef Buffer backlog         # ciphertext that the kernel has not taken
     cdef size_t unreported      # bytes that are encrypted, but not yet counted as sent
+    cdef int64_t handshake_ns   # the arrival time of the handshake's last read
 
     # The number of bytes decrypted, which may be 0. `size` must exceed one record, 16 KiB.
     cdef ssize_t receive(self, char *target, size_t size, int64_t *arrived_ns) except -1

@@ -20,7 +20,6 @@ from sessions.buffers.arrival cimport receive_stamped
 
 cdef extern from "sys/socket.h" nogil:
     ssize_t c_send "send"(int, const void *, size_t, int)
-    ssize_t c_recv "recv"(int, void *, size_t, int)
     int MSG_NOSIGNAL
 
 cdef enum:
@@ -58,7 +57,9 @@ cdef class TlsStream:
 
         Raises OSError.
         """
-        cdef ssize_t n = c_recv(self.fd, ciphertext, RECORD_BYTES, 0) if self._flush() else -1
+        cdef ssize_t n = -1
+        if self._flush():
+            n = receive_stamped(self.fd, ciphertext, RECORD_BYTES, &self.handshake_ns)
         cdef int error = c.errno
         if n == 0:
             raise ConnectionError("connection closed during the TLS handshake")
@@ -112,6 +113,8 @@ cdef class TlsStream:
         cdef ssize_t start = 0, total = 0
         if unlikely(n <= 0):
             total = self._decrypt_pending(target, size)
+            if total:           # it came with the end of the handshake
+                arrived_ns[0] = self.handshake_ns
             # The BIO never sees the EOF, after which OpenSSL would refuse to send the replies.
             if is_lost:
                 self.state = TLS_FAILED

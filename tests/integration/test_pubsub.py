@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.support.certificates import HAS_OPENSSL
 from tests.support.conversation import Script, listen, repeat
 from tests.support.patience import attempts, until
 from tests.support.processes import stopped
@@ -377,11 +378,12 @@ def test_a_client_does_not_hear_what_it_said_before_it_subscribed(
 
 
 @pytest.mark.usefixtures("ours_only")
+@pytest.mark.parametrize("transport", ["tcp", *["tls"] * HAS_OPENSSL])
 def test_each_of_several_subscriptions_counts_from_its_own_time(
-    own_server: Callable[..., Shardis],
+    own_server: Callable[..., Shardis], transport: str
 ) -> None:
     """The kernel keeps apart for 40 ms what has come, so a slower attempt shows nothing."""
-    ours = own_server(shards=2, workers=2)
+    ours = own_server(shards=2, workers=2, transport=transport)
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(ours.client()) for _ in range(4)]
         for client in clients:
