@@ -31,11 +31,13 @@ class Acks:
         self._connection = connection
         self._fsynced = -1  # until the synced dataset is in the AOF
         self._wanted = history.offset  # a full sync is made durable under every policy
+        self._sent_ahead = -1
         self._fsync: asyncio.Task[None] | None = None
 
     def send(self, *, periodic: bool = False) -> None:
         """Acknowledge now, and again once `appendfsync` has made more of the stream durable."""
-        self._send()
+        if periodic or self._sent_ahead != self._history.offset:
+            self._send()
         settings = self._host.settings
         policy = settings["appendfsync"] if settings["appendonly"] else "no"
         if policy == "always" or (policy == "everysec" and periodic):
@@ -44,8 +46,22 @@ class Acks:
         if is_due and (self._fsync is None or self._fsync.done()):
             self._fsync = self._host.spawn(self._confirm())
 
+    def send_ahead(self, offset: int) -> None:
+        """With min-sync-replicas, acknowledge a round that its shard has yet to answer.
+
+        That saves the primary's clients two hops. Any later read is ordered after the round, and
+        this server reports no position for an election until the round has ended.
+        """
+        if self._host.settings.get("min-sync-replicas") and self._may_send:
+            self._sent_ahead, digits = offset, b"%d" % offset
+            self._connection.send(ACK % (len(digits), digits))
+
+    @property
+    def _may_send(self) -> bool:
+        return self._history.resumable and self._health.culprit is None
+
     def _send(self) -> None:
-        if not self._history.resumable or self._health.culprit is not None:
+        if not self._may_send:
             return
         offset = b"%d" % self._history.offset
         if self._fsynced >= 0 and self._host.settings["appendonly"]:

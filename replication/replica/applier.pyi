@@ -8,6 +8,7 @@ from router.worker.host import Host
 
 @final
 class Applier:
+    on_handover: Callable[[int], object] | None
     def __init__(
         self,
         host: Host,

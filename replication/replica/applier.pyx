@@ -58,7 +58,13 @@ logger = logging.getLogger("shardis")
 
 @cython.final
 cdef class Applier:
-    """Lives as long as one connection's stream. `acknowledge` answers a GETACK."""
+    """Lives as long as one connection's stream. `acknowledge` answers a GETACK.
+
+    `on_handover` gets the offset after a round that ends with GETACK, once that round can only
+    commit or end the history. `run` waits for either, even if it is cancelled.
+    """
+
+    cdef public object on_handover
 
     cdef object _host, _history, _status, _connection, _acknowledge
     cdef object _dispatcher, _routing, _ranges, _splitter
@@ -67,6 +73,7 @@ cdef class Applier:
     cdef bytes _source          # for MONITOR
     cdef set _logged            # names of commands that have failed
     cdef bint _awaits_disk, _is_sleeping, _is_torn
+    cdef bint _is_final         # the running round cannot be retried
     cdef double _hurry_until, _large_until
     cdef Round _running
     cdef object _round_ended    # an event, while anybody waits for that
@@ -137,6 +144,8 @@ cdef class Applier:
             self._advance()
             if self._running is not None:
                 self._host.reactor.flush_sessions()
+            if self._is_final and self._running.wants_ack and self.on_handover is not None:
+                self.on_handover(self._history.offset + self._running.length)
 
     cdef _advance(self):
         """Go on until a round is in flight, or there is something else to wait for."""
@@ -178,6 +187,7 @@ cdef class Applier:
                 raise NotStarted
             self._session.pinned, part = round.parts(0).popitem()
             self._session.push(b"".join((APPLY_HEAD % len(part), part, b"\r\n")))
+            self._is_final = True
         else:
             runner = RoundRunner(self._host, self._session, round, self._check,
                                  partial(self._consume, round), may_fail=self._splitter.may_fail)
@@ -214,7 +224,7 @@ cdef class Applier:
         self._finish(error)
 
     cdef _finish(self, error):
-        round, self._running = self._running, None
+        round, self._running, self._is_final = self._running, None, False
         assert round is not None
         if self._round_ended is not None:
             self._round_ended.set()

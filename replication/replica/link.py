@@ -186,6 +186,7 @@ class PrimaryLink:
         connection, status = self._connection, self.status
         self._acks = Acks(self._host, self._history, connection, self._health)
         self._applier = Applier(self._host, self._history, status, connection, self._acks.send)
+        self._applier.on_handover = self._acks.send_ahead
         status.read_offset = self._history.offset + connection.unread_bytes
         status.error, status.down_since = "", None
         self._set_state("connected")

@@ -12,11 +12,13 @@ from actors.ipc.boot import REPLICATOR
 from actors.ipc.vitals import BEAT_MS
 from protocol.errors import UNCONFIRMED
 from replication.history import Position
+from replication.primary.waits import GETACK
 from tests.sim.peer import PORT, ModelPrimary, ModelReplica
 from tests.sim.primary import Script
 from tests.sim.replicated import Server
 from tests.sim.sharers import keys_of_all_shards
 from tests.sim.world import seeds
+from tests.support.resp_client import encode
 from tests.support.soak import scaled
 
 A, B, C = KEYS = [key.decode() for key in keys_of_all_shards(3)]
@@ -251,6 +253,33 @@ def test_a_new_primary_serves_no_data_until_a_replica_follows_it(seed, tmp_path)
         server.await_service()
         assert replica.offset > position.offset
         assert server.call(("EXISTS", A)) == [ONE]
+
+
+class AckedPrimary(ModelPrimary):
+    received = b""
+
+    def data_received(self, data):
+        self.received += data
+        super().data_received(data)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_replica_keeps_what_it_acknowledged_or_gives_up_its_history(seed, tmp_path, crashes):
+    position = Position("a" * 40, 0, 0)
+    with Synchronous(seed, tmp_path, {}, position, replicaof=f"peer {PORT}") as server:
+        primary, history = AckedPrimary(server), server.replicator.history
+        server.run_until(lambda: server.replication.is_link_up)
+        server.shards[0].stop(server.clock.now_us + BEAT_US)
+        primary.transport.write(stream := encode("INCR", A) + GETACK)
+        server.run_until(lambda: encode("REPLCONF", "ACK", len(stream)) in primary.received)
+        if crashes:
+            server.crash(0)
+            server.run_until(lambda: history.replid != position.replid)
+            assert history.replid2 != position.replid
+        else:
+            assert server.call(("REPLICAOF", "NO", "ONE")) == [OK]
+            server.result_of(server.replication.settled())
+            assert (server.data, history.second_offset) == ({A: 1}, len(stream) + 1)
 
 
 def test_a_write_that_a_crashed_shard_has_lost_is_never_confirmed(server, replica):
