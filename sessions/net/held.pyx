@@ -65,8 +65,12 @@ cdef inline bint is_idle(Session session) noexcept:
 
 cdef inline bint may_reveal(Session session) except -1:
     if exposure(session) == EXPOSED_BY_PUSH:
-        return not is_sentinel(session)
+        return not (is_sentinel(session) or is_monitor(session))
     return exposure(session) != 0 and session.output_class != CLASS_REPLICA
+
+
+cdef inline bint is_monitor(Session session) noexcept:
+    return session.monitoring is not None and session.subscribed is None and not session.tracking
 
 
 cdef bint is_sentinel(Session session) except -1:

@@ -70,6 +70,9 @@ def test_replies_and_pushes_wait_for_the_replica_but_operators_do_not(pair):
                 assert operator.call("PUBLISH", "__sentinel__:hello", "hello") == b":1\r\n"
                 commands = ("MULTI",), ("CONFIG", "SET", "timeout", 0), ("EXEC",), ("PING",)
                 assert operator.pipeline(commands)[2:] == [b"*1\r\n" + OK, b"+PONG\r\n"]
+                assert operator.call("MONITOR") == OK
+                call(primary, "ECHO", "watched")
+                assert b"watched" in operator.read_reply()
             assert sentinel.read_reply().endswith(bulk(b"hello"))
             assert all(client.is_quiet(0.01) for client in clients)
         assert writer.read_reply().startswith(b"*3\r\n+OK\r\n:1\r\n")
