@@ -22,19 +22,18 @@ if TYPE_CHECKING:
     flags=F.READONLY | F.NOSCRIPT | F.INTERNAL,  # NOSCRIPT: it does not count as a tracked read
     keys=Keys(2, -1, flags="RO"),
 )
-def watch(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def watch() -> None:
     """Watch keys for a client: CLIENT ID, keys. O(keys)
 
     It waits for their locks like a read, so an earlier write cannot land after it.
     """
-    ctx.watches.watch_all(ctx.database, args)
-    reply.ok()
 
 
 @command("SHARDIS.WATCHNOW", arity=-3, flags=F.READONLY | F.INTERNAL)
-def watch_now(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def watch_now() -> None:
     """WATCH without waiting for key locks, which a busy script may hold forever. O(keys)"""
-    watch(ctx, args, reply)
 
 
 @command("SHARDIS.UNCHANGED", arity=2, flags=F.READONLY | F.INTERNAL)
@@ -44,10 +43,9 @@ def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 @command("SHARDIS.UNWATCH", arity=2, flags=F.READONLY | F.INTERNAL)
-def unwatch(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def unwatch() -> None:
     """Remove all watches of a client, given its ID. O(keys)"""
-    ctx.watches.unwatch(int(args[1]))
-    reply.ok()
 
 
 @command("SHARDIS.DISCARD", arity=-2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)

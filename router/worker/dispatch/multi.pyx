@@ -2,14 +2,17 @@
 
 from protocol.commands import F, Place
 
-from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memset
 
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.cross cimport CROSS_FAN_OUT, CROSS_LOCAL
 from protocol.envelope cimport (
     RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
-from protocol.native cimport unlikely
+from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
+from protocol.reply cimport reply_bulk, reply_bulk_integer, reply_header
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
@@ -20,9 +23,10 @@ from router.worker.dispatch.rerouting cimport in_backoff
 from router.worker.dispatch.routing cimport (
     ANY_SHARD, KEYLESS, must_wait, refuse_if_unavailable, route, route_keyless,
 )
+from router.worker.dispatch.shard_set cimport ShardSet, shard_add, shard_after
 from router.worker.dispatch.short_ttls cimport needs_own_time
 from router.worker.dispatch.state cimport WorkerState
-from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, add_command, split_command
+from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, split_command
 from sessions.buffers.ring cimport ring_is_empty, ring_last
 from sessions.core.session cimport (
     ATTENTION_ASKING, ATTENTION_CACHING, HOLD, STATE_BLOCKED, TAKEN, Session,
@@ -30,6 +34,7 @@ from sessions.core.session cimport (
 
 cdef enum:
     WATCH_LOST = -3  # in place of a shard: a watched key has moved
+    SCRATCH_KEEP_BYTES = 4096
 
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
@@ -40,6 +45,10 @@ ALSO = -1
 """In place of a database in a watched key: its slot is migrating, and the target watches it too."""
 LOST_WATCH = {(-2, b""): -1}
 """Among a session's watched keys: a shard has lost one of them, so EXEC must fail."""
+
+# Used only within one call of `route_watch`.
+cdef Buffer scratch
+cdef CommandQueue command = CommandQueue()
 
 
 cdef int queue_command(WorkerState worker, Session session, const CommandSpec *spec,
@@ -191,7 +200,9 @@ cdef int32_t exec_shard(WorkerState worker, Session session) except? -3:
     """The shard of all queued and watched keys, MANY_SHARDS or WATCH_LOST."""
     cdef int32_t home, shard = session.waiting.shard
     cdef bytes key
-    for (_, key), home in session.watched.items():
+    cdef tuple name
+    for name, home in session.watched.items():
+        key = name[1]
         if home != worker.owner[key_slot(key, len(key))]:
             return WATCH_LOST
         shard = home if shard == NO_SHARD or shard == home else MANY_SHARDS
@@ -201,49 +212,108 @@ cdef int32_t exec_shard(WorkerState worker, Session session) except? -3:
 cdef int route_watch(WorkerState worker, Session session, const CommandSpec *spec,
                      const char *raw) except -1:
     """Watch each key in its shard. The session stops until all shards have answered."""
-    cdef dict homes = {}, watched = {}
-    cdef bytes key
-    cdef int32_t shard
-    cdef uint32_t slot
     if not ring_is_empty(&session.ring):
         return HOLD
-    cdef list args = split_command(raw)
-    cdef bytes id = b"%d" % session.id
-    for key in args[1:]:
-        slot = key_slot(key, len(key))
-        watched[session.database, key] = worker.owner[slot]
-        if unlikely(worker.open_slots is not None) and slot in worker.open_slots:
-            watched[ALSO, key] = worker.open_slots[slot]
-    for (_, key), shard in watched.items():
+    cdef const Span *spans = worker.scan.spans
+    cdef uint32_t at, argc = worker.scan.argc
+    cdef int32_t shard, last = -1
+    cdef ShardSet shards
+    cdef uint16_t *slots
+    memset(&shards, 0, sizeof(shards))
+    scratch.used = 0
+    slots = <uint16_t *>buffer_reserve(&scratch, argc * sizeof(uint16_t))
+    for at in range(1, argc):
+        slots[at] = key_slot(raw + spans[at].offset, spans[at].length)
+        shard_add(&shards, worker.owner[slots[at]])
+        if unlikely(importer_of(worker, slots[at]) >= 0):
+            shard_add(&shards, importer_of(worker, slots[at]))
+    shard = shard_after(&shards, -1, worker.shard_count)
+    while shard >= 0:
         absence = worker.own_absence(shard)
-        if absence is not None:
+        if unlikely(absence is not None):
             session._fail(spec.id, absence)
             return TAKEN
-        if shard in homes:
-            (<list>homes[shard]).append(key)
-        else:
-            homes[shard] = [
-                b"SHARDIS.WATCHNOW" if some_are_busy(worker) else b"SHARDIS.WATCH", id, key]
-    cdef Py_ssize_t left = len(homes)
-    for shard, words in homes.items():
+        last = shard
+        shard = shard_after(&shards, shard, worker.shard_count)
+    shard = shard_after(&shards, -1, worker.shard_count)
+    while shard >= 0:
         if worker.unwatches and (session.id, shard) in worker.unwatches:
             worker.unwatches.remove((session.id, shard))
-            send_watch(worker, session, shard, [b"SHARDIS.UNWATCH", id], True)
-        left -= 1
-        send_watch(worker, session, shard, words, left > 0)
-    if session.watched and any(
-            [session.watched.get(name, home) != home for name, home in watched.items()]):
-        watched.update(LOST_WATCH)      # a key has moved since it was first watched
-    session.note_watched(watched)
-    session._count_here(spec.id, 0, args)
+            begin_command(worker, b"SHARDIS.UNWATCH", session.id, 0)
+            send_command(worker, session, shard, True)
+        begin_watch(worker, session, shard, raw, slots)
+        send_command(worker, session, shard, shard != last)
+        shard = shard_after(&shards, shard, worker.shard_count)
+    note_watches(worker, session, raw, slots)
+    if unlikely(scratch.size > SCRATCH_KEEP_BYTES):
+        buffer_free(&scratch)
+    session._count_here(spec.id, 0, split_command(raw) if worker.slow_us <= 0 else None)
     await_replies(session)
     return TAKEN
 
 
-cdef int send_watch(WorkerState worker, Session session, int32_t shard, list args,
-                    bint muted) except -1:
-    cdef CommandQueue queue = add_command(None, worker.table, args, 0)
+cdef inline int32_t importer_of(WorkerState worker, uint16_t slot) except -2:
+    """The shard that imports a slot key by key, and so watches its keys too; or -1."""
+    return -1 if likely(worker.open_slots is None) else worker.open_slots.get(slot, -1)
+
+
+cdef inline bint watches_slot(WorkerState worker, int32_t shard, uint16_t slot) except -1:
+    return worker.owner[slot] == shard or importer_of(worker, slot) == shard
+
+
+cdef int note_watches(WorkerState worker, Session session, const char *raw,
+                      const uint16_t *slots) except -1:
+    cdef const Span *spans = worker.scan.spans
+    cdef uint32_t at
+    if session.watched is None:
+        session.watched = {}
+    for at in range(1, worker.scan.argc):
+        key = raw[spans[at].offset:spans[at].offset + spans[at].length]
+        note_watch(session, (session.database, key), worker.owner[slots[at]])
+        if unlikely(importer_of(worker, slots[at]) >= 0):
+            note_watch(session, (ALSO, key), importer_of(worker, slots[at]))
+    worker.trackers.watching[session.id] = session
+    return 0
+
+
+cdef inline int note_watch(Session session, tuple name, int32_t shard) except -1:
+    if unlikely(<int32_t>session.watched.setdefault(name, shard) != shard):
+        session.watched[name] = shard
+        session.watched.update(LOST_WATCH)      # the key has moved since it was first watched
+    return 0
+
+
+cdef int begin_command(WorkerState worker, bytes name, uint64_t client_id, uint32_t keys) except -1:
+    """Start an internal command in `command`. Its keys follow."""
+    command.clear()
+    reply_header(&command.raw, c"*", 2 + keys)
+    reply_bulk(&command.raw, name, len(name))
+    reply_bulk_integer(&command.raw, <int64_t>client_id)
+    cdef CommandHeader header = CommandHeader(0, 0, 0, worker.table.find(name, len(name)), 0)
+    buffer_append(&command.headers, &header, sizeof(header))
+    command.count = 1
+    return 0
+
+
+cdef int begin_watch(WorkerState worker, Session session, int32_t shard, const char *raw,
+                     const uint16_t *slots) except -1:
+    """Put a shard's part of the scanned WATCH into `command`. O(keys)"""
+    cdef const Span *spans = worker.scan.spans
+    cdef uint32_t at, keys = 0
+    for at in range(1, worker.scan.argc):
+        keys += watches_slot(worker, shard, slots[at])
+    cdef bytes name = b"SHARDIS.WATCHNOW" if some_are_busy(worker) else b"SHARDIS.WATCH"
+    begin_command(worker, name, session.id, keys)
+    for at in range(1, worker.scan.argc):
+        if watches_slot(worker, shard, slots[at]):
+            reply_bulk(&command.raw, raw + spans[at].offset, spans[at].length)
+    return 0
+
+
+cdef int send_command(WorkerState worker, Session session, int32_t shard, bint muted) except -1:
     cdef uint16_t flags = session.run_flags | RUN_INTERNAL | (RUN_REPLY_OFF if muted else 0)
-    worker._append_queue(session, shard, queue, flags, 1)
+    (<CommandHeader *>command.headers.data).length = command.raw.used
+    worker._append_queue(session, shard, command, flags, 1)
     ring_last(&session.ring).muted |= muted
+    command.clear()
     return 0

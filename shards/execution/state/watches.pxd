@@ -1,57 +1,42 @@
-"""WATCH: which clients want to know whether keys have changed, and for whom one has.
+"""WATCH: the keys that clients watch, and the clients for which one has changed.
 
     watches.watch(client_id, database, key)
     watches.unchanged(client_id)    -> whether EXEC may run; O(keys watched)
     watches.unwatch(client_id)
 
-A consumer of effects (shards/lane/effects), attached while somebody watches. A client for whom a
-key has changed watches nothing more until it is asked. One that is not known (this shard has started
-anew) has watched in vain: `unchanged` is false.
+The table consumes effects (shards/lane/effects) while any key is watched. Once one of a client's
+keys has changed, the client is *dirty* and watches nothing more. An unknown client counts as dirty,
+because this shard may have restarted.
 
-As in Redis, a key that has expired when it is watched is no key: that it goes is no change. One that
-expires afterwards has changed, whether it has gone or not.
+As in Redis, deleting a key that had already expired when it was watched is not a change. A key that
+expires afterwards has changed, whether or not it has been deleted.
 """
 
-from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from shards.execution.state.blocking cimport LINK_PORT
 from shards.execution.state.tracking cimport Tracking
-from shards.keyspace.keyspace cimport Keyspace, Store
+from shards.keyspace.keyspace cimport Keyspace
 from shards.lane.effects cimport Consumer
 
-cdef enum:
-    FILTER_SIZE = 1 << 16       # a power of two
+cdef struct Node:               # the first member of an entry in a Chains
+    Node *next
+    uint64_t hash
 
-cdef class Watched:
-    """A key that a client watches."""
-    cdef Watcher watcher
-    cdef int database           # logical
-    cdef bytes key
-    cdef uint16_t *count        # its place in the filter
-    cdef bint expired           # it had, when it was watched
-
-cdef class Watcher:
-    cdef uint64_t id
-    cdef uint32_t link
-    cdef bint dirty
-    cdef dict keys              # (database, key) -> Watched
+cdef struct Chains:             # a hash table with chaining
+    Node **buckets              # owned
+    size_t size                 # a power of two
+    size_t count
 
 cdef class Watches:
     cdef Keyspace keyspace
-    cdef Tracking tracking      # tells clients' processes, for CLIENT LIST; None: nobody does
+    cdef Tracking tracking      # tells clients' processes, for CLIENT LIST; or None
     cdef Consumer consumer
-    cdef bint attached
-    cdef dict watchers          # client id -> Watcher
-    cdef dict by_key            # (database, key) -> set of Watched
-    cdef uint16_t *filter       # owned: how many watched keys have this low part of their hash; saturates
-    cdef public uint32_t link   # of whom the next `watch` is for
+    cdef Chains watchers        # owned, by client ID
+    cdef Chains keys            # owned, by name and database
+    cdef uint64_t serial        # of the newest watcher
+    cdef public uint32_t link   # of the client that calls `watch` next
 
     cpdef watch(self, uint64_t client_id, int database, bytes key)
-    cdef int make_dirty(self, Watched watched) except -1
-    cdef list in_databases(self, int first, int second)
-    cdef uint16_t *place(self, bytes key) noexcept
-    cdef int state(self, int database, bytes key) except -1
-    cdef int forget(self, Watcher watcher) except -1
     cpdef bint unchanged(self, uint64_t client_id) except -1
     cpdef int unwatch(self, uint64_t client_id) except -1
     cdef list keys_of(self, uint64_t client_id)

@@ -1,117 +1,161 @@
 """Watched keys; the contract is in watches.pxd."""
 
 cimport cython
-from libc.stdint cimport INT64_MAX, int64_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, strtoull
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
+from libc.stdlib cimport calloc, free, malloc, strtoull
+from libc.string cimport memcmp, memcpy
 
+from protocol.buffer cimport Buffer, buffer_append
+from protocol.native cimport out_of_memory, unlikely
 from protocol.slots cimport key_slot
-from shards.keyspace.entry cimport FLAG_EXPIRES, TYPE_HASH, entry_expire_ms, entry_type
-from shards.keyspace.keyspace cimport (
-    Entry, Keyspace, Store, store_find, store_hash, store_is_expired,
-)
+from shards.execution.state.blocking cimport LINK_PORT
 from shards.execution.state.tracking cimport note_watcher
 from shards.execution.undo.undo cimport deferred_for, is_tentative
+from shards.keyspace.entry cimport FLAG_EXPIRES, TYPE_HASH, entry_expire_ms, entry_type
+from shards.keyspace.keyspace cimport Entry, Keyspace, Store, store_find, store_is_expired
 from shards.keyspace.store cimport LISTEN_CHANGED, Key
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context
 from shards.lane.effects cimport effects_attach, effects_detach, logical_database
 from shards.lane.events cimport EVENT_EXPIRED, Event, event_signals
+from shards.lane.handler cimport NATIVE_DONE, Argv, NativeLane, Shard, key_at
 from shards.types.field_ttls cimport count_due, earliest_deadline
 from shards.types.hash cimport Hash
 from shards.views.hash_entry cimport hash_load
 
 cdef enum:
-    COUNT_MAX = 0xFFFF          # of a place in the filter; from there on it is never counted down
+    BUCKETS_MIN = 256
+
+cdef enum KeyState:
+    ABSENT
+    PRESENT
+    EXPIRED                     # but not deleted yet
 
 cdef int64_t AFTER_ALL_DEADLINES_MS = 1LL << 52
 
+cdef struct Watcher:            # a client
+    Node node                   # its hash is the client ID
+    uint64_t serial
+    uint32_t link
+    bint dirty
+    Watch *first                # owned
 
-cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
-                     int64_t count) noexcept nogil:
-    if (<Watches>owner).filter[key.hash & (FILTER_SIZE - 1)] and event_signals(event):
-        touch(owner, store, key, event == EVENT_EXPIRED)
+cdef struct WatchedKey:         # one allocation, with the name behind it
+    Node node
+    uint32_t database           # logical
+    size_t length
+    Watch *first
 
-
-cdef void touch(void *owner, Store *store, const Key *key, bint by_expiry) noexcept with gil:
-    """A key has changed, or was removed since it had expired."""
-    cdef Watches watches = <Watches>owner
-    cdef Watched watched
-    name = logical_database(store, key.database), key.data[:key.length]
-    for watched in list(watches.by_key.get(name, ())):
-        if watched.expired and by_expiry:
-            set_expired(store, watched, False)
-        else:
-            watches.make_dirty(watched)
-
-
-cdef void on_emptied(void *owner, Store *store, uint32_t database) noexcept with gil:
-    cdef Watches watches = <Watches>owner
-    cdef int logical = logical_database(store, database)
-    cdef Watched watched
-    for watched in watches.in_databases(logical, logical):
-        if watches.state(logical, watched.key) == ABSENT:
-            continue
-        if watched.expired:
-            set_expired(store, watched, False)     # gone by now
-        else:
-            watches.make_dirty(watched)
+cdef struct Watch:              # of one key by one client
+    Watcher *watcher
+    WatchedKey *key
+    Watch *next_of_watcher
+    Watch *next_of_key
+    Watch **pointer             # to this watch, in its key's list
+    int64_t since_ms            # if hash fields had already expired when it began; else 0
+    bint expired                # the key had
 
 
-cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second) noexcept with gil:
-    cdef Watches watches = <Watches>owner
-    cdef Watched watched
-    cdef int before, now
-    for watched in watches.in_databases(first, second):
-        # The databases have changed places already.
-        now = watches.state(watched.database, watched.key)
-        before = watches.state(<int>second if watched.database == <int>first else <int>first, watched.key)
-        if before == ABSENT and now == ABSENT:
-            continue
-        if watched.expired and now == ABSENT:
-            set_expired(store, watched, False)
-        elif watched.expired and now == EXPIRED:
-            pass
-        elif before == ABSENT and now == EXPIRED:
-            set_expired(store, watched, True)
-        else:
-            watches.make_dirty(watched)
+cdef void *allocate(size_t n) noexcept nogil:
+    cdef void *memory = malloc(n)
+    if memory == NULL:
+        out_of_memory(n)
+    return memory
 
 
-cdef enum:                      # of a key, as far as it matters here
-    ABSENT = 0
-    PRESENT = 1
-    EXPIRED = 2                 # and not removed
+# Hash tables
+
+cdef inline Node **bucket_of(const Chains *chains, uint64_t hash) noexcept nogil:
+    return &chains.buckets[(hash * <uint64_t>0x9E3779B97F4A7C15 >> 32) & (chains.size - 1)]
 
 
-@cython.final
-cdef class TentativeWatches:
-    """What a transaction that may be rolled back has done to watched keys."""
-
-    cdef dict touched           # Watched -> its Watches
-    cdef dict expired           # Watched -> its `expired` before the transaction
-
-    def __cinit__(self):
-        self.touched = {}
-        self.expired = {}
-
-    def commit(self):
-        cdef Watched watched
-        cdef Watches watches
-        for watched, watches in self.touched.items():
-            if watched.watcher.keys:    # neither dirty nor unwatched in the meantime
-                watches.make_dirty(watched)
-
-    def rollback(self):
-        cdef Watched watched
-        for watched, expired in self.expired.items():
-            watched.expired = expired
+cdef void resize(Chains *chains, size_t size) noexcept nogil:
+    cdef Chains old = chains[0]
+    cdef Node *node
+    cdef Node *following
+    chains.size = size
+    chains.buckets = <Node **>calloc(size, sizeof(Node *))
+    if chains.buckets == NULL:
+        out_of_memory(size * sizeof(Node *))
+    for node in old.buckets[:old.size]:
+        while node != NULL:
+            following = node.next
+            node.next = bucket_of(chains, node.hash)[0]
+            bucket_of(chains, node.hash)[0] = node
+            node = following
+    free(old.buckets)
 
 
-cdef int set_expired(Store *store, Watched watched, bint expired) except -1:
-    cdef TentativeWatches tentative
-    if is_tentative(store):
-        tentative = deferred_for(store, TentativeWatches)
-        tentative.expired.setdefault(watched, watched.expired)
-    watched.expired = expired
-    return 0
+cdef void insert(Chains *chains, Node *node, uint64_t hash) noexcept nogil:
+    if unlikely(2 * chains.count >= chains.size):
+        resize(chains, 2 * chains.size)
+    node.hash = hash
+    node.next = bucket_of(chains, hash)[0]
+    bucket_of(chains, hash)[0] = node
+    chains.count += 1
+
+
+cdef void delete(Chains *chains, Node *node) noexcept nogil:
+    cdef Node **at = bucket_of(chains, node.hash)
+    while at[0] != node:
+        at = &at[0].next
+    at[0] = node.next
+    free(node)
+    chains.count -= 1
+    if unlikely(chains.size > BUCKETS_MIN and 16 * chains.count < chains.size):
+        resize(chains, chains.size // 2)
+
+
+cdef list addresses_in(const Chains *chains):
+    cdef list addresses = []
+    cdef Node *node
+    for node in chains.buckets[:chains.size if chains.count else 0]:
+        while node != NULL:
+            addresses.append(<size_t>node)
+            node = node.next
+    return addresses
+
+
+cdef Watcher *find_watcher(Watches watches, uint64_t client_id) noexcept:
+    cdef Node *node = bucket_of(&watches.watchers, client_id)[0]
+    while node != NULL and node.hash != client_id:
+        node = node.next
+    return <Watcher *>node
+
+
+cdef inline const char *name_of(const WatchedKey *watched) noexcept nogil:
+    return <const char *>(watched + 1)
+
+
+cdef WatchedKey *find_key(const Chains *keys, uint32_t database, const Key *key) noexcept nogil:
+    cdef WatchedKey *watched = <WatchedKey *>bucket_of(keys, key.hash)[0]
+    while watched != NULL and not (
+        watched.node.hash == key.hash and watched.database == database
+        and watched.length == key.length and memcmp(name_of(watched), key.data, key.length) == 0
+    ):
+        watched = <WatchedKey *>watched.node.next
+    return watched
+
+
+# The keyspace
+
+cdef Key key_in(Store *store, const WatchedKey *watched, uint32_t database) noexcept:
+    """The slot is not cached, since key groups can change."""
+    cdef Key key
+    key.data = name_of(watched)
+    key.length = watched.length
+    key.hash = watched.node.hash
+    key.slot = key_slot(key.data, key.length)
+    key.database = store.physical[database]
+    return key
+
+
+cdef KeyState state_in(Store *store, const WatchedKey *watched, uint32_t database) noexcept:
+    cdef Key key = key_in(store, watched, database)
+    cdef Entry *entry = store_find(store, &key)
+    if entry == NULL:
+        return ABSENT
+    return EXPIRED if store_is_expired(store, entry) else PRESENT
 
 
 cdef int64_t field_deadline(Store *store, const Key *key, Entry *entry, int64_t since_ms) noexcept:
@@ -134,63 +178,220 @@ cdef int64_t field_deadline(Store *store, const Key *key, Entry *entry, int64_t 
     return INT64_MAX if low == AFTER_ALL_DEADLINES_MS else low
 
 
-cdef Watched new_watched(Keyspace keyspace, int database, bytes name):
-    cdef Store *store = keyspace.store
-    cdef Key key = keyspace.key(name, database)
-    cdef Entry *entry = store_find(store, &key)
-    cdef Watched watched
-    if field_deadline(store, &key, entry, 0) < store.now_ms:
-        watched = PartlyExpired.__new__(PartlyExpired)
-        (<PartlyExpired>watched).since_ms = store.now_ms
-    else:
-        watched = Watched.__new__(Watched)
-    watched.database = database
-    watched.key = name
-    watched.expired = entry != NULL and store_is_expired(store, entry)
-    return watched
+# Watching
+
+cdef bint is_watching(const Watcher *watcher, const WatchedKey *watched) noexcept:
+    """O(the shorter of their two lists)"""
+    cdef const Watch *own = watcher.first
+    cdef const Watch *other = watched.first
+    while own != NULL and other != NULL:
+        if own.key == watched or other.watcher == watcher:
+            return True
+        own, other = own.next_of_watcher, other.next_of_key
+    return False
+
+
+cdef Watcher *open_watcher(Watches watches, uint64_t client_id) noexcept:
+    cdef Watcher *watcher = find_watcher(watches, client_id)
+    if watcher == NULL:
+        watcher = <Watcher *>allocate(sizeof(Watcher))
+        watches.serial += 1
+        watcher.serial, watcher.link = watches.serial, watches.link
+        watcher.dirty, watcher.first = False, NULL
+        insert(&watches.watchers, &watcher.node, client_id)
+    return watcher
+
+
+cdef void add_watch(Watches watches, Watcher *watcher, uint32_t database, const Key *key) noexcept:
+    cdef Store *store = watches.keyspace.store
+    cdef WatchedKey *watched = find_key(&watches.keys, database, key)
+    if watcher.dirty or (watched != NULL and is_watching(watcher, watched)):
+        return
+    if watched == NULL:
+        if watches.keys.count == 0:
+            effects_attach(store, &watches.consumer)
+        watched = <WatchedKey *>allocate(sizeof(WatchedKey) + key.length)
+        watched.database, watched.length, watched.first = database, key.length, NULL
+        memcpy(watched + 1, key.data, key.length)
+        insert(&watches.keys, &watched.node, key.hash)
+    cdef Entry *entry = store_find(store, key)
+    cdef Watch *watch = <Watch *>allocate(sizeof(Watch))
+    watch.watcher, watch.key = watcher, watched
+    watch.since_ms = store.now_ms if field_deadline(store, key, entry, 0) < store.now_ms else 0
+    watch.expired = entry != NULL and store_is_expired(store, entry)
+    watch.next_of_watcher = watcher.first
+    watcher.first = watch
+    watch.next_of_key = watched.first
+    if watched.first != NULL:
+        watched.first.pointer = &watch.next_of_key
+    watch.pointer = &watched.first
+    watched.first = watch
+
+
+cdef void drop_watches(Watches watches, Watcher *watcher) noexcept:
+    cdef Watch *watch
+    while watcher.first != NULL:
+        watch = watcher.first
+        watcher.first = watch.next_of_watcher
+        watch.pointer[0] = watch.next_of_key
+        if watch.next_of_key != NULL:
+            watch.next_of_key.pointer = watch.pointer
+        if watch.key.first == NULL:
+            delete(&watches.keys, &watch.key.node)
+            if watches.keys.count == 0 and watches.keyspace.store.hooks.effects != NULL:
+                effects_detach(watches.keyspace.store, &watches.consumer)
+        free(watch)
 
 
 cdef int64_t watches_hold_until(Watches watches, uint64_t client_id) except -1:
-    cdef Watcher watcher = watches.watchers.get(client_id)
+    cdef const Watcher *watcher = find_watcher(watches, client_id)
     cdef Store *store = watches.keyspace.store
-    cdef int64_t since_ms, until_ms = INT64_MAX
-    cdef Watched watched
+    cdef int64_t until_ms = INT64_MAX
     cdef Entry *entry
     cdef Key key
-    if watcher is None or watcher.dirty:
+    if watcher == NULL or watcher.dirty:
         return 0
-    for watched in watcher.keys.values():
-        key = watches.keyspace.key(watched.key, watched.database)
+    cdef const Watch *watch = watcher.first
+    while watch != NULL:
+        key = key_in(store, watch.key, watch.key.database)
         entry = store_find(store, &key)
-        if watched.expired or entry == NULL:
-            continue
-        if entry.key_flags & FLAG_EXPIRES:
-            if store_is_expired(store, entry):
-                return 0
-            until_ms = min(until_ms, entry_expire_ms(entry))
-        since_ms = (<PartlyExpired>watched).since_ms if type(watched) is PartlyExpired else 0
-        until_ms = min(until_ms, field_deadline(store, &key, entry, since_ms))
+        if entry != NULL and not watch.expired:
+            if entry.key_flags & FLAG_EXPIRES:
+                if store_is_expired(store, entry):
+                    return 0
+                until_ms = min(until_ms, entry_expire_ms(entry))
+            until_ms = min(until_ms, field_deadline(store, &key, entry, watch.since_ms))
+        watch = watch.next_of_watcher
     return until_ms if until_ms >= store.now_ms else 0
 
 
-@cython.freelist(128)
-cdef class Watched:
-    pass
-
+# Changes
 
 @cython.final
-@cython.internal
-cdef class PartlyExpired(Watched):
-    """A hash that already had expired fields when it was watched."""
+cdef class TentativeWatches:
+    """What a transaction that may be rolled back has done to watched keys.
 
-    cdef int64_t since_ms
+    Clients are recorded as (ID, serial), since they may unwatch before the transaction ends.
+    """
 
+    cdef Watches watches
+    cdef dict touched           # client -> None
+    cdef dict expired           # (client, address of its Watch) -> `expired` before the transaction
 
-@cython.final
-@cython.freelist(64)
-cdef class Watcher:
     def __cinit__(self):
-        self.keys = {}
+        self.touched = {}
+        self.expired = {}
+
+    cdef Watcher *find(self, tuple client) except? NULL:
+        """NULL if its watches have been dropped."""
+        cdef Watcher *watcher = find_watcher(self.watches, client[0])
+        if watcher == NULL or watcher.dirty or watcher.serial != client[1]:
+            return NULL
+        return watcher
+
+    def commit(self):
+        for client in self.touched:
+            if self.find(client) != NULL:
+                make_dirty(self.watches, self.find(client))
+
+    def rollback(self):
+        for (client, address), expired in self.expired.items():
+            if self.find(client) != NULL:
+                (<Watch *><size_t>address).expired = expired
+
+
+cdef TentativeWatches tentative_of(Watches watches):
+    cdef TentativeWatches tentative = deferred_for(watches.keyspace.store, TentativeWatches)
+    tentative.watches = watches
+    return tentative
+
+
+cdef int make_dirty(Watches watches, Watcher *watcher) except -1:
+    if is_tentative(watches.keyspace.store):
+        tentative_of(watches).touched[watcher.node.hash, watcher.serial] = None
+        return 0
+    if not watcher.dirty and watches.tracking is not None:
+        note_watcher(&watches.tracking.table, watcher.link, watcher.node.hash)
+    watcher.dirty = True
+    drop_watches(watches, watcher)
+    return 0
+
+
+cdef int set_expired(Watches watches, Watch *watch, bint expired) except -1:
+    if is_tentative(watches.keyspace.store):
+        client = watch.watcher.node.hash, watch.watcher.serial
+        tentative_of(watches).expired.setdefault((client, <size_t>watch), watch.expired)
+    watch.expired = expired
+    return 0
+
+
+cdef list all_watchers(Watches watches):
+    """Their addresses, which stay valid until `unwatch`."""
+    return addresses_in(&watches.watchers)
+
+
+cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
+                     int64_t count) noexcept nogil:
+    cdef const Chains *keys = &(<Watches>owner).keys
+    cdef WatchedKey *watched
+    if bucket_of(keys, key.hash)[0] != NULL and event_signals(event):
+        watched = find_key(keys, logical_database(store, key.database), key)
+        if watched != NULL:
+            touch(owner, watched.first, event == EVENT_EXPIRED)
+
+
+cdef void touch(void *owner, Watch *watch, bint by_expiry) noexcept with gil:
+    """The key of these watches has changed, or was deleted because it had expired."""
+    cdef Watch *following
+    while watch != NULL:
+        following = watch.next_of_key   # another client's, so it is not freed with this one
+        if watch.expired and by_expiry:
+            set_expired(<Watches>owner, watch, False)
+        else:
+            make_dirty(<Watches>owner, watch.watcher)
+        watch = following
+
+
+cdef void on_emptied(void *owner, Store *store, uint32_t database) noexcept with gil:
+    cdef uint32_t logical = logical_database(store, database)
+    cdef Watch *watch
+    for address in all_watchers(<Watches>owner):
+        watch = (<Watcher *><size_t>address).first
+        while watch != NULL:
+            if watch.key.database == logical and state_in(store, watch.key, logical) != ABSENT:
+                if not watch.expired:
+                    make_dirty(<Watches>owner, watch.watcher)
+                    break
+                set_expired(<Watches>owner, watch, False)
+            watch = watch.next_of_watcher
+
+
+cdef bint is_changed_by_swap(Watches watches, Watch *watch, uint32_t other) except -1:
+    """The watch's database has already traded places with the other one."""
+    cdef KeyState now = state_in(watches.keyspace.store, watch.key, watch.key.database)
+    cdef KeyState before = state_in(watches.keyspace.store, watch.key, other)
+    if before == ABSENT and now == ABSENT:
+        return False
+    if now == PRESENT or not (watch.expired or before == ABSENT):
+        return True
+    set_expired(watches, watch, now == EXPIRED)
+    return False
+
+
+cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second) noexcept with gil:
+    cdef Watch *watch
+    for address in all_watchers(<Watches>owner):
+        watch = (<Watcher *><size_t>address).first
+        while watch != NULL:
+            if watch.key.database in (first, second) and is_changed_by_swap(
+                    <Watches>owner, watch, first + second - watch.key.database):
+                make_dirty(<Watches>owner, watch.watcher)
+                break
+            watch = watch.next_of_watcher
+
+
+cdef inline bint is_in_slots(const Watch *watch, bytes slots) except -1:
+    return slots[key_slot(name_of(watch.key), watch.key.length)] != 0
 
 
 @cython.final
@@ -198,51 +399,31 @@ cdef class Watcher:
 cdef class Watches:
     def __cinit__(self, Keyspace keyspace not None):
         self.keyspace = keyspace
-        self.watchers = {}
-        self.by_key = {}
         self.link = LINK_PORT
         self.consumer.owner = <void *>self
         self.consumer.wants = LISTEN_CHANGED
         self.consumer.changed = on_changed
         self.consumer.emptied = on_emptied
         self.consumer.swapped = on_swapped
-        self.filter = <uint16_t *>calloc(FILTER_SIZE, sizeof(uint16_t))
-        if self.filter == NULL:
-            raise MemoryError
+        resize(&self.watchers, BUCKETS_MIN)
+        resize(&self.keys, BUCKETS_MIN)
 
     def __dealloc__(self):
-        if self.attached and self.keyspace.store.hooks.effects != NULL:
-            effects_detach(self.keyspace.store, &self.consumer)
-        free(self.filter)
-
-    def watch_all(self, int database, list args not None):
-        """See SHARDIS.WATCH."""
-        cdef uint64_t client_id = strtoull(args[1], NULL, 10)
-        for key in args[2:]:
-            self.watch(client_id, database, key)
+        cdef Node *node
+        cdef Node *following
+        for node in self.watchers.buckets[:self.watchers.size]:
+            while node != NULL:
+                following = node.next
+                drop_watches(self, <Watcher *>node)
+                free(node)
+                node = following
+        free(self.watchers.buckets)
+        free(self.keys.buckets)
 
     cpdef watch(self, uint64_t client_id, int database, bytes key):
-        """Let a client know whether a key changes from now on. O(1)"""
-        cdef Watcher watcher = self.watchers.get(client_id)
-        cdef Watched watched
-        cdef uint16_t *count
-        if watcher is None:
-            watcher = self.watchers[client_id] = Watcher.__new__(Watcher)
-            watcher.id = client_id
-            watcher.link = self.link
-        name = database, key
-        if watcher.dirty or name in watcher.keys:
-            return
-        watched = new_watched(self.keyspace, database, key)
-        watched.watcher = watcher
-        watcher.keys[name] = watched
-        (<set>self.by_key.setdefault(name, set())).add(watched)
-        count = watched.count = self.place(key)
-        if count[0] < COUNT_MAX:
-            count[0] += 1
-        if not self.attached:
-            effects_attach(self.keyspace.store, &self.consumer)
-            self.attached = True
+        """Watch a key for a client from now on. O(1), unless both have many watches."""
+        cdef Key native = self.keyspace.key(key, database)
+        add_watch(self, open_watcher(self, client_id), database, &native)
 
     cpdef bint unchanged(self, uint64_t client_id) except -1:
         """Whether no key that a client watches has changed. O(keys)"""
@@ -254,116 +435,106 @@ cdef class Watches:
 
     cpdef int unwatch(self, uint64_t client_id) except -1:
         """Forget what a client watches. O(keys)"""
-        cdef Watcher watcher = self.watchers.pop(client_id, None)
-        if watcher is not None:
-            self.forget(watcher)
+        cdef Watcher *watcher = find_watcher(self, client_id)
+        if watcher != NULL:
+            drop_watches(self, watcher)
+            delete(&self.watchers, &watcher.node)
         return 0
 
     def leave_slots(self, bytes slots not None, *, bint handed_over=False):
-        """These slots (a byte for each) have another shard: a key there counts as changed. O(keys)
+        """These slots (a byte for each) have moved away, so their keys count as changed. O(watches)
 
         handed_over: the workers' clients watch their keys in the new shard as well.
         """
-        cdef Watched watched
-        for watched in self._in_slots(slots):
-            if not handed_over or watched.watcher.link == LINK_PORT:
-                self.make_dirty(watched)
+        cdef Watch *watch
+        for address in all_watchers(self):
+            watch = (<Watcher *><size_t>address).first
+            while watch != NULL and not is_in_slots(watch, slots):
+                watch = watch.next_of_watcher
+            if watch != NULL and (not handed_over or watch.watcher.link == LINK_PORT):
+                make_dirty(self, watch.watcher)
 
     def take_slots(self, bytes slots not None):
-        """These slots have arrived. Their keys were watched before they had their values. O(keys)"""
-        cdef Watched watched
-        for watched in self._in_slots(slots):
-            watched.expired = False
-
-    def _in_slots(self, bytes slots):
-        return [
-            watched for (_, key), found in self.by_key.items() if slots[key_slot(key, len(key))]
-            for watched in found
-        ]
+        """These slots have arrived. Their keys were watched before they had values. O(watches)"""
+        cdef Watch *watch
+        for address in all_watchers(self):
+            watch = (<Watcher *><size_t>address).first
+            while watch != NULL:
+                watch.expired &= not is_in_slots(watch, slots)
+                watch = watch.next_of_watcher
 
     def forget_link(self, uint32_t link):
         """A worker has gone, and its clients with it. O(clients that watch)"""
-        for client_id in [
-            client_id for client_id, watcher in self.watchers.items() if (<Watcher>watcher).link == link
-        ]:
-            self.unwatch(client_id)
+        for address in all_watchers(self):
+            if (<Watcher *><size_t>address).link == link:
+                self.unwatch((<Node *><size_t>address).hash)
 
     cdef list keys_of(self, uint64_t client_id):
-        """What a client watches, by name."""
-        cdef Watcher watcher = self.watchers.get(client_id)
-        return [] if watcher is None else [key for _, key in watcher.keys]
-
-    # What the effects tell
-
-    cdef int make_dirty(self, Watched watched) except -1:
-        cdef Watcher watcher = watched.watcher
-        cdef TentativeWatches tentative
-        if is_tentative(self.keyspace.store):
-            tentative = deferred_for(self.keyspace.store, TentativeWatches)
-            tentative.touched[watched] = self
-            return 0
-        if not watcher.dirty and self.tracking is not None:
-            note_watcher(&self.tracking.table, watcher.link, watcher.id)
-        watcher.dirty = True
-        return self.forget(watcher)
-
-    cdef int forget(self, Watcher watcher) except -1:
-        cdef Watched watched
-        cdef uint16_t *count
-        cdef set others
-        for name, watched in watcher.keys.items():
-            others = self.by_key.pop(name)
-            if len(others) > 1:
-                others.discard(watched)
-                self.by_key[name] = others
-            count = watched.count
-            if count[0] < COUNT_MAX:
-                count[0] -= 1
-        watcher.keys.clear()
-        if self.attached and not self.by_key:
-            effects_detach(self.keyspace.store, &self.consumer)
-            self.attached = False
-        return 0
-
-    cdef list in_databases(self, int first, int second):
-        return [
-            watched for (database, _), found in self.by_key.items() if database in (first, second)
-            for watched in found
-        ]
-
-    cdef uint16_t *place(self, bytes key) noexcept:
-        return &self.filter[store_hash(self.keyspace.store, key, len(key)) & (FILTER_SIZE - 1)]
-
-    cdef int state(self, int database, bytes key) except -1:
-        cdef Key native = self.keyspace.key(key, database)
-        cdef Entry *entry = store_find(self.keyspace.store, &native)
-        if entry == NULL:
-            return ABSENT
-        return EXPIRED if store_is_expired(self.keyspace.store, entry) else PRESENT
+        """The names of the keys that a client watches."""
+        cdef const Watcher *watcher = find_watcher(self, client_id)
+        cdef const Watch *watch = NULL if watcher == NULL else watcher.first
+        cdef list names = []
+        while watch != NULL:
+            names.append(name_of(watch.key)[:watch.key.length])
+            watch = watch.next_of_watcher
+        return names
 
     @property
     def figures(self):
-        return len(self.watchers), len(self.by_key)
+        return self.watchers.count, self.keys.count
 
     def check(self) -> None:
-        """Raise AssertionError if an invariant is broken. O(all)"""
-        cdef Watcher watcher
-        cdef Watched watched
-        cdef dict places = {}
-        cdef size_t i
-        listed = {watched for found in self.by_key.values() for watched in found}
-        for watcher in self.watchers.values():
-            assert not (watcher.dirty and watcher.keys)
-            for (database, key), watched in watcher.keys.items():
-                assert watched.watcher is watcher
-                assert (watched.database, watched.key) == (database, key)
-                assert watched in self.by_key[database, key]
-                listed.remove(watched)
-                at = self.place(key) - self.filter
-                places[at] = places.get(at, 0) + 1
-        assert not listed and all(self.by_key.values())
-        assert self.attached == bool(self.by_key)
-        for i in places:
-            assert self.filter[i] in (places[i], COUNT_MAX)
-        for i in range(<size_t>FILTER_SIZE):
-            assert self.filter[i] in (0, COUNT_MAX) or i in places
+        """Raise AssertionError if an invariant is broken. O(watches)"""
+        cdef Watcher *watcher
+        cdef WatchedKey *watched
+        cdef Watch *watch
+        cdef Key key
+        cdef set pairs = set()
+        assert (len(all_watchers(self)), len(addresses_in(&self.keys))) == self.figures
+        for address in all_watchers(self):
+            watcher = <Watcher *><size_t>address
+            assert find_watcher(self, watcher.node.hash) == watcher
+            assert not watcher.dirty or watcher.first == NULL
+            watch = watcher.first
+            while watch != NULL:
+                assert watch.watcher == watcher and (address, <size_t>watch.key) not in pairs
+                pairs.add((address, <size_t>watch.key))
+                watch = watch.next_of_watcher
+        for address in addresses_in(&self.keys):
+            watched = <WatchedKey *><size_t>address
+            name = name_of(watched)[:watched.length]
+            key = self.keyspace.key(name, watched.database)
+            assert find_key(&self.keys, watched.database, &key) == watched
+            assert watched.first != NULL
+            watch = watched.first
+            while watch != NULL:
+                assert watch.key == watched and watch.pointer[0] == watch
+                pairs.remove((<size_t>watch.watcher, address))
+                watch = watch.next_of_key
+        assert not pairs
+
+
+# Handlers; see shards/commands/transactions.py
+
+cdef int handle_watch(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef Watches watches = <Watches?>ctx.watches
+    cdef Watcher *watcher = open_watcher(watches, strtoull(argv.args[1].data, NULL, 10))
+    cdef Key key
+    cdef uint32_t i
+    for i in range(2, argv.argc):
+        key_at(shard, &argv.args[i], &key)
+        add_watch(watches, watcher, shard.database, &key)
+    buffer_append(out, b"+OK\r\n", 5)
+    return NATIVE_DONE
+
+
+cdef int handle_unwatch(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    (<Watches?>ctx.watches).unwatch(strtoull(argv.args[1].data, NULL, 10))
+    buffer_append(out, b"+OK\r\n", 5)
+    return NATIVE_DONE
+
+
+def register(NativeLane lane not None):
+    add_with_context(lane, "SHARDIS.WATCH", handle_watch)
+    add_with_context(lane, "SHARDIS.WATCHNOW", handle_watch)
+    add_with_context(lane, "SHARDIS.UNWATCH", handle_unwatch)
