@@ -4,6 +4,7 @@ import os
 
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.string cimport memset
 
 from actors.ipc.delegations cimport (
     DEPARTURE_BUCKETS, DEPARTURES_PER_BUCKET, DepartureBucket, Departures, delegations_in,
@@ -11,6 +12,7 @@ from actors.ipc.delegations cimport (
 )
 from actors.ipc.page cimport atomic_add
 from actors.ipc.rounds cimport Rounds
+from protocol.buffer cimport Buffer, buffer_reserve
 
 cdef extern from "sys/epoll.h" nogil:
     ctypedef union epoll_data_t:
@@ -27,7 +29,16 @@ cdef enum:
     HANGUPS_MAX = 65536         # per poll; only the part of the array in use takes memory
 
 cdef epoll_event hangups[HANGUPS_MAX]
-cdef dict watched = {}          # this process's descriptors -> the last client added with each
+cdef Buffer watched             # by descriptor of this process: the last client added with it
+
+
+cdef uint64_t *client_with(int fd) noexcept:
+    cdef size_t missing, size = (<size_t>fd + 1) * sizeof(uint64_t)
+    if watched.used < size:
+        missing = size - watched.used
+        memset(buffer_reserve(&watched, missing), 0, missing)
+        watched.used = size
+    return <uint64_t *>watched.data + fd
 
 
 cdef inline Departures *departures_of(Rounds rounds) noexcept:
@@ -67,12 +78,12 @@ cdef int watch_client(Rounds rounds, uint64_t client_id, int fd) except -1:
     cdef epoll_event event
     if entry != NULL:
         swap_if(entry, client_id, 0)
-    if fd >= 0 and shared.has_epoll and watched.get(fd) != client_id:
+    if fd >= 0 and shared.has_epoll and client_with(fd)[0] != client_id:
         event.events = EPOLLRDHUP
         event.data.u64 = client_id
         # If the kernel is out of watches, the table still covers what the worker has noticed.
         if epoll_ctl(<int>shared.epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0:
-            watched[fd] = client_id
+            client_with(fd)[0] = client_id
     return 0
 
 

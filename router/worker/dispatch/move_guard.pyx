@@ -93,13 +93,37 @@ cdef int link_command(WorkerState worker, Session session, const CommandSpec *sp
         return 0
     cdef int32_t count = worker.table.key_indexes(
         spec.id, raw, spans, worker.scan.argc, indexes, KEYS_MAX)
-    if count < 2 or worker.table.table.by_id[spec.id].cross.type != b"list":
+    if count < 2:
         return 0
-    cdef dict slots = {}
-    for at in indexes[:min(count, <int32_t>KEYS_MAX)]:
-        slots[key_slot(raw + spans[at].offset, spans[at].length)] = None
-    if len(slots) > 1:
-        worker.linked[session.slot] = command = spec.strategy == CROSS_MOVE, slots
+    cdef const Span *last = &spans[worker.scan.argc - 1]
+    if worker.single and not some_move_is_blocked(worker):
+        # No move can cross shards yet: see `publish_links`.
+        worker.linked[session.slot] = raw[:last.offset + last.length + 2]
+        return 0
+    return link_slots(worker, session.slot, spec, [
+        key_slot(raw + spans[at].offset, spans[at].length)
+        for at in indexes[:min(count, <int32_t>KEYS_MAX)]
+    ])
+
+
+def publish_links(WorkerState worker not None):
+    """Publish the commands that blocked while there was a single shard. O(their bytes)"""
+    cdef int32_t id
+    for client, raw in list(worker.linked.items()):
+        if type(raw) is bytes:
+            del worker.linked[client]
+            args = split_command(raw)
+            id = worker.table.lookup_list(args)
+            keys = [args[at] for at in worker.table.keys(id, args)]
+            link_slots(worker, client, &worker.table.specs[id],
+                       [key_slot(key, len(key)) for key in keys[:KEYS_MAX]])
+
+
+cdef int link_slots(WorkerState worker, uint32_t client, const CommandSpec *spec,
+                    list slots) except -1:
+    cdef dict distinct = dict.fromkeys(slots)
+    if len(distinct) > 1 and worker.table.table.by_id[spec.id].cross.type == b"list":
+        worker.linked[client] = command = spec.strategy == CROSS_MOVE, distinct
         count_command(worker, command, 1)
     return 0
 
@@ -115,7 +139,7 @@ cdef int count_command(WorkerState worker, tuple command, int change) except -1:
 
 cdef int unlink_command(WorkerState worker, Session session) except -1:
     command = worker.linked.pop(session.slot, None) if worker.linked else None
-    return 0 if command is None else count_command(worker, command, -1)
+    return count_command(worker, command, -1) if type(command) is tuple else 0
 
 
 cdef bint guard_command(WorkerState worker, Session session, const CommandSpec *spec,

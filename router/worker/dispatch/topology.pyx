@@ -1,6 +1,7 @@
 """Shards that start, die, or are added or removed."""
 
 from protocol.errors import LOADING
+from router.worker.dispatch.move_guard import publish_links
 from router.worker.dispatch.multi import LOST_WATCH
 
 from libc.stdint cimport int32_t, uint32_t, uintptr_t
@@ -38,6 +39,7 @@ cdef int resize(WorkerState worker, int32_t count) except -1:
     worker.trackers.set_shards(count)
     (<Subscriptions>worker.subscriptions).sorts = count > 1
     worker.recheck_queues()
+    publish_links(worker)
     return 0
 
 

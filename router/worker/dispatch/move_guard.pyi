@@ -1,0 +1,3 @@
+from router.worker.dispatch.dispatch import WorkerDispatcher
+
+def publish_links(worker: WorkerDispatcher) -> None: ...
