@@ -13,7 +13,7 @@ RESULT_BYTES_MAX = 1024 * 1024  # raw samples of a benchmark
 LINE_CHARACTERS_MAX = 100  # as ruff holds for .py
 WITH_LONG_LINES = re.compile(  # to shrink, never to grow
     r"shards/execution/(batch/(executor|replay)|call/(runner|serving)|undo/undo)\.p..|"
-    r"shards/execution/state/(blocking|locks|memory_limit|waiting|watches)\.p..|"
+    r"shards/execution/state/(blocking|locks|memory_limit|waiting)\.p..|"
     r"shards/migration/(leaving|following)\.p..|"
     r"router/worker/dispatch/(batches|coordinator)\.p..|"
     r"shards/port/dispatcher\.p..|protocol/envelope\.pxd"
