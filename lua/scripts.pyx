@@ -11,6 +11,9 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.string cimport memcmp, memcpy
 
+from actors.ipc.page cimport atomic_add
+from actors.ipc.rounds cimport Rounds
+from actors.ipc.script_removals cimport script_removals
 from lua.declared cimport flags_of_run
 from lua.interpreter cimport RUN_ENDED, Caller, Interpreter
 from lua.machine cimport SCRIPT_CROSS_SLOT, SCRIPT_EVAL, SCRIPT_READ_ONLY
@@ -41,6 +44,11 @@ cdef inline uint32_t place_of(const Arg *name) noexcept nogil:
     return ((middle ^ <uint32_t>name.length) * <uint32_t>0x9E3779B1) >> (32 - RECENT_BITS)
 
 
+cdef void note_removal(Caller caller) noexcept:
+    if caller.rounds is not None:
+        atomic_add(script_removals(<Rounds>caller.rounds), 1)
+
+
 @cython.final
 cdef class Script:
     """A compiled script."""
@@ -58,6 +66,7 @@ cdef class Scripts:
 
     def flush(self):
         """SCRIPT FLUSH: forget all of them, and whatever they have left behind."""
+        note_removal(self.caller)
         self.interpreter = Interpreter(self.table, self.caller, self.bytes_max)
         self.by_digest = {}
         self.by_text = {}
@@ -104,6 +113,7 @@ cdef class Scripts:
         for script in self.evictable:
             if oldest is None or script.used_at < oldest.used_at:
                 oldest = script
+        note_removal(self.caller)
         self.evictable.remove(oldest)
         del self.by_text[oldest.text], self.by_digest[oldest.digest]
         self.recent = [None if other is oldest else other for other in self.recent]

@@ -27,6 +27,7 @@ from router.worker.blocking.handover import Handover
 from router.worker.blocking.waits import BlockedClients
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
+from router.worker.dispatch.confinement import Confinement
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.index_builds import IndexBuilds
 from router.worker.scripts.debugging import debug, is_debugged
@@ -103,6 +104,7 @@ class Host(Barriers):
         self.transactions = TransactionContext(self, self.shard_client, table, self._copy_bytes_max)
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
+        self.confinement = Confinement(table, self.scripts.find)
         self.declarations = Declarations(self, self.scripts)
         self.sampler = Sampler(table, self.report_sample, loop.time)
         self.batcher = Batcher(self, self.sampler)

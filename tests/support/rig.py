@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
 from router.table import full_table
+from router.worker.dispatch.confinement import Confinement
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from sessions.net.reactor import Reactor
 from tests.support.accounts import password_message
@@ -97,6 +98,7 @@ class Rig:
         self.dispatcher = WorkerDispatcher(TABLE, shards)
         self.dispatcher.batch_bytes_kept_max = 0  # each tick sends, whatever is unanswered
         self.dispatcher.host = self
+        self.confinement = Confinement(TABLE)
         self.reactor = Reactor(self.dispatcher, lambda connection, peer: (1, "", ""))
         self.barriers: list[tuple[Any, Command, list[bytes]]] = []
         self.gone = 0

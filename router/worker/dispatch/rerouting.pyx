@@ -2,7 +2,7 @@
 
 A pipeline continues behind a script or a blocking command as long as it stays on that shard. If the
 script needs another shard, or the command would block, the shard returns it with all that followed.
-The worker then sends it alone.
+The worker then sends it alone. Confined scripts are never returned (confinement.pxd).
 """
 
 from protocol.commands import F
@@ -16,10 +16,11 @@ from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.bulk cimport BULK_BYTES
+from router.worker.dispatch.confinement cimport is_confined_call
 from router.worker.dispatch.routing cimport KEYLESS, route, route_keyless
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.queue cimport CommandQueue, split_command
-from sessions.buffers.ring cimport Pending
+from sessions.buffers.ring cimport Pending, ring_is_empty
 from sessions.cluster.gate cimport Gate
 from sessions.core.admission cimport may_pipeline
 from sessions.core.session cimport (
@@ -40,6 +41,9 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
     """Whether the client's next command must wait for this command's reply."""
     if spec.flags & FLAG_SCRIPT:
         if worker.single:
+            return False
+        if keeps_pipeline(worker, session, shard, spec, raw, length):
+            session.gathers_scripts = False
             return False
         if session.hosts_script or session.gathers_scripts:
             return True
@@ -67,6 +71,18 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
         if session.round == 0:
             session.round = next_generation(worker)
     return False
+
+
+cdef bint keeps_pipeline(WorkerState worker, Session session, int32_t shard,
+                         const CommandSpec *spec, const char *raw, size_t length) except -1:
+    """Whether a pipelined script can join a run like any other command."""
+    return (
+        (session.unparsed or worker.run_shard >= 0 or not ring_is_empty(&session.ring))
+        and shard >= 0 and not session.hosts_script and not exceeds(length, BULK_BYTES)
+        and not session.attention & ~<uint32_t>ATTENTION_ACL
+        and worker.open_slots is None and worker.gate is None and worker.renames is None
+        and is_confined_call(worker, shard, spec, raw)
+    )
 
 
 cdef bint may_gather(WorkerState worker, Session session, int32_t shard, size_t length) except -1:

@@ -7,6 +7,7 @@ from libc.string cimport memcmp
 
 from actors.ipc.delegations cimport MARKING, Delegations, WorkerRow, delegations_in, shared_store
 from actors.ipc.page cimport atomic_load, atomic_store
+from protocol.confined cimport is_confined
 from protocol.envelope cimport (
     RUN_BULK, RUN_COMMIT, RUN_LOCKS, RUN_RELEASE, CommandHeader, RequestHeader, RunHeader, run_head,
     run_size,
@@ -88,7 +89,7 @@ cdef bint mark_run(WorkerState worker, WorkerRow *row, const RunHeader *run,
     cdef uint32_t i
     if run.flags & (RUN_COMMIT | RUN_RELEASE) and not run.flags & RUN_LOCKS:
         return True             # its lock request was marked, and is not settled yet
-    if run.flags & RUN_BULK or run.watches:
+    if run.flags & RUN_BULK or (run.watches and not is_confined(run)):
         return False
     for i in range(run.commands):
         if not mark_command(worker, row, &headers[i], raw, position):

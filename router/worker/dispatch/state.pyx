@@ -10,6 +10,7 @@ from libc.string cimport memcpy, memset
 from actors.ipc.mailbox cimport Link, release_memory
 from actors.ipc.page cimport SHARDS_MAX
 from protocol.buffer cimport Buffer, buffer_free
+from protocol.confined cimport CONFINED
 from protocol.cross cimport CROSS_COMPUTE
 from protocol.envelope cimport (
     READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
@@ -33,10 +34,11 @@ cdef enum:
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_READONLY = F.READONLY
 cdef uint32_t FLAG_FAST = F.FAST
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 
 cdef enum:
     LONG_RUN_COMMANDS_MIN = 8
-    COMPUTE_COST = 4            # of SORT, LCS or SUNION; any other read that is not fast costs 1
+    COMPUTE_COST = 4            # of SORT, LCS or SUNION; a script or another slow read costs 1
     SLOW_RUN_COST_MIN = 4
     SLOW_INNER_RUN_COST_MIN = 32    # if the pipeline continues on another shard, which has to wait
 
@@ -49,7 +51,7 @@ cdef uint32_t run_cost(WorkerState worker) noexcept:
         spec = &worker.table.specs[header.id]
         if spec.strategy == CROSS_COMPUTE:
             cost += COMPUTE_COST
-        elif spec.flags & FLAG_READONLY and not spec.flags & FLAG_FAST:
+        elif spec.flags & (FLAG_READONLY | FLAG_SCRIPT) and not spec.flags & FLAG_FAST:
             cost += 1
     return cost
 
@@ -76,6 +78,11 @@ cdef inline bint is_deferrable(WorkerState worker, Session session, bint is_inne
     return run_cost(worker) >= (SLOW_INNER_RUN_COST_MIN if is_inner else SLOW_RUN_COST_MIN)
 
 
+cdef inline RunHeader *last_run(WorkerState worker, int32_t shard) noexcept:
+    cdef const Buffer *batch = &worker.shards[shard].batch
+    return <RunHeader *>(batch.data + batch.used - worker.last_run_size)
+
+
 cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1:
     if worker.run_shard < 0:
         return 0
@@ -86,6 +93,9 @@ cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1
     worker._append_run(
         session, worker.run_shard, worker.run_count, worker.headers, worker.run_start,
         worker.run_end - worker.run_start, NULL, flags, worker.run_writes)
+    if worker.run_writes and not (
+            worker.single or session.attention & ATTENTION_SCRIPT or session.pinned >= 0):
+        last_run(worker, worker.run_shard).watches = CONFINED   # no other script joins such a run
     worker.run_shard = -1
     worker.run_count = 0
     worker.run_end = NULL

@@ -255,6 +255,19 @@ class ScriptHost:
                 scripts.flush()
             self.idle.append(scripts)
 
+    async def find(self, digest: bytes) -> tuple[bytes | None, set[int]]:
+        """A script's text, and the available shards that have it."""
+        client, ask = self.shard_client, [b"SHARDIS.SCRIPT", b"EVALSHA", digest]
+        absence_of = client.dispatcher.absence_of
+        shards = [one for one in range(len(client.epochs)) if not absence_of([one])]
+        calls = [client.call(one, ask) for one in shards]
+        answers = await asyncio.gather(*calls, return_exceptions=True)
+        found = first_known(answers)
+        holders = {
+            one for one, answer in zip(shards, answers, strict=True) if first_known([answer])
+        }
+        return found[1] if found else None, holders
+
     async def flags_of(self, how: bytes, name: bytes) -> int | None:
         """The ScriptFlags of a script or function; None: no available shard knows it."""
         client, ask = self.shard_client, [b"SHARDIS.SCRIPT", how, name, b"FLAGS"]

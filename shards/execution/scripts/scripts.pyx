@@ -30,13 +30,15 @@ from libc.string cimport memset
 
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller, Interpreter
 from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
-from actors.ipc.page cimport WORKERS_MAX, SharedPage, page_shard
+from actors.ipc.page cimport WORKERS_MAX, SharedPage, atomic_add, page_shard
+from actors.ipc.script_removals cimport script_removals
 from lua.functions cimport Functions
 from lua.run_state cimport RunState, change_since, save_state, undo_change
 from lua.scripts cimport (
     EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.confined cimport is_confined
 from protocol.envelope cimport RUN_ATOMIC, RUN_MULTI, RUN_NO_TOUCH, CommandHeader
 from protocol.native cimport likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
@@ -226,7 +228,8 @@ cdef class ShardScripts(Caller):
         runner.depth += 1
         runner.shard.adopt = NULL
         # With other shards beside this one, what is missing here may be there.
-        self.may_move = runner.guards & GUARD_SLOTS and not outer.flags & CALL_PORT
+        self.may_move = runner.guards & GUARD_SLOTS and not outer.flags & CALL_PORT and not (
+            outer == &self.parked.answers.call and is_confined(&self.parked.answers.run))
         if self.may_move and self.parked.answers.running is not None:
             runner.script_position = self.parked.answers.running.position
         holds = self.limited and self.may_move and self.attempt is None
@@ -560,6 +563,7 @@ cdef class ShardScripts(Caller):
         self.parked = executor.parked
         if executor.inbox.rounds is not None:
             self.share_state(executor.inbox.rounds)
+            atomic_add(script_removals(executor.inbox.rounds), 1)   # it starts without any
         self.speculator = new_speculator(executor.answers, self, speculate, self.stats)
         self.lock_queries = LockQueries(self.runner, executor.serving)
         self.page = page
