@@ -18,13 +18,15 @@ UNLIMITED_BYTES: Final = 1 << 60
 """cgroup v1 reports "unlimited" as a number near 2^63."""
 
 
-def processors(root: Path = ROOT, membership: Path = MEMBERSHIP, pid: int = 0) -> int:
-    """Return the number of CPUs that this process may use, rounded up and at least 1.
+def cpu_quota(root: Path = ROOT, membership: Path = MEMBERSHIP) -> float:
+    """Return how many CPUs' worth of time the cgroup may use; infinity if it has no quota."""
+    return min(_cpu_quotas(root, membership), default=math.inf)
 
-    With `pid`, use the affinity of that process, which must be in the same cgroup.
-    """
-    available = len(os.sched_getaffinity(pid))
-    quota = min(_cpu_quotas(root, membership), default=math.inf)
+
+def processors(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
+    """Return the number of CPUs that this process may use, rounded up and at least 1."""
+    available = len(os.sched_getaffinity(0))
+    quota = cpu_quota(root, membership)
     return max(1, min(available, math.ceil(quota) if quota != math.inf else available))
 
 

@@ -34,9 +34,9 @@ def apply_scheduling(batch: bool, cpulist: str) -> None:
         os.sched_setaffinity(0, processors)
 
 
-def has_spare_cpus(cpus: int, workers: int, shards: int) -> bool:
-    """Whether this worker can busy-poll without taking CPU time from the server's other processes.
+def has_spare_cpus(cpus: float, processes: int, peers: int) -> bool:
+    """Whether this process can busy-poll without taking CPU time from the server's others.
 
-    `cpus` is what the whole server may use. `worker-cpulist` may confine the workers to fewer.
+    `cpus` is what the whole server may use. A CPU list may confine `peers` of them to fewer.
     """
-    return workers + shards <= cpus and workers <= len(os.sched_getaffinity(0))
+    return processes <= cpus and peers <= len(os.sched_getaffinity(0))

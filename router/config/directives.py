@@ -106,7 +106,7 @@ OWN: Final = (
     Directive("sched-batch", Choice(("auto", "yes", "no")), "auto", IMMUTABLE),
     Directive("worker-cpulist", Text(unset=True, check=processor_list), "", IMMUTABLE),
     Directive("shard-cpulist", Text(unset=True, check=processor_list), "", IMMUTABLE),
-    Directive("spin-microseconds", Integer(0, 1_000_000), "0", IMMUTABLE),
+    Directive("spin-microseconds", Integer(-1, 1_000_000), "-1", IMMUTABLE),
     Directive("worker-stuck-timeout", Integer(0, STUCK_SECONDS_MAX), "10"),
     Directive("shard-stuck-timeout", Integer(0, STUCK_SECONDS_MAX), "0"),
     Directive("health-grace-period", Integer(0, STUCK_SECONDS_MAX), "5"),

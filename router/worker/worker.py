@@ -21,11 +21,10 @@ from actors.ipc.links import SocketLink, open_links
 from actors.ipc.unread import UnreadInput
 from actors.ipc.vitals import ROUTER
 from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats, trim_links
-from actors.system.container import processors
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
 from actors.system.figures import process_figures
-from actors.system.scheduling import apply_scheduling, has_spare_cpus
+from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.commands import Command
 from protocol.errors import STUCK
@@ -40,6 +39,7 @@ from router.worker.batching.batcher import orders_events
 from router.worker.batching.sampling import KEYS_MAX
 from router.worker.commands import key_moves
 from router.worker.dispatch.dispatch import WorkerDispatcher
+from router.worker.dispatch.expectation import Expectation
 from router.worker.host import Host
 from router.worker.idle_indexes import IdleIndexes
 from router.worker.polls.keyspace import KeyspaceView
@@ -61,6 +61,7 @@ from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer
 from sessions.net.connections import Connections
 from sessions.net.fused_loop import FusedLoop, Unsupported
+from sessions.net.spinning import AUTOMATIC, Spinning
 from sessions.push import monitors
 from sessions.stats import slowlog
 from sessions.stats.slowlog import Monitor
@@ -139,6 +140,7 @@ class Worker(Host):
                 self.loop,
             )
         self.fused_loop: FusedLoop | None = None
+        self.spinning: Spinning | None = None
         self.collected_at = time.monotonic()
         self.published_input_bytes = 0
         self.cron_us = 0
@@ -214,14 +216,11 @@ class Worker(Host):
         except Unsupported as error:
             logger.warning("Using a slower, nested event loop with this uvloop build: %s", error)
             self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
-        self._set_spin(self.boot.topology)
-
-    def _set_spin(self, topology: Topology) -> None:
-        microseconds = int(self.settings.get("spin-microseconds", 0))
-        if microseconds and self.fused_loop is not None:
-            cpus = processors(pid=os.getppid())  # the router's; this process may be pinned
-            spare = has_spare_cpus(cpus, len(topology.workers), len(topology.shards))
-            self.fused_loop.set_spin(microseconds if spare else 0)
+            return
+        setting = int(self.settings["spin-microseconds"])
+        expects = Expectation(self.dispatcher) if setting == AUTOMATIC else None
+        self.spinning = Spinning(self.loop, self.fused_loop, setting, expects, is_shard=False)
+        self.spinning.follow(self.boot.topology)
 
     # Links
 
@@ -310,7 +309,8 @@ class Worker(Host):
             case "topology":
                 topology = Topology.of(message)
                 self.install(topology)
-                self._set_spin(topology)
+                if self.spinning is not None:
+                    self.spinning.follow(topology)
                 self.worker_count = len(topology.workers)
             case "links":
                 self._reconnect(message["shard"], message["epoch"], message["turn"])
@@ -478,6 +478,7 @@ class Worker(Host):
         return {
             **process_figures(),
             **link_stats(),
+            **(self.fused_loop.statistics() if self.fused_loop is not None else {}),
             **scan_stats(),
             **self.connections.statistics(),
             **self.clients.stats,

@@ -33,9 +33,16 @@ cdef enum:
     UV_PREPARE = 9
     POLL_INTERVAL_NS = 50_000   # while uvloop is busy, the reactor is polled no more often
     SPIN_NS_MAX = 1_000_000
-    SPIN_CREDIT_MAX = 8         # spins that may fail in a row
-    SPIN_REWARD = 2             # so spinning continues while a third of the spins find an event
-    SPIN_PROBE_INTERVAL = 61    # without credit, one wait in so many still spins
+    INPUT_KINDS = 2
+    SPIN_DEBT_MAX = 24          # a spin that finds an event pays off 1
+    SPIN_PENALTY = 3            # so spinning continues while three spins in four find one
+    SPIN_PROBE_INTERVAL = 61    # at that limit, one wait in so many still spins
+    POLL_NS_MIN = 50            # bounds the polls of a spin, even if the clock stands still
+    PREEMPTED_NS_MIN = 25_000   # if one poll takes longer, something else needs this CPU
+
+cdef struct Record:             # of the spins for one kind of input
+    int debt
+    int skipped
 
 ctypedef struct Handle:         # the public fields at the start of uv_handle_t
     void *data
@@ -131,9 +138,11 @@ cdef class FusedLoop:
     cdef bint loop_has_events
     cdef int64_t polled_ns
     cdef int64_t spin_ns
-    cdef int spin_credit
-    cdef int waits_without_spin
+    cdef Record records[INPUT_KINDS]
+    cdef object expects_input
     cdef readonly int64_t spins
+    cdef int64_t woke_ns
+    cdef int64_t busy_ns, spun_ns
 
     def __init__(self, loop, Poller reactor not None):
         try:
@@ -142,6 +151,7 @@ cdef class FusedLoop:
         except (AttributeError, OSError) as error:
             raise Unsupported(str(error)) from None
         self.loop = loop
+        self.woke_ns = clock_ns(CLOCK_MONOTONIC)
         self.reactor = reactor
         self.uv.walk(self.uv_loop, note_check_handle, &self.check)
         reactor.watch(self.uv.backend_fd(self.uv_loop), select.EPOLLIN, self._on_loop_event)
@@ -159,10 +169,18 @@ cdef class FusedLoop:
             self.prepare = self.idle = NULL
             Py_DECREF(self)
 
-    def set_spin(self, int64_t microseconds):
-        """Busy-poll for up to this long (1 ms at most) before sleeping, while that pays off."""
+    def set_spin(self, int64_t microseconds, expects_input=None):
+        """Busy-poll for up to this long (1 ms at most) before sleeping, while that pays off.
+
+        `expects_input()` returns 0 to sleep at once, or else the kind of input (1 or 2). Each kind
+        has to pay off by itself.
+        """
         self.spin_ns = min(microseconds * 1000, <int64_t>SPIN_NS_MAX)
-        self.spin_credit = SPIN_CREDIT_MAX
+        self.expects_input = expects_input
+
+    def statistics(self):
+        """The time since the start that was spent on anything but waiting, and on busy-polling."""
+        return {"busy_us": self.busy_ns // 1000, "spin_us": self.spun_ns // 1000}
 
     def _on_loop_event(self):
         self.loop_has_events = True
@@ -178,13 +196,15 @@ cdef class FusedLoop:
     cdef int serve(self) except -1:
         """Serve the reactor until uvloop has something to do."""
         cdef epoll_event events[EVENTS_MAX]
+        cdef Record *record
         cdef int count, timeout_ms = self._timeout_ms()
         if timeout_ms == 0 and clock_ns(CLOCK_MONOTONIC) - self.polled_ns < POLL_INTERVAL_NS:
             return 0
         self.loop_has_events = False
         while True:
+            record = self._spin_record() if timeout_ms else NULL
             with nogil:
-                count = self._wait(events, timeout_ms)
+                count = self._wait(events, timeout_ms, record)
             if unlikely(count < 0):
                 break           # uvloop runs Python's signal handlers
             if count:
@@ -203,32 +223,52 @@ cdef class FusedLoop:
         self.uv.update_time(self.uv_loop)
         return self.uv.backend_timeout(self.uv_loop)
 
-    cdef int _wait(self, epoll_event *events, int timeout_ms) except -2 nogil:
+    cdef int _wait(self, epoll_event *events, int timeout_ms, Record *record) except -2 nogil:
         """The number of events; -1 if a signal arrived."""
-        cdef int count = 0
-        if unlikely(self.spin_ns > 0) and timeout_ms != 0:
-            count = self._spin(events)
+        cdef int64_t now_ns = clock_ns(CLOCK_MONOTONIC)
+        self.busy_ns += now_ns - self.woke_ns
+        cdef int count = 0 if record == NULL else self._spin(events, now_ns, record)
         if count == 0:
             count = epoll_wait(self.reactor.epoll_fd, events, EVENTS_MAX, timeout_ms)
         cdef int code = errno
+        self.woke_ns = clock_ns(CLOCK_MONOTONIC) if timeout_ms else now_ns
         if unlikely(count < 0) and code != EINTR:
             with gil:
                 raise OSError(code, os.strerror(code))
         return count
 
-    cdef int _spin(self, epoll_event *events) noexcept nogil:
-        cdef int count = 0
-        if self.spin_credit == 0:
-            self.waits_without_spin += 1
-            if self.waits_without_spin < SPIN_PROBE_INTERVAL:
-                return 0
-            self.waits_without_spin = 0
-        self.spins += 1
-        cdef int64_t deadline = clock_ns(CLOCK_MONOTONIC) + self.spin_ns
-        while count == 0 and clock_ns(CLOCK_MONOTONIC) < deadline:
-            count = epoll_wait(self.reactor.epoll_fd, events, EVENTS_MAX, 0)
+    cdef Record *_spin_record(self) except? NULL:
+        """That of the input to poll for; NULL: sleep at once."""
+        if self.spin_ns == 0:
+            return NULL
+        cdef int kind = 1 if self.expects_input is None else self.expects_input()
+        if not 0 < kind <= INPUT_KINDS:
+            return NULL
+        cdef Record *record = &self.records[kind - 1]
+        if record.debt == SPIN_DEBT_MAX:
+            record.skipped += 1
+            if record.skipped < SPIN_PROBE_INTERVAL:
+                return NULL
+            record.skipped = 0
+        return record
+
+    cdef int _spin(self, epoll_event *events, int64_t began_ns, Record *record) noexcept nogil:
+        """Poll until there is an event or the time is up. Being preempted counts as a failure."""
+        cdef int count = epoll_wait(self.reactor.epoll_fd, events, EVENTS_MAX, 0)
         if count:
-            self.spin_credit = min(self.spin_credit + SPIN_REWARD, <int>SPIN_CREDIT_MAX)
-        elif self.spin_credit:
-            self.spin_credit -= 1
+            return count        # it would not have slept either
+        cdef int64_t before_ns = began_ns, now_ns = began_ns
+        cdef bint was_preempted = False
+        for _ in range(self.spin_ns // POLL_NS_MIN):
+            count = epoll_wait(self.reactor.epoll_fd, events, EVENTS_MAX, 0)
+            before_ns, now_ns = now_ns, clock_ns(CLOCK_MONOTONIC)
+            was_preempted = now_ns - before_ns > PREEMPTED_NS_MIN
+            if count or was_preempted or now_ns - began_ns >= self.spin_ns:
+                break
+        self.spins += 1
+        self.spun_ns += (before_ns if was_preempted else now_ns) - began_ns
+        if count and not was_preempted:
+            record.debt = max(record.debt - 1, 0)
+        else:
+            record.debt = min(record.debt + <int>SPIN_PENALTY, <int>SPIN_DEBT_MAX)
         return count

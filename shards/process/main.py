@@ -31,6 +31,7 @@ from sessions.host import clients
 from sessions.host.draining import drain
 from sessions.host.guard import NO_REFUSALS, Guard
 from sessions.net.fused_loop import FusedLoop, Unsupported
+from sessions.net.spinning import Spinning
 from sessions.push import monitors
 from sessions.push.monitors import Monitors
 from sessions.stats import slowlog
@@ -83,6 +84,8 @@ SCRIPT_BYTES_MAX = 1 << 30
 
 class ShardProcess:
     """Owns and connects the components of one shard process."""
+
+    spinning: Spinning | None = None
 
     def __init__(self, boot: Boot, table: NativeTable) -> None:
         config = boot.config
@@ -262,9 +265,13 @@ class ShardProcess:
 
     def run(self) -> None:
         try:
-            FusedLoop(self.loop, self.scheduler)  # the loop keeps it alive
+            fused = self.stats.fused_loop = FusedLoop(self.loop, self.scheduler)
         except Unsupported:  # the workers log this
             self.loop.add_reader(self.scheduler.fileno(), self.scheduler.tick)
+        else:
+            setting, was_active = int(self.values["spin-microseconds"]), self.scheduler.was_active
+            self.spinning = Spinning(self.loop, fused, setting, was_active, is_shard=True)
+            self.spinning.follow(self.boot.topology)
         run_process(self.loop, self._start())
 
     async def _start(self) -> None:
@@ -441,6 +448,8 @@ class ShardProcess:
         """Apply a new topology: update the links to peers, and the slots that we serve."""
         self.recording.follow()  # the stream may have started before this shard joined
         self.links.link_all(topology)
+        if self.spinning is not None:
+            self.spinning.follow(topology)
         if self.port is not None:
             self.port.install(topology)
             self.port.hearing.install(topology)

@@ -23,6 +23,8 @@ cdef class Scheduler(Poller):
     cdef object loop
     cdef readonly Executor executor
     cdef public int64_t commands_at_once   # the most that one wake-up has brought
+    cdef readonly uint64_t messages         # taken from the links since the start
+    cdef uint64_t activity                  # at the last `was_active`
     cdef bint serve_due                     # `_serve_due` is scheduled
     cdef object deadline_timer              # of commands that wait; or None
 
@@ -83,10 +85,16 @@ cdef class Scheduler(Poller):
 
     cpdef serve_ready(self):
         cdef int64_t before = self.executor.runner.commands_processed
-        self.executor.serve_ready()
+        self.messages += self.executor.serve_ready()
         self.commands_at_once = max(
             self.commands_at_once, <int64_t>self.executor.runner.commands_processed - before)
         self.serve_more()
+
+    def was_active(self):
+        """Whether messages or commands have been served since the last call."""
+        cdef uint64_t before = self.activity
+        self.activity = self.messages + self.executor.runner.commands_processed
+        return self.activity != before
 
     def _await_deadline(self):
         """Wake up when the first of those that wait has waited long enough."""

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from actors.ipc.zmtp import link_stats, reset_link_stats
 from actors.system.figures import process_figures
+from sessions.net.fused_loop import FusedLoop
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
 from shards.execution.batch.executor import Executor
@@ -23,6 +24,8 @@ OPERATIONS: Final = frozenset({"stats", "histograms", "histogram", "malloc", "re
 
 class StatsReporter:
     """Collects the counters of the shard's components."""
+
+    fused_loop: FusedLoop | None = None
 
     def __init__(
         self,
@@ -91,6 +94,8 @@ class StatsReporter:
         return {
             **process,
             **link_stats(),
+            **(self.fused_loop.statistics() if self.fused_loop is not None else {}),
+            "messages": self.scheduler.messages,
             **memory,
             "processed": self.runner.commands_processed,
             "commands": self.runner.command_statistics(),

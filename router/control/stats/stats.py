@@ -30,6 +30,8 @@ class ProcessStats(TypedDict, total=False):
     rss: int
     cpu_user: float
     cpu_system: float
+    busy_us: int  # main thread time outside of sleeping and busy-polling; never reset
+    spin_us: int  # busy-polling, which is part of the CPU time; never reset
     link_messages: int  # sent on main links
     link_reads: int  # system calls on them, including those that found nothing
     processed: int  # commands
@@ -77,6 +79,7 @@ class ClientStats(TypedDict, total=False):
 class ShardStats(ProcessStats, total=False):
     """The stats of one shard."""
 
+    messages: int  # received from workers; never reset
     used_memory: int
     # By database: keys, keys with a TTL, average TTL in ms, and the bytes of both tables.
     databases: dict[int, list[int]]

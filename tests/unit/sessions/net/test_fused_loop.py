@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import select
 import socket
@@ -11,8 +12,8 @@ import threading
 import pytest
 import uvloop
 
-from actors.system.scheduling import has_spare_cpus
 from sessions.net.fused_loop import FusedLoop
+from sessions.net.spinning import AUTOMATIC, AUTOMATIC_MICROSECONDS, spin_microseconds
 from tests.support.rig import Rig
 
 PATIENCE_SECONDS = 20
@@ -103,6 +104,26 @@ def test_spinning_stops_when_it_finds_nothing(world: World) -> None:
 
 def test_spinning_needs_a_cpu_for_every_process(monkeypatch) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda pid: {0, 1, 2})
-    assert has_spare_cpus(8, workers=3, shards=5)
-    assert not has_spare_cpus(8, workers=3, shards=6)
-    assert not has_spare_cpus(8, workers=4, shards=1)
+    for setting, microseconds in (20, 20), (AUTOMATIC, AUTOMATIC_MICROSECONDS):
+        assert spin_microseconds(setting, 8, math.inf, processes=8, peers=3) == microseconds
+        assert spin_microseconds(setting, 8, math.inf, processes=9, peers=3) == 0
+        assert spin_microseconds(setting, 8, math.inf, processes=5, peers=4) == 0
+        assert spin_microseconds(setting, 64, 7.5, processes=8, peers=3) == 0
+
+
+def test_automatic_spinning_leaves_room_on_small_machines_and_in_quotas() -> None:
+    assert spin_microseconds(AUTOMATIC, 3, math.inf, processes=2, peers=1) == 0
+    assert spin_microseconds(AUTOMATIC, 4, math.inf, processes=2, peers=1) > 0
+    assert spin_microseconds(AUTOMATIC, 64, 8, processes=8, peers=1) == 0
+    assert spin_microseconds(AUTOMATIC, 64, 9, processes=8, peers=1) > 0
+    assert spin_microseconds(20, 2, 2, processes=2, peers=1) == 20
+
+
+def test_a_loop_spins_only_while_it_expects_input(world: World) -> None:
+    expectations = [True, True]
+    world.fused.set_spin(100, lambda: bool(expectations and expectations.pop()))
+    for delay in range(1, 10):
+        world.loop.call_later(0.003 * delay, world.finish if delay == 9 else lambda: None)
+    world.run()
+    assert world.fused.spins <= 2
+    assert not expectations

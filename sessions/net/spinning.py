@@ -1,0 +1,70 @@
+"""Decides whether a worker or a shard busy-polls before it sleeps (sessions/net/fused_loop)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from typing import Final
+
+from actors.ipc.boot import Topology
+from actors.system.container import cpu_quota
+from actors.system.scheduling import has_spare_cpus
+from sessions.net.fused_loop import FusedLoop
+
+AUTOMATIC: Final = -1
+"""As the value of spin-microseconds."""
+AUTOMATIC_MICROSECONDS: Final = 200
+"""Enough for a round trip to a client in the same data center."""
+AUTOMATIC_CPUS_MIN: Final = 4
+"""With fewer, the kernel's networking and local clients would lose too large a share."""
+REVIEW_SECONDS: Final = 10.0
+"""A container's CPUs and quota can change while it runs."""
+
+
+def spin_microseconds(setting: int, cpus: int, quota: float, processes: int, peers: int) -> int:
+    """How long to poll. `peers` of the `processes` share this one's CPU list.
+
+    A quota also covers the router and all threads, and exceeding it stalls the whole server.
+    """
+    if setting != AUTOMATIC:
+        return setting if has_spare_cpus(min(cpus, quota), processes, peers) else 0
+    is_spare = cpus >= AUTOMATIC_CPUS_MIN and has_spare_cpus(min(cpus, quota - 1), processes, peers)
+    return AUTOMATIC_MICROSECONDS if is_spare else 0
+
+
+class Spinning:
+    """Keeps a loop's polling in step with the process count and the available CPUs."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        fused: FusedLoop,
+        setting: int,
+        expects_input: Callable[[], int] | None,
+        *,
+        is_shard: bool,
+    ) -> None:
+        self._loop = loop
+        self._fused = fused
+        self._setting = setting
+        self._expects_input = expects_input
+        self._is_shard = is_shard
+        self._timer: asyncio.TimerHandle | None = None
+
+    def follow(self, topology: Topology) -> None:
+        """Call this at the start, and with each new topology."""
+        if not self._setting:
+            return
+        workers, shards = len(topology.workers), len(topology.shards)
+        microseconds = spin_microseconds(
+            self._setting,
+            len(os.sched_getaffinity(os.getppid())),  # the router's; this process may be pinned
+            cpu_quota(),
+            workers + shards,
+            shards if self._is_shard else workers,
+        )
+        self._fused.set_spin(microseconds, self._expects_input)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(REVIEW_SECONDS, self.follow, topology)
