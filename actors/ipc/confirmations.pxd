@@ -5,8 +5,8 @@
     replicator   reads `written`, drains the rings, and stores that number in `confirmed` once a
                  replica has acknowledged the resulting offset (replication/primary/confirmer)
 
-A reply may leave when its ticket is confirmed, the lease has not expired, and the era is still the
-one in which its command was sent. A process that cannot vouch for the count adds one to it.
+A reply may leave when its ticket is confirmed, the lease has not expired, and the generation has
+not changed since its command was sent. A process that may miss writes adds one to `written`.
 """
 
 from libc.stdint cimport int64_t
@@ -30,7 +30,7 @@ cdef struct Words:
     int64_t shards_padding[6]
     int64_t confirmed
     int64_t lease_us            # when it expires, by `now_us`
-    int64_t era                 # changes when the dataset may have lost writes
+    int64_t generation          # changes when the dataset may have lost writes
     int64_t replicas            # connected ones whose acknowledgements count
     int64_t wants_nudge         # a drain waits for a shard, whose reply a worker sees first
     int64_t replicator_padding[3]

@@ -61,9 +61,9 @@ cdef class Confirmations:
     def revoke_lease(self):
         word_swap(&self.words.lease_us, 0)
 
-    def end_era(self):
+    def end_generation(self):
         self.revoke_lease()
-        word_add(&self.words.era, 1)
+        word_add(&self.words.generation, 1)
 
     def request_nudge(self, bint is_wanted):
         word_swap(&self.words.wants_nudge, is_wanted)

@@ -96,7 +96,7 @@ class Confirmer:
 
     def history_changed(self) -> None:
         if not self._replicas.history.resumable:  # perhaps because a shard has lost writes
-            self._board.end_era()
+            self._board.end_generation()
         self.restart()
 
     def acknowledged(self) -> None:

@@ -14,7 +14,7 @@ cdef class HeldReplies:
     cdef Confirmations board
     cdef Words *words
     cdef int64_t *is_waiting            # this worker's
-    cdef int64_t era
+    cdef int64_t generation
     cdef object dispatcher, on_held, nudge
     cdef dict backlogs                  # by session, while it has stretches or was just released
     cdef object stretches               # of all sessions, oldest first

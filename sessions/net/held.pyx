@@ -128,7 +128,8 @@ cdef class HeldReplies:
         return (
             ticket <= word_load(&self.words.confirmed)
             and self.board.now_us() < word_load(&self.words.lease_us)
-            and self.era == word_load(&self.words.era)      # last: it changes before the others
+            # Last, because it changes before the others.
+            and self.generation == word_load(&self.words.generation)
         )
 
     cdef int _hold(self, Session session, backlog, size_t n, int64_t ticket) except -1:
@@ -190,7 +191,7 @@ cdef class HeldReplies:
     def turn_on(self):
         cdef Session session
         if self.is_empty:
-            self.era = word_load(&self.words.era)
+            self.generation = word_load(&self.words.generation)
             self.backlogs.clear()
         self.is_on = True
         self.board.start_counting()
@@ -205,12 +206,12 @@ cdef class HeldReplies:
         self.is_on = False
 
     def release(self):
-        cdef int64_t era = word_load(&self.words.era), now_us = self.board.now_us()
+        cdef int64_t generation = word_load(&self.words.generation), now_us = self.board.now_us()
         cdef Stretch stretch
         cdef Backlog backlog
-        if unlikely(era != self.era):
+        if unlikely(generation != self.generation):
             self.abandon(in_flight=self.is_on)
-            self.era = era
+            self.generation = generation
         while self.stretches:
             stretch = self.stretches[0]
             backlog = stretch.backlog

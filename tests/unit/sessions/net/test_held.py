@@ -130,11 +130,11 @@ def test_a_half_closed_client_gets_its_held_reply(rig):
     assert (rig.read(), rig.session.closed) == (b"+OK\r\n", True)
 
 
-def test_a_reply_from_an_earlier_era_is_not_sent_however_late_it_arrives(rig):
+def test_a_reply_from_an_earlier_generation_is_not_sent_however_late_it_arrives(rig):
     rig.peer.sendall(encode("SET", "k", "v"))
     rig.tick()
     (run,) = rig.shards[0].runs()
-    rig.board.end_era()
+    rig.board.end_generation()
     rig.board.confirm(rig.board.written, FOREVER)
     rig.shards[0].answer(reply_to(run, b"+OK\r\n"))
     rig.tick()
