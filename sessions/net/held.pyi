@@ -44,7 +44,7 @@ class HeldReplies:
     def turn_on(self) -> None: ...
     def turn_off(self) -> None: ...
     def release(self) -> None:
-        """Free the confirmed output, or abandon all after a generation's end. The caller flushes."""
+        """Free the confirmed output, or abandon all in a new generation. The caller flushes."""
 
     def expire(self, timeout_us: int) -> int:
         """Disconnect the clients whose output has waited so long. Returns their number."""

@@ -188,7 +188,9 @@ def test_reads_end_with_the_lease_and_a_late_acknowledgement_does_not_renew_it(s
     server.sleep(TIMEOUT_US // 2)
     replica.transport.pause_reading()  # from here on it may follow another primary
     server.sleep(TIMEOUT_US)
+    assert replica.transport.unsent
     replica.transport.other.resume_reading()
+    server.run_until(lambda: not replica.transport.unsent)
     reader = server.client([("EXISTS", A)])
     server.run_until(lambda: reader.replies or reader.unknown)
     assert reader.replies in ([], [REFUSED])
