@@ -55,6 +55,11 @@ class Follow(Order):
 
 
 @dataclass(frozen=True)
+class Detach(Order):
+    """Have neither a primary nor replicas, so that the offset stands still for an election."""
+
+
+@dataclass(frozen=True)
 class Promote(Order):
     """Be a primary. Writes are paused until this is answered."""
 

@@ -33,7 +33,7 @@ class RoleState(NamedTuple):
     group_size: int  # the number of sentinel-servers
     serves_stale_data: bool
     sentinel_state: str  # "" without sentinel-group
-    member_fields: list[tuple[str, str]]  # likewise empty
+    member_fields: list[tuple[str, str]]  # about its group, and min-sync-replicas
     status: Status  # the last that it has reported
 
     def encode(self) -> list[Any]:
@@ -98,7 +98,7 @@ def replication_fields(state: RoleState, status: Status, health: Health) -> Fiel
     ]
     if state.sentinel_state:
         fields.append(("sentinel_state", state.sentinel_state))
-        fields += [(name, _one_line(value)) for name, value in state.member_fields]
+    fields += [(name, _one_line(value)) for name, value in state.member_fields]
     if status.followers or (status.follower_seen_ms and state.primary is None):
         age = max(int(time.time() - (status.backup_ms or status.follower_seen_ms) / 1000), 0)
         fields += [("backup_followers", status.followers), ("backup_age_seconds", age)]

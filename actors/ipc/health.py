@@ -37,7 +37,7 @@ CULPRIT_BITS: Final = 16
 CULPRIT_MASK: Final = (1 << CULPRIT_BITS) - 1
 
 _GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _WORKER = range(6)
-_REPLICATED, _CONTESTED, _FIELDS = range(6, 9)
+_REPLICATED, _CONTESTED, _OLD_MEMBERS, _FIELDS = range(6, 10)
 
 
 class Health:
@@ -101,6 +101,13 @@ class Health:
     def set_contested(self, is_contested: bool) -> None:
         """A failover may be in progress, so no replica counts for min-replicas-to-write."""
         self._fields[_CONTESTED] = is_contested
+
+    def set_old_members(self, has_some: bool) -> None:
+        self._fields[_OLD_MEMBERS] = has_some
+
+    def has_old_members(self) -> bool:
+        """Until a rolling upgrade ends, every replica counts for min-sync-replicas."""
+        return bool(self._fields[_OLD_MEMBERS])
 
     def set_good_replicas(self, count: int) -> None:
         self._fields[_GOOD_REPLICAS] = count

@@ -57,6 +57,7 @@ class Confirmer:
         self._is_source = is_source
         self._is_frozen = is_frozen
         self.is_on = False
+        self.counts_all: Callable[[], bool] = bool  # even replicas that cannot promise
         self._on_until_us = self._timeout_us = self._leased_us = 0
         self._marked_us = -1  # `asked_us` at the last mark
         self._voters: list[Replica] = []
@@ -81,7 +82,8 @@ class Confirmer:
             self.is_on = self._waits.always_asks = is_on
             self._stream.set_on_poll(self.advance if is_on else None)
             self.restart()
-        self._voters = [one for one in self._replicas.online if _can_promise(one)]
+        replicas = (one for one in self._replicas.online if one.acknowledges)
+        self._voters = [one for one in replicas if _can_promise(one) or self.counts_all()]
         count = sum(one.acked_offset >= 0 for one in self._voters) if self._is_whole else 0
         if count != board.replicas:
             board.replicas = count
@@ -176,4 +178,4 @@ class Confirmer:
 
 def _can_promise(replica: Replica) -> bool:
     """Whether a replica takes part in elections, so that what it has outlives this primary."""
-    return replica.request.handshake.sync and replica.acknowledges
+    return replica.request.handshake.sync

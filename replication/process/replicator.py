@@ -92,6 +92,7 @@ class Replicator(Worker):
             is_source=lambda: self._is_source and not self._changing.locked(),
             is_frozen=lambda: self.waits.is_frozen or self.clients.mode == EXCLUSIVE,
         )
+        self.confirmer.counts_all = boot.health.has_old_members
         if not self._is_taking_over:
             self.confirmer.history_changed()
         self._servers: dict[str, asyncio.Server | Handover] = {}
@@ -198,6 +199,8 @@ class Replicator(Worker):
                     await self._promote()
             case orders.Follow():
                 await self._follow(order)
+            case orders.Detach():
+                await self._follow(None)
             case orders.Promote():
                 await self._promote()
             case orders.EndHistory(crashes):
@@ -240,7 +243,7 @@ class Replicator(Worker):
 
     # Roles
 
-    async def _follow(self, primary: orders.Follow) -> None:
+    async def _follow(self, primary: orders.Follow | None) -> None:
         async with self._changing:
             had_stopped = self._link_status.stopped
             await self._stop_link()
@@ -254,6 +257,9 @@ class Replicator(Worker):
                 await self.stream.stop()
                 self.waits.fail_all()
                 self.history.database = -1  # a promoted server begins with SELECT
+            if primary is None:
+                self.replicas.drop_all()
+                return
             if primary.was_primary and not self.history.resumable:
                 self.history.change_id()  # the link offers this ID, and no primary may accept it
             self._start_link(primary)

@@ -17,10 +17,12 @@ from replication.replica.connection import Connection
 from replication.replica.errors import BadData, LinkError, PartlyApplied
 from replication.replica.full_sync import PREFIX, FullSync
 from replication.replica.loading import ask_router
+from replication.replica.messages import ADMIT
 from replication.replica.tasks import uninterrupted
 from replication.status import LinkState, LinkStatus
 
 if TYPE_CHECKING:
+    from actors.ipc.control import Message
     from actors.ipc.health import Health
     from replication.history import History
     from router.worker.host import Host
@@ -30,6 +32,7 @@ RETRY_SECONDS: Final = 1.0
 RECONNECT_SECONDS: Final = 0.1
 FIRST_ACKS_SECONDS: Final = 0.01
 """After a diskless sync Redis waits for an ACK, but ignores any before its child's exit."""
+SHARD_RESTARTED: Final = "A shard restarted during the handshake, a full sync is needed"
 
 T = TypeVar("T")
 logger = logging.getLogger("shardis")
@@ -140,7 +143,9 @@ class PrimaryLink:
                 question = handshake.primary_port(self._host.settings)
                 self.status.primary_port = await self._converse(question)
                 self._on_change()
+            await self._seek_admission(None)
             resync = await self._psync()
+            await self._seek_admission(resync)
             if resync.is_full:
                 self.status.sync_total_bytes, self.status.sync_read_bytes = -1, 0
                 self._set_state("sync")
@@ -154,6 +159,23 @@ class PrimaryLink:
             self._applier = self._acks = None
             if self._timer is not None:
                 self._timer.cancel()
+
+    async def _seek_admission(self, resync: handshake.Resync | None) -> None:
+        """With min-sync-replicas, a member follows only an elected primary. Raises LinkError.
+
+        Asking before PSYNC as well saves the primary a useless snapshot.
+        """
+        host, history = self._host, self._history
+        if not (host.settings.get("min-sync-replicas") and host.settings.get("sentinel-group")):
+            return
+        assert host.control is not None
+        request: Message = {"op": ADMIT, "primary": list(self._address)}
+        if resync is not None:
+            request |= {"resync": list(resync), "at": [history.replid, history.offset]}
+        if reason := await host.control.request(request):
+            raise LinkError(f"Not following the master: {reason}")
+        if resync is not None and not resync.is_full and not history.resumable:
+            raise LinkError(SHARD_RESTARTED)
 
     async def _converse(self, dialog: Generator[bytes, bytes, T]) -> T:
         request = next(dialog)
@@ -179,7 +201,7 @@ class PrimaryLink:
         if failover:
             self.status.failover = "accepted"
         if not resync.is_full and not self._history.resumable:
-            raise LinkError("A shard restarted during the handshake, a full sync is needed")
+            raise LinkError(SHARD_RESTARTED)
         return resync
 
     async def _follow(self) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Final, Literal, NotRequired, TypedDict
+
+ADMIT: Final = "admit-primary"
+"""May the link follow this primary? See router/control/sentinels/elections.py."""
 
 Step = Literal[
     "is-empty", "begin", "flush", "progress", "commit", "abort", "fsync", "has-aof-error", "damage"

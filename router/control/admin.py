@@ -43,6 +43,7 @@ from router.control.lifecycle.workers import Workers
 from router.control.replication.failover import Failover
 from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
+from router.control.sentinels.elections import Elections
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.ledger import Ledgers
 from router.control.stats.resident import ResidentMemory
@@ -138,6 +139,7 @@ class Admin:
     replication: Replication
     resync: Resync
     failover: Failover
+    elections: Elections | None = None  # with sentinel-group
     reshaper: Reshaper
     bus: Bus | None = None  # with cluster-member server
     supervised_by: str = "no"  # or the init system that answered at startup

@@ -9,7 +9,7 @@ from actors.ipc.control import Message
 from replication.orders import REPORT
 from replication.primary.request import waits_path
 from replication.replica.cluster_commands import NOTICES
-from replication.replica.messages import ResyncRequest
+from replication.replica.messages import ADMIT, ResyncRequest
 from router.control.admin import Admin
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.redirections import find_client
@@ -48,6 +48,8 @@ class Requests:
             return None
         if message.get("op") == "resync":
             return supervisor.to_its_end(admin.resync.answer(child, cast("ResyncRequest", message)))
+        if message.get("op") == ADMIT and admin.elections is not None:
+            return admin.elections.admit(message)
         if message.get("op") == REPORT:
             admin.replication.replicator.receive(message["status"])
             return None

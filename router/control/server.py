@@ -56,6 +56,7 @@ from router.control.replication.role import Replication
 from router.control.replication.stepping_aside import step_aside
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
+from router.control.sentinels.guarantee import fields_without_group
 from router.control.sentinels.member import Member
 from router.control.sentinels.stalls import StallFence
 from router.control.sentinels.standing import StandingQuery
@@ -289,9 +290,11 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     member: Member | None = None
     has_gate = config["sentinel-group"] and config["primary-port"]
     gate = PortGate(replication, set_primary_port, publisher.refresh) if has_gate else None
+    replication.member_fields = lambda: fields_without_group(config.values)
     if config["sentinel-group"]:
         set_port = gate.allow if gate else set_primary_port
         member = Member(config, replication, rewriter, supervisor, set_port, publisher.refresh)
+        admin.elections = member.elections
         shutdown.on_leaving = set_leaving
         admin.restarts.step_aside = partial(step_aside, config, replication, member.hand_over)
         shutdown.hand_over = member.hand_over if config["handover-on-sigterm"] else None

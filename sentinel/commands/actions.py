@@ -18,7 +18,7 @@ from sentinel.commands.common import (
     subcommand,
 )
 from sentinel.config.options import BAD_PORT, BAD_QUORUM, DUPLICATE_NAME
-from sentinel.core import election, failover, gossip, membership
+from sentinel.core import election, failover, fencing, gossip, membership
 from sentinel.core.address import PORT_MAX, literal_ip
 from sentinel.core.events import notify
 from sentinel.core.messages import HELLO_CHANNEL
@@ -83,9 +83,12 @@ async def force_failover(service: Service, caller: Caller, args: list[bytes], re
         raise CommandError(b"INPROG Failover already in progress")
     if coordinated and group.primary.is_down:  # the attempt would only delay the real failover
         raise CommandError(b"NOGOODPRIMARY Primary is down")
-    if coordinated and service.state.is_tilted:
+    is_fenced = fencing.applies(service.state, group)
+    if (coordinated or is_fenced) and service.state.is_tilted:
         raise error("This sentinel is in TILT mode. Ask another one")
-    if best_replica(service.state, group) is None:
+    if is_fenced and not fencing.can_succeed(service.state, group):
+        raise CommandError(b"NOGOODSLAVE Too few members are up to date for min-sync-replicas")
+    if not (is_fenced and group.primary.is_down) and best_replica(service.state, group) is None:
         raise CommandError(b"NOGOODSLAVE No suitable replica to promote")
     logger.info("Manual failover of '%s' requested", group.name)
     if not failover.start(service.state, group, forced=not coordinated, coordinated=coordinated):

@@ -26,6 +26,7 @@ USAGE: Final = {
     b"GET-MASTER-ADDR-BY-NAME <name>": b"Return the host and port of the primary.",
     b"INFO-CACHE <name> [<name> ...]": b"Return the latest INFO reply of each server.",
     b"IS-MASTER-DOWN-BY-ADDR <ip> <port> <epoch> <id>": b"Used by sentinels to request votes.",
+    b"LEADER-EPOCH <name>": b"Used by servers with min-sync-replicas to learn the last vote.",
     b"MASTER <name>": b"Return the state of a primary.",
     b"MASTERS": b"Return the state of all primaries.",
     b"MONITOR <name> <host> <port> <quorum>": b"Start monitoring a primary.",
@@ -64,6 +65,16 @@ async def primary_address(
         reply.null_array()
     else:
         reply.bulks(list(map(bytes_of, service.state.words(group.advertised.address))))
+
+
+@subcommand("LEADER-EPOCH", 3)
+async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Return the last epoch voted in, the number of sentinels, and why this one cannot fence."""
+    group = group_named(service.state, args[2])
+    reply.array(3)
+    reply.integer(max(group.vote.epoch, group.config_epoch))
+    reply.integer(len(group.peers) + 1)
+    reply.bulk(bytes_of(max(server.refusal for server in group.servers)))
 
 
 @subcommand("MASTER", 3)

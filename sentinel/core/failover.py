@@ -5,15 +5,18 @@
 The commit point is the chosen replica reporting the primary role. Before it, a timeout aborts the
 attempt. After it, the new configuration is saved and advertised, and any sentinel can finish the
 work through `roles.repair`.
+
+With min-sync-replicas, SELECTION and PROMOTION are those of fencing.py.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from sentinel.core import election, gossip, handover, roles
-from sentinel.core.environment import NEVER
+from sentinel.core import election, fencing, gossip, handover, roles
+from sentinel.core.environment import NEVER, Value
 from sentinel.core.events import notify, reconfigure_clients
+from sentinel.core.health import log_error
 from sentinel.core.membership import switch_primary
 from sentinel.core.model import Failover, Group, Server, Stage, Sync, Vote
 from sentinel.core.selection import best_replica
@@ -30,14 +33,25 @@ def is_due(state: State, group: Group) -> bool:
         group.odown_since is not None
         and group.failover is None
         and state.now - group.attempted_at >= 2 * group.policy.failover_timeout
+        and (not fencing.applies(state, group) or fencing.can_succeed(state, group))
     )
 
 
 def start(state: State, group: Group, *, forced: bool, coordinated: bool = False) -> bool:
-    """Claim the next epoch; False if it cannot be saved. A forced failover needs no votes."""
+    """Claim the next epoch; False if it cannot be saved. A forced failover needs no votes.
+
+    With min-sync-replicas it does, because a restarted member learns its promise from the votes.
+    """
+    if fenced := fencing.applies(state, group):
+        forced, coordinated = False, coordinated or forced
     if not election.cast_vote(state, group, Vote(state.id, state.epoch + 1)):
         return False
     group.failover = Failover(state.epoch, forced, state.now, state.now, coordinated=coordinated)
+    if fenced:
+        primary, since = group.primary, group.primary.endpoint.waiting_since
+        is_silent = since is not None and state.now - since > group.policy.down_after_milliseconds
+        group.failover.fenced = True
+        group.failover.flushes = primary.role == "master" and primary.link.is_open and not is_silent
     notify(state, group, "+try-failover")
     election.announce_vote(state, group)
     for peer in group.peers.values():
@@ -49,7 +63,8 @@ def start(state: State, group: Group, *, forced: bool, coordinated: bool = False
 
 def advance(state: State, group: Group) -> None:
     """Go through as many stages as the known facts allow."""
-    for stage, step in STEPS.items():
+    steps = FENCED_STEPS if group.failover and group.failover.fenced else STEPS
+    for stage, step in steps.items():
         if group.failover and group.failover.stage is stage:
             step(state, group, group.failover)
 
@@ -126,6 +141,48 @@ def _promote(state: State, group: Group, failover: Failover) -> None:
         notify(state, group, "+failover-state-wait-promotion", chosen)
 
 
+def _fence(state: State, group: Group, failover: Failover) -> None:
+    def on_ballot() -> None:
+        if not state.is_tilted:
+            advance(state, group)
+
+    failover.chosen = fencing.collect(state, group, failover, on_ballot)
+    if failover.chosen is not None:
+        failover.stage, failover.stage_since = Stage.PROMOTION, state.now
+        notify(state, group, "+selected-slave", failover.chosen)
+        notify(state, group, "+failover-state-send-slaveof-noone", failover.chosen)
+    elif state.now - failover.stage_since > fencing.FLUSH_MS_MAX + group.policy.failover_timeout:
+        _abort(state, group, "no-good-slave")
+
+
+def _promote_fenced(state: State, group: Group, failover: Failover) -> None:
+    chosen = failover.chosen
+    assert chosen is not None
+
+    def on_reply(reply: Value) -> None:
+        if group.failover is not failover or failover.stage is not Stage.PROMOTION:
+            return
+        if reply != "OK":
+            log_error(state, group, chosen, "SHARDIS ELECT", reply)
+            _abort(state, group, "refused")
+            return
+        # It may have counted as down, because it answered PING with an error until now.
+        chosen.role, chosen.role_since, chosen.ballot = "master", state.now, None
+        chosen.down_since = chosen.endpoint.waiting_since = None
+        _commit(state, group, failover, chosen)
+        # The members are all stopped, so parallel-syncs would only prolong the pause.
+        for server in group.servers:
+            is_other = server.ballot is not None and not roles.is_alias(server, chosen)
+            if is_other and roles.assign(state, group, server, chosen):
+                failover.syncs[server], failover.ordered_at[server] = Sync.SENT, state.now
+                notify(state, group, "+slave-reconf-sent", server)
+
+    if state.now - failover.stage_since > group.policy.failover_timeout:
+        _abort(state, group, "slave-timeout")
+    elif fencing.promote(state, group, failover, on_reply):
+        notify(state, group, "+failover-state-wait-promotion", chosen)
+
+
 def _commit(state: State, group: Group, failover: Failover, chosen: Server) -> None:
     group.config_epoch = failover.epoch
     failover.stage, failover.stage_since = Stage.RECONFIGURATION, state.now
@@ -137,7 +194,7 @@ def _commit(state: State, group: Group, failover: Failover, chosen: Server) -> N
     reconfigure_clients(state, group, "leader", group.primary.address, chosen.address)
     for node in group.nodes:
         gossip.greet(state, group, node)
-    if failover.coordinated:
+    if failover.coordinated and not failover.fenced:
         handover.finish(group, chosen)
 
 
@@ -195,3 +252,4 @@ STEPS: Final = {
     Stage.PROMOTION: _promote,
     Stage.RECONFIGURATION: _reconfigure,
 }
+FENCED_STEPS: Final = {**STEPS, Stage.SELECTION: _fence, Stage.PROMOTION: _promote_fenced}

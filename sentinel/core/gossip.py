@@ -7,7 +7,7 @@ from sentinel.core.address import Address
 from sentinel.core.election import observe_epoch
 from sentinel.core.events import notify, reconfigure_clients
 from sentinel.core.messages import HELLO_CHANNEL, Hello
-from sentinel.core.model import Group, Node, Peer, Server
+from sentinel.core.model import Group, Node, Peer, Server, Stage
 from sentinel.core.state import State
 
 
@@ -34,8 +34,9 @@ def _pauses_writes(group: Group, node: Node) -> bool:
 
     PUBLISH would then block the link, and any FAILOVER ABORT.
     """
-    if node is group.primary and group.failover and group.failover.coordinated:
-        return True
+    failover = group.failover
+    if node is group.primary and failover and (failover.coordinated or failover.flushes):
+        return failover.stage is not Stage.RECONFIGURATION or node is not failover.chosen
     return isinstance(node, Server) and node.is_failing_over
 
 
@@ -83,6 +84,8 @@ def _adopt(state: State, group: Group, sender: Peer, hello: Hello) -> None:
     group.config_epoch = hello.config_epoch
     group.failover = None
     if new.matches(old):
+        if group.primary.ballot is not None:  # elected again, so all that we have seen is outdated
+            membership.switch_primary(state, group, old)
         state.save()
         return
     notify(state, group, "+config-update-from", sender)

@@ -6,6 +6,7 @@ import logging
 from functools import partial
 from typing import Final
 
+from sentinel.core import fencing
 from sentinel.core.environment import ErrorReply, Value
 from sentinel.core.events import describe, notify
 from sentinel.core.model import Group, Node, Server
@@ -51,6 +52,8 @@ def log_error(state: State, group: Group, node: Node, command: str, reply: Value
 def _is_unfit_primary(state: State, group: Group) -> bool:
     """Return whether the primary responds, but has been a replica or loading for too long."""
     primary, policy = group.primary, group.policy
+    if primary.ballot is not None and fencing.is_stuck(state, group):
+        return True
     if primary.role == "slave":
         grace = policy.down_after_milliseconds + 2 * state.timings.info_period
         return state.now - primary.role_since > grace

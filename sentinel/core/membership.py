@@ -40,7 +40,8 @@ def switch_primary(state: State, group: Group, address: Address) -> None:
     old = group.primary.address
     others = [*(replica.address for replica in group.replicas), old]
     text = " ".join([group.name, *state.words(old), *state.words(address)])
-    emit(state, "+switch-master", text, group)
+    if not address.matches(old):  # with min-sync-replicas, a primary can be elected again
+        emit(state, "+switch-master", text, group)
     _restart_monitoring(state, group, address)
     for other in others:
         if replica := add_replica(state, group, other):
@@ -83,7 +84,7 @@ def _restart_monitoring(state: State, group: Group, primary: Address) -> None:
     for peer in group.peers.values():
         peer.sees_down = False
     group.primary, group.replicas = _server(state, primary, "master"), []
-    group.failover = group.odown_since = None
+    group.failover = group.odown_since = group.stuck_since = None
     group.attempted_at = NEVER
 
 

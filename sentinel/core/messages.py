@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from protocol.numbers import parse_int64
 from protocol.words import bytes_of
+from replication.election.ballot import FIELD, Ballot
 from sentinel.core.address import PORT_MAX
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
@@ -45,6 +46,7 @@ class Report:
     failover_state: str = ""  # "": it has no FAILOVER command
     asks_sentinels: bool = False  # it has sentinel-group set
     member_id: str = ""  # stored with its data
+    ballot: Ballot | None = None  # it has min-sync-replicas set
 
     @classmethod
     def parse(cls, text: str) -> Report:
@@ -79,6 +81,7 @@ class Report:
             fields.get("master_failover_state", ""),
             "sentinel_state" in fields,
             fields.get("member_id", "")[:ID_LENGTH],
+            Ballot.parse(fields.get(FIELD, "")),
         )
 
 

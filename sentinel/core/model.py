@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
+from replication.election.ballot import Ballot
 from sentinel.core.address import Address
 from sentinel.core.environment import NEVER, Environment
 from sentinel.core.link import Link
@@ -79,6 +80,9 @@ class Server(Node):
     failover_state: str = ""
     asks_sentinels: bool = False
     member_id: str = ""
+    ballot: Ballot | None = None  # with min-sync-replicas
+    checked_at: int = NEVER
+    refusal: str = ""  # why this sentinel could not fence it
 
     @property
     def is_failing_over(self) -> bool:
@@ -136,6 +140,13 @@ class Failover:
     chosen: Server | None = None
     ordered_at: dict[Server, int] = field(default_factory=dict)  # when REPLICAOF was sent
     syncs: dict[Server, Sync] = field(default_factory=dict)
+    # With min-sync-replicas: see fencing.py.
+    fenced: bool = False
+    flushes: bool = False  # the primary is healthy
+    asking: dict[Server, int] = field(default_factory=dict)  # requests in flight, by `dialed_at`
+    retry_at: dict[Server, int] = field(default_factory=dict)
+    ballots: dict[Server, Ballot] = field(default_factory=dict)
+    decided_at: int | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -148,6 +159,7 @@ class Group:
     config_epoch: int = 0
     vote: Vote = field(default_factory=Vote)
     odown_since: int | None = None
+    stuck_since: int | None = None  # see fencing.is_stuck
     attempted_at: int = NEVER  # the last failover that this sentinel started or voted for
     failover: Failover | None = None
     has_unresolved: bool = False  # the primary lists a replica whose hostname is not resolved yet

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from sentinel.core import fencing
+from sentinel.core.election import observe_epoch
 from sentinel.core.environment import NEVER, Value
 from sentinel.core.events import notify
 from sentinel.core.membership import DISCOVERED_MAX, add_replica
@@ -52,10 +54,15 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
             server.rebooted_at = state.now
             server.replication = replace(server.replication, offset=0)
             notify(state, group, "+reboot", server)
+            if group.failover and not group.failover.chosen:
+                group.failover.ballots.pop(server, None)
         server.endpoint.run_id = report.run_id
     if report.member_id and server.member_id not in ("", report.member_id):
         notify(state, group, "+volume-lost", server)
-    server.member_id = report.member_id
+    server.member_id, server.ballot = report.member_id, report.ballot
+    if report.ballot is not None:
+        observe_epoch(state, group, max(report.ballot.promised, report.ballot.epoch))
+        fencing.check_permission(state, group, server)
     if report.role not in ("master", "slave"):
         return
     server.listed = report.replicas[:DISCOVERED_MAX]

@@ -19,21 +19,23 @@ class Group:
     `first` is a running server to form the group around.
     """
 
-    def __init__(self, fleet: Fleet, addresses=None, lines=((), (), ()), first=None):
+    def __init__(
+        self, fleet: Fleet, addresses=None, lines=((), (), ()), first=None, sentinel="ours"
+    ):
         self.fleet, self.until = fleet, fleet.until
         if addresses is None:
             base = free_ports(4)
             ports = first.port if first else base, base + 1, base + 2, base + 3
             addresses = [("127.0.0.1", port) for port in ports]
-        *servers, sentinel = (f"{host}:{port}" for host, port in addresses)
-        common = *SERVER, "sentinel-group main", f"sentinel-addresses {sentinel}"
+        *servers, monitor = (f"{host}:{port}" for host, port in addresses)
+        common = *SERVER, "sentinel-group main", f"sentinel-addresses {monitor}"
         self.common = *common, f"sentinel-servers {' '.join(servers)}"
         self.servers = [first] if first else []
         for number in range(len(self.servers), 3):
             port = addresses[number][1]
             self.servers.append(self._add("shardis", port, *self.common, *lines[number]))
         monitor = "sentinel monitor main {} {} 1".format(*addresses[0])
-        self.sentinel = self._add("ours", addresses[3][1], monitor, *TIMEOUTS)
+        self.sentinel = self._add(sentinel, addresses[3][1], monitor, *TIMEOUTS)
         self.until(lambda: self.sentinel.ask("SENTINEL DEBUG tilt-trigger 600000") == "OK")
 
     def _add(self, kind, port, *lines):

@@ -139,7 +139,7 @@ class Server(World):
         self.replication = Replication(
             self.config, self.supervisor, self.refusals, pause, lambda: self.has_aof
         )
-        self.failover = Failover(self.replication)
+        self.failover, self.elections = Failover(self.replication), None
         self.blocks = AdminBlocks(self.supervisor, pause, self.replication.status, int, bool)
         self._start_processes()
         files: Any = SimpleNamespace(

@@ -32,6 +32,7 @@ BEYOND_72 = frozenset(
             "SHARDIS",
             "SHARDIS|HELP",
             "SHARDIS|ACCEPT-LOSS",
+            "SHARDIS|ELECT",
             "SHARDIS|FORGET-REPLICAS",
             "SHARDIS|KEY-GROUPS",
             "SHARDIS|MIGRATE-FROM",

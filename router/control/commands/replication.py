@@ -46,6 +46,10 @@ WAITAOF_ON_REPLICA = (
     b"ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas "
     b"are just local and are not propagated."
 )
+NEEDS_ELECTION = (
+    b"ERR %b is not allowed with min-sync-replicas. Run 'shardctl failover', or 'shardctl "
+    b"accept-loss' if too few members are left"
+)
 NOT_POSITIVE = b"ERR value is out of range, must be positive"
 FSYNC_POLL_SECONDS = 0.05
 FSYNC_WAIT_SECONDS_MAX = 30.0
@@ -82,6 +86,7 @@ async def replicaof(admin: Admin, caller: Caller, args: list[bytes], reply: Repl
     elif primary is not None:
         if replication.damaged:
             raise CommandError(DAMAGED)
+        _require_no_elections(admin, b"REPLICAOF NO ONE")
         replication.promote()
         logger.info("MASTER MODE enabled (user request from '%s')", _who(caller))
     await (replication.settled_in_exec() if caller.get("exec") else replication.settled())
@@ -98,6 +103,11 @@ def _require_main_port(caller: Caller, name: bytes) -> None:
     """Refuse a client of primary-port, which cannot know which server it would reconfigure."""
     if caller.get("primary-port"):
         raise CommandError(b"ERR %b is not allowed on primary-port. Use the main port" % name)
+
+
+def _require_no_elections(admin: Admin, name: bytes) -> None:
+    if admin.elections is not None and admin.elections.is_binding:
+        raise CommandError(NEEDS_ELECTION % name)
 
 
 def _primary_named(host: bytes, port: bytes) -> Address:
@@ -156,6 +166,7 @@ async def psync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
         if replication.is_leaving:
             raise CommandError(b"ERR PSYNC FAILOVER can't be sent to a server that is stopping.")
         replid = (await replication.status()).replid
+        _require_no_elections(admin, b"PSYNC FAILOVER")
         if text_of(args[1]).lower() != replid:
             raise CommandError(b"ERR PSYNC FAILOVER replid must match my replid.")
         logger.info("Failover request received for replid %s.", replid)
@@ -194,6 +205,7 @@ async def _begin_failover(
         raise CommandError(b"ERR FAILOVER already in progress.")
     if admin.replication.primary is not None:
         raise CommandError(b"ERR FAILOVER is not valid when server is a replica.")
+    _require_no_elections(admin, b"FAILOVER")
     if not status.replicas:
         raise CommandError(b"ERR FAILOVER requires connected replicas.")
     if force and not (timeout_ms and target):

@@ -14,12 +14,13 @@ from protocol.errors import SYNTAX, CommandError, quoted, unknown_subcommand
 from protocol.help import help_reply
 from protocol.reply import Reply
 from protocol.slots import SLOTS
-from protocol.words import bytes_of
+from protocol.words import bytes_of, text_of
 from router.config import ConfigError, SetError, saved_primary
 from router.config.kinds import ValueRefused
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.succession import UpgradeError
+from router.control.sentinels.elections import Refused
 from router.control.topology.growth import GrowthError
 from router.control.topology.retry import MoveError
 
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 DATA: Final = F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING
 LIFECYCLE: Final = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY
+EPOCH_DIGITS_MAX: Final = 18
+LEADER_BYTES_MAX: Final = 40
 
 HELP: Final = (
     b"MOVE <shard> <slots> [RATE <bytes>] [KEYS <count>]",
@@ -67,6 +70,8 @@ HELP: Final = (
     b"    from storing this link. CHECK only tests whether that is possible.",
     b"ACCEPT-LOSS",
     b"    Let a damaged server serve its remaining data. Its replicas lose the same keys.",
+    b"ELECT (CHECK | (PROMISE | FLUSH) <epoch> <leader> | LEAD <epoch> <leader> [YIELD])",
+    b"    Used by sentinels to elect a primary with min-sync-replicas.",
 )
 
 
@@ -178,12 +183,35 @@ async def shardis_accept_loss(
     """Let a damaged server serve its remaining data. Its replicas lose the same keys."""
     has_unloadable = admin.rewriter.respawns.abandon(admin.supervisor.shards)
     was_unsynced = admin.replication.accept_unsynced()
+    was_unsynced |= admin.elections is not None and admin.elections.accept_loss()
     if admin.replication.damaged:
         await admin.replication.accept_loss()
         await DATA_DISK.drain()  # a restart must not find the marker
     elif not (has_unloadable or was_unsynced):
         raise CommandError(b"ERR The dataset is not damaged")
     reply.ok()
+
+
+@command("SHARDIS|ELECT", arity=-3, flags=LIFECYCLE, **SERVER)
+async def shardis_elect(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Take part in a sentinel's election, with min-sync-replicas."""
+    _require_own_port(admin, caller)
+    if admin.elections is None:
+        raise CommandError(b"ERR This server has no sentinel-group")
+    match args[2].upper(), *args[3:]:
+        case [b"CHECK"]:
+            reply.ok()
+        case [b"PROMISE" | b"FLUSH" as verb, epoch, leader] if 0 < len(leader) <= LEADER_BYTES_MAX:
+            with _as_command_error():
+                flush = verb == b"FLUSH"
+                ballot = await admin.elections.promise(_epoch(epoch), text_of(leader), flush=flush)
+            reply.bulk(str(ballot).encode())
+        case [b"LEAD", epoch, _, *rest] if [word.upper() for word in rest] in ([], [b"YIELD"]):
+            with _as_command_error():
+                await admin.elections.lead(_epoch(epoch), should_yield=bool(rest))
+            reply.ok()
+        case _:
+            raise CommandError(SYNTAX)
 
 
 @command("SHARDIS|FORGET-REPLICAS", arity=2, flags=LIFECYCLE, **SERVER)
@@ -259,6 +287,12 @@ def _integer(word: bytes) -> int:
         raise CommandError(SYNTAX) from None
 
 
+def _epoch(word: bytes) -> int:
+    if not word.isdigit() or len(word) > EPOCH_DIGITS_MAX:
+        raise CommandError(SYNTAX)
+    return int(word)
+
+
 def _seconds(word: bytes) -> int:
     if not word.isdigit():
         raise CommandError(SYNTAX)
@@ -273,7 +307,7 @@ def _reply_json(reply: Reply, value: object) -> None:
 def _as_command_error() -> Iterator[None]:
     try:
         yield
-    except SetError as error:
+    except (Refused, SetError) as error:
         raise CommandError(bytes_of(str(error))) from None
     except (GrowthError, MoveError, UpgradeError) as error:
         raise CommandError(bytes_of(f"ERR {error}")) from None

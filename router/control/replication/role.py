@@ -83,6 +83,11 @@ class Replication:
         self.primary: Address | None = (host, int(port)) if port else None
         self.on_role: Callable[[bool], None] = lambda is_replica: None
         self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
+        # For the elections of min-sync-replicas.
+        self.on_demotion: Callable[[], None] = lambda: None
+        self.on_loss: Callable[[], None] = lambda: None  # data may be gone
+        self.on_configure: Callable[[], None] = lambda: None
+        self.awaits_catch_up = False  # until then, it does not count in an election
         self.crashes = 0  # shard crashes
         self._has_sentinels = bool(config["sentinel-group"])
         self._awaits_sync = self.primary is not None  # since the start or the last demotion
@@ -116,13 +121,16 @@ class Replication:
 
     @property
     def is_electable(self) -> bool:
+        awaits_sync = self._has_sentinels and self._awaits_sync and not self.is_nominated
+        return not (awaits_sync or self.is_failing)
+
+    @property
+    def is_failing(self) -> bool:
         """A replica that cannot apply the stream misses writes, however recent its last contact."""
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
         awaits_disk = self._refusals.has_aof_error and not ignores_disk
-        awaits_sync = self._awaits_sync and not self.is_nominated
-        if self._has_sentinels and (awaits_sync or self.is_leaving):
-            return False
-        return not (self.damaged or self._link_has_stopped or awaits_disk)
+        is_leaving = self._has_sentinels and self.is_leaving
+        return is_leaving or self.damaged or self._link_has_stopped or awaits_disk
 
     @property
     def is_asking(self) -> bool:
@@ -136,7 +144,7 @@ class Replication:
             return "leaving"
         if self.is_asking:
             return "asking"
-        is_ready = self._has_joined and not self.awaits_port
+        is_ready = self._has_joined and not (self.awaits_port or self.awaits_catch_up)
         return "isolated" if self.is_isolated else "ready" if is_ready else "syncing"
 
     @property
@@ -287,6 +295,8 @@ class Replication:
         self._awaits_sync |= self.primary is None
         self._has_joined |= primary is None
         self.primary = primary
+        if primary is not None:
+            self.on_demotion()
         if not is_cluster_node(self._config.values):  # a node's role is in nodes.conf
             self._config.commit({"replicaof": _as_directive(primary)})
         self._pause.hold(ROLE_CHANGE)
@@ -333,6 +343,8 @@ class Replication:
         await self._announce_role(primary)
         await self._check_blank()
         if self._has_sentinels and primary == UNKNOWN_PRIMARY:
+            if self._config["min-sync-replicas"]:
+                await self.replicator.order(orders.Detach())
             return
         failover, self._is_failover = self._is_failover, False
         await self.replicator.order(orders.Follow(*primary, failover, was_primary))
@@ -460,6 +472,7 @@ class Replication:
 
     async def reconfigure(self) -> None:
         """Apply a CONFIG SET."""
+        self.on_configure()
         await self.replicator.refresh()
         self.update_refusals()
         await self._refusals.tell()
@@ -524,6 +537,7 @@ class Replication:
     def _shard_crashed(self, shard: Child) -> None:
         self.crashes += 1
         self._resume_at = None
+        self.on_loss()
         if self.replicator.child is None or self.replicator.child.link is None:
             self.replicator.status.crashes = self.crashes
         self.replicator.end_history(self.crashes)
@@ -540,6 +554,7 @@ class Replication:
 
         `awaited` is a shard whose AOF files may yet be put back; see `aof_reloaded`.
         """
+        self.on_loss()
         if self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())
         if self.is_replicated and self._config["shard-loss-policy"] == "stop":

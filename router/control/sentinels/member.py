@@ -26,12 +26,18 @@ from router.control.sentinels.decision import (
     named_primary,
     obstacle,
 )
+from router.control.sentinels.elections import Elections
 from router.control.sentinels.isolation import IsolationMonitor, SetPort
 from router.control.sentinels.queries import Queries, QueryError
 from router.control.sentinels.tracker import Tracker
 from router.control.supervisor.supervisor import Supervisor
 
 RETRY_SECONDS: Final = 0.5
+AWAITS_FAILOVER: Final = "waiting for the failover"
+AWAITS_ELECTION: Final = (
+    "min-sync-replicas needs an election, among all members but one if they are up to date, or "
+    "else among all. To choose the primary yourself, run 'shardctl accept-loss' on it"
+)
 
 
 class Member:
@@ -54,6 +60,9 @@ class Member:
         queries = partial(Queries, config, supervisor.plan.run_id, self._resolve)
         self._queries = queries()
         self._tracker = Tracker(config, replication, rewriter, queries(), on_change)
+        self.elections = Elections(
+            config, replication, supervisor, self._tracker, queries(), on_change
+        )
         self._isolation = IsolationMonitor(config, replication, queries(), set_port)
         self._logged = ""
         self._chosen: Address | None = None  # the primary that it follows, until it has synced
@@ -74,12 +83,14 @@ class Member:
             )
         await self._resolver.start()
         await self._tracker.open()
-        await asyncio.gather(self._keep_role(), self._tracker.run(), self._isolation.run())
+        await asyncio.gather(
+            self._keep_role(), self._tracker.run(), self._isolation.run(), self.elections.run()
+        )
 
     def _fields(self) -> list[tuple[str, str]]:
         """Sentinels discover replicas only in the INFO of the server that they name."""
         candidates = self._candidates if self._replication.is_asking else []
-        return self._tracker.fields + [
+        return [*self._tracker.fields, *self.elections.fields] + [
             (f"slave{index}", f"ip={host},port={port},state=wait_bgsave,offset=0,lag=0")
             for index, (host, port) in enumerate(candidates)
         ]
@@ -100,9 +111,25 @@ class Member:
                 self._chosen = None
             if replication.primary is None or self._has_link or replication.is_leaving:
                 self._nominate(False)
+                if self.elections.should_yield:
+                    await self._yield_role()
             elif (reason := await self._take_role()) and replication.is_asking:
                 self._log(f"Waiting for a role: {reason}")
             await asyncio.sleep(RETRY_SECONDS)
+
+    async def _yield_role(self) -> None:
+        """Ask for one planned switch, as soon as a replica can take over."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._config["handover-timeout"]):
+                while self._replication.primary is None:
+                    views = await self._queries.views()
+                    is_quiet = not any(view.stage for view in views.values())
+                    is_due = is_quiet and self._replication.replicator.status.good_replicas
+                    if is_due and await self._request_failover(list(views)) == AWAITS_FAILOVER:
+                        logger.info("Handing over to a member with a better replica-priority")
+                        break
+                    await asyncio.sleep(RETRY_SECONDS)
+        self.elections.should_yield = False
 
     async def hand_over(self) -> None:
         """Stop being the primary, within handover-timeout."""
@@ -141,6 +168,14 @@ class Member:
         others = await self._others(views) if is_vacant else {}
         if replication.primary != before or self._has_link:
             return ""
+        if self.elections.is_binding:
+            self._nominate(False)
+            if is_own:
+                await self._show_candidates(others)
+            elif named != before and self.elections.accepts(info):
+                logger.info("Following %s:%d, which the sentinels name as the primary", *named)
+                replication.follow(*named)
+            return AWAITS_ELECTION
         if is_own and replication.is_asking:
             return await self._resume(views, others)
         wanted = UNKNOWN_PRIMARY if is_own else named
@@ -169,10 +204,13 @@ class Member:
             logger.info("Starting as the primary: the sentinels name it, and no replica is newer")
             replication.promote()
             return ""
+        await self._show_candidates(others)
+        return reason
+
+    async def _show_candidates(self, others: dict[Address, Fields | None]) -> None:
         servers = endpoints_of(self._config["sentinel-servers"])
         self._candidates = [await self._announced(one) for one in servers if others.get(one)]
         self._on_change()
-        return reason
 
     async def _announced(self, address: Address) -> Address:
         """Sentinels accept hostnames only if they are configured for them, as this one then is."""
@@ -232,7 +270,7 @@ class Member:
             if len({view.epoch for view in views.values()}) == 1:
                 logger.info("Handed over to %s:%d", *named)
                 return ""
-        return "waiting for the failover"
+        return AWAITS_FAILOVER
 
     async def _request_failover(self, sentinels: list[Address]) -> str:
         reason = ""
@@ -243,7 +281,7 @@ class Member:
                 if not str(error).startswith("INPROG"):
                     reason = "sentinel {}:{}: {}".format(*sentinel, error)
                     continue
-            return "waiting for the failover"
+            return AWAITS_FAILOVER
         return reason
 
     def _no_majority(self) -> str:

@@ -63,6 +63,7 @@ class Record:
     checkpoint: Position | None = None
     files: Sizes = field(default_factory=dict)  # at the checkpoint
     monitors: Sequence[str] = ()  # the group's name at each of its sentinels
+    led: int = 0  # the last epoch in which it was the primary
 
     def encode(self) -> str:
         return json.dumps({**asdict(self), "checkpoint": str(self.checkpoint or "")}) + "\n"
@@ -77,14 +78,20 @@ class Record:
                 "checkpoint": str(at),
                 "files": dict(files),
                 "monitors": list(monitors),
+                **rest,
             }:
-                numbers = (*epochs.values(), *files.values())
-                if id.isalnum() and all(isinstance(one, int) for one in numbers):
-                    return cls(id, epochs, Position.parse(at), files, tuple(map(str, monitors)))
+                led = rest.get("led", 0)
+                are_numbers = all(isinstance(x, int) for x in (*epochs.values(), *files.values()))
+                if id.isalnum() and are_numbers and isinstance(led, int):
+                    names = tuple(map(str, monitors))
+                    return cls(id, epochs, Position.parse(at), files, names, led)
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:
-        """The clock lets it outrank epochs that this member has missed, or lost with its volume."""
+        """The clock lets it outrank epochs that this member has missed, or lost with its volume.
+
+        An elected primary of min-sync-replicas takes its election's epoch instead.
+        """
         return max(max(self.epochs.values(), default=0) + 1, int(now_seconds))
 
     def with_epoch(self, replid: str, epoch: int) -> Record:

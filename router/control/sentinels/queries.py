@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from protocol.reply_reader import ReplyReader
 from protocol.requests import encode
@@ -22,6 +22,15 @@ REPLY_DEPTH_MAX: Final = 4
 
 class QueryError(Exception):
     """A query got no reply, or an error reply."""
+
+
+class Votes(NamedTuple):
+    """A sentinel's part in the elections of min-sync-replicas."""
+
+    id: str
+    epoch: int = 0  # the highest that it has voted in
+    sentinels: int = 0  # that it knows
+    problem: str = ""  # why it cannot lead one
 
 
 class Queries:
@@ -51,8 +60,22 @@ class Queries:
         """Ask a sentinel for a coordinated failover. Raises QueryError."""
         await self._ask(sentinel, ("FAILOVER", self._config["sentinel-group"], "COORDINATED"))
 
-    async def info(self, server: Address) -> Fields | None:
-        command = "INFO", "server", "persistence", "replication", "keyspace"
+    async def votes(self, sentinel: Address) -> Votes | None:
+        question = "LEADER-EPOCH", self._config["sentinel-group"]
+        try:
+            id, (epoch, sentinels, problem, *_) = await self._ask(sentinel, ("MYID",), question)
+            return Votes(str(id), int(epoch), int(sentinels), str(problem))
+        except QueryError as error:
+            if str(error).lower().startswith("err unknown"):
+                return Votes(str(sentinel), problem="is Redis's, Valkey's or an older version")
+            if str(error).startswith("NOPERM"):
+                return Votes(str(sentinel), problem="denies SENTINEL LEADER-EPOCH")
+        except (TypeError, ValueError):
+            pass
+        return None
+
+    async def info(self, server: Address, *sections: str) -> Fields | None:
+        command = "INFO", *(sections or ("server", "persistence", "replication", "keyspace"))
         with contextlib.suppress(QueryError):
             (text,) = await self._call(server, "masteruser", "masterauth", [command])
             return info_fields(str(text))

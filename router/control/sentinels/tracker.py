@@ -58,6 +58,17 @@ class Tracker:
         self._next_checkpoint = 0.0
         self._ticks_behind = 0
         self._error = ""
+        self._storing: asyncio.Task[None] | None = None
+        self.elected_epoch: Callable[[], int | None] = lambda: None  # while it is the primary
+
+    @property
+    def epoch(self) -> int:
+        """The highest that this member has stored."""
+        return max(self._record.epochs.values(), default=0)
+
+    @property
+    def led(self) -> int:
+        return self._record.led
 
     @property
     def position(self) -> Position | None:
@@ -107,11 +118,30 @@ class Tracker:
             return
         self._checkpoints_due -= 1
         position = await (self._as_primary(status) if role is None else self._as_replica(status))
-        record = self._record
-        if position is not None:
-            record = record.with_epoch(position.replid, position.epoch)
-        if position != known or (is_same_history and files != record.files):
-            await self._store(record, position, files)
+        if role != replication.primary or known is not self._position:
+            return
+        if position != known or (is_same_history and files != self._record.files):
+            has_led = role is None and position is not known
+            await self._store(self._record_with(position, has_led=has_led), position, files)
+
+    def store_promotion(self) -> asyncio.Task[None]:
+        """Store the epoch of an elected primary now, instead of at the next tick."""
+
+        async def store() -> None:
+            status = await self._replication.status(drain=False)
+            files = await self._current_sizes()
+            if (epoch := self.elected_epoch()) is not None:
+                position = Position(epoch, status.offset, status.offset, status.replid)
+                await self._store(self._record_with(position, has_led=True), position, files)
+
+        self._storing = asyncio.ensure_future(store())
+        return self._storing
+
+    def _record_with(self, position: Position | None, *, has_led: bool) -> Record:
+        if position is None:
+            return self._record
+        record = self._record.with_epoch(position.replid, position.epoch)
+        return replace(record, led=position.epoch) if has_led else record
 
     @property
     def _is_live(self) -> bool:
@@ -126,7 +156,7 @@ class Tracker:
         return replication.is_link_up or (has_history and status.link.state != "sync")
 
     async def _as_primary(self, status: Status) -> Position | None:
-        epoch = self._record.epochs.get(status.replid)
+        epoch = self.elected_epoch() or self._record.epochs.get(status.replid)
         if epoch is None:
             if not await self._is_legitimate(status):
                 return self._position

@@ -1,0 +1,130 @@
+"""What a member reports in an election, and which member wins.
+
+A confirmed write is on two members. So any set of all members but one has it, provided that none of
+them has lost data, and the one with the highest position has every such write.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from enum import IntEnum
+from typing import Any, Final, TypeVar
+
+from replication.election.rules import SKIPPED, Rule
+
+FIELD: Final = "sync_member"
+"""The INFO field that shows a member's ballot."""
+NONE: Final = -1
+MEMBERS_MIN: Final = 3
+PAIR: Final = re.compile(r"(\w+)=(-1|\d{1,18})")
+
+K = TypeVar("K")
+
+
+class Mode(IntEnum):
+    DECIDING = 0  # it has just started, and has yet to hear from the sentinels
+    WAITING = 1  # it fails over as without the directive, until the whole group can do better
+    ENFORCING = 2  # only an election can promote it
+
+
+@dataclass(frozen=True, slots=True)
+class Ballot:
+    """Unless `is_current`, the position is the stored one, and its offset is a lower bound."""
+
+    members: int
+    mode: int = Mode.ENFORCING
+    promised: int = 0
+    is_current: bool = False  # it has every write that it has ever acknowledged
+    epoch: int = NONE
+    offset: int = 0
+    since: int = NONE  # as the primary of `epoch`: the offset at which that began
+    priority: int = 100
+    confirmed: int = 0  # the part of the offset that its primary had stored too
+    has_led: bool = False  # it was the primary of `epoch`
+    fsyncs: bool = False  # appendfsync always
+    has_keys: bool = False
+    is_damaged: bool = False
+    is_chosen: bool = False  # by the operator, who accepts a loss
+
+    def __str__(self) -> str:
+        return ",".join(f"{name}={int(getattr(self, name))}" for name in NAMES)
+
+    @classmethod
+    def parse(cls, text: str) -> Ballot | None:
+        """Unknown names are ignored, so that later versions can add some."""
+        pairs = filter(None, map(PAIR.fullmatch, text.split(",")))
+        found: dict[str, Any] = {pair[1]: int(pair[2]) for pair in pairs if pair[1] in NAMES}
+        return cls(**found) if len(found) == len(NAMES) else None
+
+    @property
+    def is_serving(self) -> bool:
+        return self.since != NONE
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        return 0 if Rule.EPOCH_ORDER in SKIPPED else self.epoch, self.offset
+
+    @property
+    def preference(self) -> tuple[bool, int]:
+        """Orders by replica-priority, in which a lower number is better and 0 is worst."""
+        return self.priority != 0, -self.priority
+
+
+NAMES: Final = tuple(field.name for field in fields(Ballot))
+
+
+def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
+    """Return the winner, or None if more ballots or the operator are needed.
+
+    `named` is the primary so far. It wins a tie, unless the switch is `planned`.
+    """
+    ballots = {key: one for key, one in ballots.items() if one.mode != Mode.DECIDING}
+    members = max((MEMBERS_MIN, *(one.members for one in ballots.values())))
+    needed = 1 if Rule.QUORUM in SKIPPED else members - 1
+
+    def order(key: K) -> tuple[object, ...]:
+        one = ballots[key]
+        return one.rank, one.priority != 0, (key == named) != planned, one.preference
+
+    current = [key for key, one in ballots.items() if one.is_current]
+    # Any quorum will do, so a member that is failing or leaving is left out if possible.
+    for quorum in ([key for key in current if ballots[key].priority], current):
+        if len(quorum) >= needed:
+            return max(quorum, key=order)
+    if chosen := [key for key, one in ballots.items() if one.is_chosen]:
+        return max(chosen, key=order)
+    return _recover(ballots, named) if len(ballots) >= members else None
+
+
+def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
+    """Several members may have lost data, and all have reported: pick the best that is left."""
+    intact = {key: one for key, one in ballots.items() if not one.is_damaged}
+    unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
+    placed = {key: one for key, one in intact.items() if one.epoch != NONE}
+    if placed:
+        best = _most_recent(placed)
+        return best if best == named or not unplaced else None  # keys of unknown age may be newer
+    if len(unplaced) == 1:
+        return unplaced[0]
+    is_new_group = not unplaced and len(intact) == len(ballots)
+    return named if named in unplaced or (is_new_group and named in intact) else None
+
+
+def _most_recent(ballots: Mapping[K, Ballot]) -> K:
+    """The last primary had every write, so it wins unless another member shows that it lost some.
+
+    Unless it fsyncs every write, a member that kept running is trusted over its files.
+    """
+    highest = max(ballots, key=lambda key: ballots[key].rank)
+    rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]
+    for key, last in ballots.items():
+        if last.has_led and last in rivals:
+            proven = max(
+                one.offset if one.is_current and not last.fsyncs else one.confirmed
+                for one in rivals
+            )
+            if proven <= last.offset:
+                return key
+    return highest

@@ -1,0 +1,122 @@
+"""A member's side of the elections: its promise, and the epoch of its data."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from replication.election.ballot import NONE, Ballot
+from replication.election.rules import SKIPPED, Rule
+
+
+class Point(NamedTuple):
+    """How far a member's data goes. Whatever may drop data also changes the ID."""
+
+    replid: str
+    offset: int
+
+
+class Offer(NamedTuple):
+    """A primary's stream, as a replica is about to receive it."""
+
+    epoch: int
+    since: int  # the offset at which the epoch began
+    end: Point  # taken after the replica connected, so it covers all that the replica ever had
+
+
+class Elector:
+    """Lives as long as the process. The caller acts on each answer before it asks again."""
+
+    def __init__(self) -> None:
+        self.promised = 0
+        self.epoch = NONE  # of the data
+        self.since = NONE  # while it is the primary: the offset at which its epoch began
+        self._leader = ""  # of `promised`; "" if unknown
+        self._closed = 0  # it takes no further part in elections up to this one
+        self._report: tuple[int, int] | None = None  # its epoch and offset, until either changes
+        self._offer: Offer | None = None
+        self._replids: set[str] = set()  # the histories in which it is current
+        self._is_own = False  # it was the primary, and has not followed another since
+
+    def learn(self, epoch: int) -> None:
+        """After a start: it may have promised any epoch up to this one."""
+        if epoch > self.promised and Rule.REMEMBER not in SKIPPED:
+            self.promised, self._leader = epoch, ""
+
+    def promise(self, epoch: int, leader: str) -> bool:
+        """If True, the member must stop writing and acknowledging, and then call `report`."""
+        is_taken = epoch == self.promised and self._leader not in ("", leader)
+        if epoch < self.promised or epoch <= self._closed or is_taken:
+            return False
+        if Rule.FENCE not in SKIPPED:
+            self.promised, self._leader, self.since = epoch, leader, NONE
+        return True
+
+    def report(self, epoch: int, at: Point) -> None:
+        """Note that the member has sent its ballot for this epoch."""
+        self._report = epoch, at.offset
+
+    def lead(self, epoch: int) -> bool:
+        """Whether the member may become the primary, as it has not changed since its report."""
+        if self._report is None or self._report[0] != epoch or epoch < self.promised:
+            return False
+        self.adopt(epoch, self._report[1])
+        return True
+
+    def adopt(self, epoch: int, since: int) -> None:
+        """Be the primary of this epoch."""
+        self.promised = self.epoch = self._closed = epoch
+        self.since, self._is_own = since, True
+        self._report = self._offer = None
+
+    def resign(self) -> None:
+        self.since = NONE
+
+    def accepts(self, epoch: int) -> bool:
+        """Whether the member may follow a primary of this epoch."""
+        return epoch >= self.promised
+
+    def follow(self, offer: Offer, at: Point, *, is_full: bool) -> None:
+        """Call before the first byte of an accepted primary is applied or acknowledged."""
+        self._replids = {at.replid} if self.is_current(at) else set()
+        if self._replids and not is_full:
+            self._replids.add(offer.end.replid)
+        self.promised = self._closed = offer.epoch
+        self._offer, self._report, self._is_own, self.since = offer, None, False, NONE
+        if Rule.FIRST_BYTE in SKIPPED:
+            self.epoch = offer.epoch
+
+    def is_following(self, at: Point) -> bool:
+        return self._offer is not None and self._offer.end.replid == at.replid
+
+    def lose(self) -> None:
+        """The member may have lost data."""
+        if self._report is not None:
+            self._closed = max(self._closed, self._report[0])
+        self._report = self._offer = None
+        self._replids, self._is_own, self.since = set(), False, NONE
+
+    def is_current(self, at: Point) -> bool:
+        """Whether the member has every write that it has acknowledged. Updates `epoch`."""
+        offer = self._offer
+        if offer is not None and at.replid == offer.end.replid and at.offset >= offer.since:
+            self.epoch = offer.epoch
+            if at.offset >= offer.end.offset:
+                self._replids = {at.replid}
+        return self._is_own or at.replid in self._replids
+
+    def ballot(self, stored: Ballot, at: Point) -> Ballot:
+        """Complete a ballot that has the stored position."""
+        if not self.is_current(at):
+            return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)
+        is_stored = stored.epoch == self.epoch
+        return replace(
+            stored,
+            promised=self.promised,
+            is_current=True,
+            epoch=self.epoch,
+            offset=at.offset,
+            since=self.since,
+            confirmed=stored.confirmed if is_stored else 0,
+            has_led=self._is_own or (is_stored and stored.has_led),
+        )

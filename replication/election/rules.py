@@ -1,0 +1,24 @@
+"""The election rules by name, so that a test can remove one and show that its checker notices.
+
+SHARDIS_SKIP_RULES lists the names, separated by commas. Skipping any rule loses writes.
+"""
+
+from __future__ import annotations
+
+import os
+from enum import StrEnum
+from typing import Final
+
+VARIABLE: Final = "SHARDIS_SKIP_RULES"
+
+
+class Rule(StrEnum):
+    FENCE = "fence"  # a member stops writing and acknowledging before it reports
+    QUORUM = "quorum"  # all members but one must report
+    EPOCH_ORDER = "epoch-order"  # positions compare by epoch first
+    FIRST_BYTE = "first-byte"  # data has an epoch once it reaches that epoch's start
+    ABSTAIN = "abstain"  # a member that may have lost data does not count
+    REMEMBER = "remember"  # a promise survives a restart
+
+
+SKIPPED: Final = {Rule(name) for name in os.environ.get(VARIABLE, "").split(",") if name}

@@ -1,0 +1,390 @@
+"""A member's part in the elections of min-sync-replicas: the I/O around `Elector`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from actors.ipc.control import ControlClosed, ControlFailure, Message
+from replication import orders
+from replication.election.ballot import FIELD, NONE, Ballot, Mode
+from replication.election.elector import Elector, Offer, Point
+from replication.election.rules import SKIPPED, VARIABLE, Rule
+from replication.status import Status
+from router.common.log import logger
+from router.config import Config
+from router.config.endpoints import endpoints_of
+from router.control.replication.role import UNKNOWN_PRIMARY, Replication
+from router.control.sentinels import guarantee
+from router.control.sentinels.decision import Address, Fields
+from router.control.sentinels.guarantee import Survey, ballot_in
+from router.control.sentinels.queries import Queries
+from router.control.sentinels.tracker import Tracker
+from router.control.supervisor.supervisor import Supervisor
+
+REASON: Final = "election"
+TICK_SECONDS: Final = 0.1
+SURVEY_SECONDS: Final = 2.0
+URGENT_SURVEY_SECONDS: Final = 0.5
+"""While the guarantee is inactive."""
+REPLY_SECONDS_MAX: Final = 0.5
+"""The sentinel's PINGs queue behind its request, so it is told to ask again."""
+STORE_SECONDS_MAX: Final = 0.5
+FLUSH_SECONDS_MAX: Final = 2.0
+FLUSH_ALL_SECONDS_MAX: Final = 0.5
+"""After this, one replica that has everything is enough."""
+POLL_SECONDS: Final = 0.005
+SUPERSEDED: Final = "STALE This server has moved on from that election"
+
+
+class Refused(Exception):
+    """The error reply to a sentinel."""
+
+
+class Elections:
+    """Does nothing while min-sync-replicas is 0. `on_change` is called when `fields` has."""
+
+    def __init__(
+        self,
+        config: Config,
+        replication: Replication,
+        supervisor: Supervisor,
+        tracker: Tracker,
+        queries: Queries,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._replication = replication
+        self._supervisor = supervisor
+        self._tracker = tracker
+        self._queries = queries
+        self._on_change = on_change
+        self._reset(Mode.DECIDING if config["min-sync-replicas"] else None)
+        self._fencing: asyncio.Task[None] | None = None
+        self._promoting: asyncio.Task[None] | None = None
+        self.should_yield = False  # it was elected over a member with a better replica-priority
+        tracker.elected_epoch = lambda: self._elector.epoch if self._leads else None
+        replication.on_demotion = lambda: self._elector.resign()
+        replication.on_loss = self._lose
+        replication.on_configure = self._configure
+
+    def _reset(self, mode: Mode | None) -> None:
+        self._elector, self._survey = Elector(), Survey(self._supervisor.plan.run_id)
+        self._mode = mode  # None: the directive is off
+        self._is_informed = self._is_chosen = False
+        self._fenced_for = 0
+        self._reason: str | None = "this server has not asked its group yet"
+
+    def _configure(self) -> None:
+        if bool(self._config["min-sync-replicas"]) != (self._mode is not None):
+            self._reset(Mode.WAITING if self._mode is None else None)
+            self._update()
+
+    @property
+    def is_binding(self) -> bool:
+        """Whether only an election may promote this server."""
+        return self._mode in (Mode.DECIDING, Mode.ENFORCING)
+
+    @property
+    def _leads(self) -> bool:
+        return self._elector.since != NONE
+
+    @property
+    def fields(self) -> list[tuple[str, str]]:
+        if self._mode is None:
+            return []
+        ballot = self._ballot(self._replication.replicator.status)
+        return [*guarantee.info_fields(self._reason), (FIELD, str(ballot))]
+
+    def _point(self, status: Status) -> Point:
+        """A status from before a shard's crash says nothing about the data."""
+        is_valid = status.crashes == self._replication.crashes and not self._replication.damaged
+        return Point(status.replid if is_valid else "", status.offset)
+
+    def _ballot(self, status: Status) -> Ballot:
+        config, replication, position = self._config, self._replication, self._tracker.position
+        is_fit = not (replication.is_failing or self._supervisor.plan.health.fault)
+        always = config["appendfsync"] == "always" and not config["no-appendfsync-on-rewrite"]
+        stored = Ballot(
+            members=len(config["sentinel-servers"].split()),
+            mode=self._mode or Mode.DECIDING,
+            epoch=position.epoch if position else NONE,
+            offset=position.offset if position else 0,
+            confirmed=position.confirmed if position else 0,
+            has_led=position is not None and position.epoch == self._tracker.led,
+            priority=config["replica-priority"] if is_fit else 0,
+            fsyncs=bool(config["appendonly"] and always),
+            has_keys=not replication.is_blank,
+            is_damaged=replication.damaged,
+            is_chosen=self._is_chosen,
+        )
+        ballot = self._elector.ballot(stored, self._point(status))
+        # No replica may confirm a write before the epoch is in force and on disk.
+        return replace(ballot, since=NONE) if _is_running(self._promoting) else ballot
+
+    # Whether the rules apply
+
+    async def run(self) -> None:
+        """Call whenever the dataset has been loaded."""
+        if SKIPPED:
+            logger.warning("%s is set: elections can lose writes", VARIABLE)
+        self._elector.lose()
+        await asyncio.gather(self._keep_surveying(), self._keep_up())
+
+    async def _keep_surveying(self) -> None:
+        while True:
+            if self._mode is not None:
+                await self._take_survey()
+            await asyncio.sleep(SURVEY_SECONDS if self._reason is None else URGENT_SURVEY_SECONDS)
+
+    async def _take_survey(self) -> None:
+        queries, survey = self._queries, self._survey
+        listed = endpoints_of(self._config["sentinel-servers"])
+        _, answers = await asyncio.gather(
+            asyncio.gather(*map(self._ask_server, listed)),
+            asyncio.gather(*map(queries.votes, queries.sentinels)),
+        )
+        votes = {at: one for at, one in zip(queries.sentinels, answers, strict=True) if one}
+        if survey is not self._survey:
+            return
+        survey.sentinels |= {address: one.problem for address, one in votes.items()}
+        if votes:
+            survey.sentinels_known = max(one.sentinels for one in votes.values())
+        has_majority = len({one.id for one in votes.values()}) > len(queries.sentinels) // 2
+        if has_majority and not self._is_informed:
+            self._is_informed = True
+            self._elector.learn(max(self._tracker.epoch, *(one.epoch for one in votes.values())))
+        self._update()
+        if self._replication.primary is None and len(survey.others) == len(listed) - 1:
+            await self._find_strangers(survey)
+
+    async def _ask_server(self, address: Address) -> Fields | None:
+        survey, info = self._survey, await self._queries.info(address, "server", "replication")
+        if info is not None and address in endpoints_of(self._config["sentinel-servers"]):
+            survey.servers[address] = info
+        return info
+
+    async def _find_strangers(self, survey: Survey) -> None:
+        """Such a replica's acknowledgements count, but no election would wait for its ballot."""
+        known = {info.get("member_id") for info in survey.servers.values()}
+        replicas = [(one.ip, one.port) for one in self._replication.replicator.status.replicas]
+        unlisted = [address for address in replicas if address not in survey.servers]
+        answers = await asyncio.gather(*map(self._ask_server, unlisted))
+        survey.strangers = [
+            address
+            for address, info in zip(unlisted, answers, strict=True)
+            if info and info.keys() & {"sentinel_state", "sync_guarantee"}
+            if info.get("member_id") not in known
+        ]
+
+    async def _keep_up(self) -> None:
+        replication = self._replication
+        while True:
+            await asyncio.sleep(TICK_SECONDS if self._mode is not None else URGENT_SURVEY_SECONDS)
+            if self._mode is None:
+                continue
+            self._is_chosen &= not replication.is_link_up
+            if replication.primary is None:
+                self._keep_epoch()
+            elif replication.is_link_up and not self._is_current:
+                await self._catch_up(replication.primary)
+            self._update()
+
+    @property
+    def _is_current(self) -> bool:
+        return self._elector.is_current(self._point(self._replication.replicator.status))
+
+    def _keep_epoch(self) -> None:
+        """A primary that was not elected takes the epoch of its stored position, or steps down."""
+        replication, position = self._replication, self._tracker.position
+        if self._leads or _is_running(self._fencing) or not replication.is_settled:
+            return
+        status = replication.replicator.status
+        is_stored = position is not None and position.replid == status.replid
+        if self._mode is Mode.ENFORCING:
+            self._step_down("it was not elected")
+        elif self._mode is Mode.WAITING and self._is_informed and is_stored:
+            assert position is not None
+            self._elector.adopt(position.epoch, status.offset)
+
+    async def _catch_up(self, primary: Address) -> None:
+        """Note the link's progress. A link that is older than the directive gets its epoch here."""
+        replication, elector = self._replication, self._elector
+        known = self._survey.servers.get(primary)
+        if not self._is_informed or (known is not None and ballot_in(known) is None):
+            return
+        if elector.is_following(self._point(await replication.replicator.refresh())):
+            return
+        offer = _offer_in(info := await self._ask_server(primary))
+        at = self._point(await replication.replicator.refresh())
+        is_allowed = replication.is_link_up and (not self.is_binding or self.accepts(info))
+        if offer is not None and offer.end.replid == at.replid and is_allowed:
+            elector.follow(offer, at, is_full=False)
+
+    def _update(self) -> None:
+        mode, survey, replication = self._mode, self._survey, self._replication
+        if mode is not None:
+            if guarantee.obstacle(self._config.values, survey):
+                mode = Mode.WAITING
+            elif mode is Mode.DECIDING and self._is_informed:
+                mode = Mode.WAITING if survey.waiting else Mode.ENFORCING
+            elif mode is Mode.WAITING and self._is_informed and self._is_current:
+                mode = Mode.ENFORCING
+            self._mode, reason = mode, guarantee.why_inactive(self._config.values, survey, mode)
+            if reason is None and self._reason is not None:
+                logger.info("min-sync-replicas is active")
+            elif reason != self._reason and mode is not Mode.DECIDING:
+                logger.warning("min-sync-replicas is inactive: %s", reason)
+            self._reason = reason
+        self._supervisor.plan.health.set_old_members(survey.has_old_members)
+        replication.awaits_catch_up = self.is_binding and not self._is_current
+        self._on_change()
+
+    def _lose(self) -> None:
+        self._elector.lose()
+        if self.is_binding and self._replication.primary is None and not self._supervisor.stopping:
+            self._step_down("it may have lost data")
+
+    def _step_down(self, reason: str) -> None:
+        logger.warning("This server is stepping down for an election: %s", reason)
+        self._replication.follow(*UNKNOWN_PRIMARY)
+
+    def accept_loss(self) -> bool:
+        """Let this server win without a quorum. Returns whether it was waiting for a primary."""
+        replication = self._replication
+        if not self.is_binding or replication.primary is None or replication.is_link_up:
+            return False
+        logger.warning("Possible data loss accepted: this server can be elected without a quorum")
+        self._is_chosen = True
+        return True
+
+    # Following
+
+    def accepts(self, primary: Fields | None) -> bool:
+        """Whether this INFO is that of a primary which this server may follow."""
+        offer = _offer_in(primary)
+        return offer is not None and self._is_informed and self._elector.accepts(offer.epoch)
+
+    async def admit(self, request: Message) -> str:
+        """Answer a link before and after its PSYNC. Returns why it must not go on, or ""."""
+        if self._mode is None:
+            return ""
+        host, port = request["primary"]
+        info = await self._ask_server((host, port))
+        self._update()
+        offer, elector = _offer_in(info), self._elector
+        if self.is_binding and not self.accepts(info):
+            return f"it is not the elected primary of epoch {elector.promised} or later"
+        if "resync" not in request:
+            return ""
+        is_full, replid, offset = request["resync"]
+        if offer is None or offer.end.replid != replid:
+            if self.is_binding:
+                return "its replication ID has just changed"
+            elector.lose()
+            return ""
+        if is_full:
+            offer = offer._replace(end=Point(replid, offset))
+        at = Point(*request["at"])
+        is_valid = self._point(self._replication.replicator.status).replid
+        elector.follow(offer, at if is_valid else Point("", at.offset), is_full=is_full)
+        self._is_chosen = False
+        return ""
+
+    # Requests from the leader of an election
+
+    async def promise(self, epoch: int, leader: str, *, flush: bool) -> Ballot:
+        """Stop writing and acknowledging, then report. Raises Refused.
+
+        With `flush`, a primary first lets its replicas catch up.
+        """
+        replication, elector = self._replication, self._elector
+        if self._mode is None or not self._is_informed:
+            raise Refused("TRYAGAIN This server is not ready for an election")
+        if not elector.promise(epoch, leader):
+            raise Refused(SUPERSEDED)
+        if Rule.FENCE not in SKIPPED:
+            is_loose = not (replication.is_asking or _is_running(self._fencing))
+            if epoch != self._fenced_for or is_loose:
+                self._fence(epoch, flush)
+        with contextlib.suppress(ControlClosed, ControlFailure, TimeoutError):
+            async with asyncio.timeout(REPLY_SECONDS_MAX):
+                if self._fencing is not None:
+                    await asyncio.wait([self._fencing])
+                await replication.settled()
+                status = await replication.replicator.order(orders.Settle())
+            if elector is not self._elector or not elector.promise(epoch, leader):
+                raise Refused(SUPERSEDED)
+            if (replication.is_asking and replication.is_settled) or Rule.FENCE in SKIPPED:
+                elector.report(epoch, self._point(status))
+                return self._ballot(status)
+        raise Refused("TRYAGAIN This server has not stopped yet")
+
+    def _fence(self, epoch: int, flush: bool) -> None:
+        logger.info("Stopping for the election of epoch %d", epoch)
+        self._fenced_for = epoch
+        if self._fencing is not None:
+            self._fencing.cancel()
+        if flush and self._replication.primary is None:
+            self._fencing = asyncio.ensure_future(self._flush_and_stop())
+        else:
+            self._replication.follow(*UNKNOWN_PRIMARY)
+
+    async def _flush_and_stop(self) -> None:
+        replication, started = self._replication, time.monotonic()
+        replication.hold_writes(REASON)
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FLUSH_SECONDS_MAX):
+                    await replication.final_status()
+                    replication.replicator.tell(orders.RequestAcks())
+                    while replication.primary is None:
+                        status = await replication.status(drain=False)
+                        online = [one for one in status.replicas if one.state == "online"]
+                        done = sum(one.has_reached(status.offset) for one in online)
+                        is_late = time.monotonic() - started > FLUSH_ALL_SECONDS_MAX
+                        if done == len(online) or (done and is_late):
+                            break
+                        await asyncio.sleep(POLL_SECONDS)
+            if replication.primary is None:
+                replication.follow(*UNKNOWN_PRIMARY)
+        finally:
+            replication.release_writes(REASON)
+
+    async def lead(self, epoch: int, *, should_yield: bool) -> None:
+        """Become the primary of this epoch. Raises Refused."""
+        elector = self._elector
+        if not (self._leads and elector.epoch == epoch):  # else the request is repeated
+            if self._replication.damaged or not elector.lead(epoch):
+                raise Refused(SUPERSEDED)
+            logger.info("Elected as the primary of epoch %d", epoch)
+            self._is_chosen, self.should_yield = False, should_yield
+            self._promoting = asyncio.ensure_future(self._store_epoch())
+            self._replication.promote()
+        if self._promoting is not None:
+            await asyncio.wait([self._promoting])
+        if not (self._leads and elector.epoch == epoch):
+            raise Refused(SUPERSEDED)
+        self._update()
+
+    async def _store_epoch(self) -> None:
+        """After a crash of all members, this shows which was the last primary."""
+        await self._replication.settled()
+        await asyncio.wait([self._tracker.store_promotion()], timeout=STORE_SECONDS_MAX)
+
+
+def _is_running(task: asyncio.Task[None] | None) -> bool:
+    return task is not None and not task.done()
+
+
+def _offer_in(info: Fields | None) -> Offer | None:
+    ballot = ballot_in(info)
+    if info is None or ballot is None or not ballot.is_serving or info.get("role") != "master":
+        return None
+    offset = info.get("master_repl_offset", "")
+    end = Point(info.get("master_replid", ""), int(offset)) if offset.isdecimal() else None
+    return end and Offer(ballot.epoch, ballot.since, end)

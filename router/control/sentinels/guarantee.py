@@ -1,0 +1,105 @@
+"""Why min-sync-replicas cannot keep its promise, given what the group has answered. No I/O.
+
+Only an answer can be an obstacle. Silence never is, or a partition would switch the rules off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from replication.election.ballot import FIELD, MEMBERS_MIN, Ballot, Mode
+from router.config.endpoints import endpoints_of
+from router.control.sentinels.decision import Address, Fields
+
+NO_GROUP: Final = "this server is not in a group: sentinel-group is not set"
+
+Settings = Mapping[str, Any]
+
+
+@dataclass(slots=True)
+class Survey:
+    """The last answer of each server and sentinel that has ever answered."""
+
+    run_id: str  # this server's
+    servers: dict[Address, Fields] = field(default_factory=dict)  # their INFO
+    sentinels: dict[Address, str] = field(default_factory=dict)  # why it cannot elect, or ""
+    sentinels_known: int = 0  # the most that one of them knows
+    strangers: list[Address] = field(default_factory=list)  # members not in sentinel-servers
+
+    @property
+    def others(self) -> dict[Address, Fields]:
+        return {at: info for at, info in self.servers.items() if info.get("run_id") != self.run_id}
+
+    @property
+    def has_old_members(self) -> bool:
+        return any("member_id" not in info for info in self.others.values())
+
+    @property
+    def waiting(self) -> list[Address]:
+        """The other members that still fail over as without the directive."""
+        ballots = {at: ballot_in(info) for at, info in self.others.items()}
+        return [at for at, one in ballots.items() if one and one.mode == Mode.WAITING]
+
+
+def ballot_in(info: Fields | None) -> Ballot | None:
+    return Ballot.parse((info or {}).get(FIELD, ""))
+
+
+def obstacle(settings: Settings, survey: Survey) -> str | None:
+    """Why the group cannot hold fenced elections, and must fail over as without the directive."""
+    if not settings["sentinel-group"]:
+        return NO_GROUP
+    size = len(settings["sentinel-servers"].split())
+    if size < MEMBERS_MIN:
+        return f"sentinel-servers must list at least {MEMBERS_MIN} servers"
+    for address, problem in survey.sentinels.items():
+        if problem:
+            return f"sentinel {_name(address)} {problem}"
+    for address, info in survey.others.items():
+        if "member_id" not in info:
+            return f"{_name(address)} is an older version, or has no sentinel-group"
+        if (ballot := ballot_in(info)) is None:
+            return f"{_name(address)} has min-sync-replicas 0"
+        if ballot.members != size:
+            return f"{_name(address)} has {ballot.members} sentinel-servers instead of {size}"
+    if len(survey.others) == size:
+        return "this server is not in sentinel-servers"
+    if len({info.get("run_id") for info in survey.servers.values()}) < len(survey.servers):
+        return "sentinel-servers lists one server twice"
+    return None
+
+
+def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
+    """Why the promise does not hold; None if it does."""
+    if reason := obstacle(settings, survey):
+        return reason
+    sentinels, servers = (endpoints_of(settings[f"sentinel-{x}"]) for x in ("addresses", "servers"))
+    for address in sentinels:
+        if address not in survey.sentinels:
+            return f"sentinel {_name(address)} has not answered yet"
+    if len(survey.others) < len(servers) - 1:
+        silent = next(one for one in servers if one not in survey.servers)
+        return f"{_name(silent)} has not answered yet"
+    if survey.sentinels_known > len(sentinels):
+        return f"the group has {survey.sentinels_known} sentinels, more than sentinel-addresses"
+    if survey.strangers:
+        return f"{_name(survey.strangers[0])} can confirm writes, but is not in sentinel-servers"
+    if mode is not Mode.ENFORCING:
+        return "this server has not caught up with the group yet"
+    return f"{_name(survey.waiting[0])} has not caught up yet" if survey.waiting else None
+
+
+def info_fields(reason: str | None) -> list[tuple[str, str]]:
+    if reason is None:
+        return [("sync_guarantee", "active")]
+    return [("sync_guarantee", "inactive"), ("sync_guarantee_reason", reason)]
+
+
+def fields_without_group(settings: Settings) -> list[tuple[str, str]]:
+    return info_fields(NO_GROUP) if settings["min-sync-replicas"] else []
+
+
+def _name(address: Address) -> str:
+    return "{}:{}".format(*address)

@@ -1,0 +1,154 @@
+"""The failover of a group with min-sync-replicas: fence the members, then compare their ballots.
+
+The leader asks each member to promise its epoch. A member replies with its ballot once it has
+stopped writing and acknowledging. See replication/election for the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from replication.election.ballot import Ballot, Mode, choose
+from sentinel.core.environment import ErrorReply, Value
+from sentinel.core.model import Failover, Group, Server
+from sentinel.core.state import State
+
+ELECT: Final = "SHARDIS", "ELECT"
+BALLOT_AGE_MS_MAX: Final = 3000
+"""Members are polled every second."""
+STUCK_MS_MAX: Final = 1500
+"""Longer than the ballots in two members' INFO can be apart."""
+FLUSH_MS_MAX: Final = 3000
+STRAGGLER_MS_MAX: Final = 300
+"""How long to wait for further ballots once there is a winner."""
+RETRY_MS: Final = 50
+
+
+def applies(state: State, group: Group) -> bool:
+    """Whether the members that answer would refuse any other failover. If none does, all count."""
+    modes = [one.ballot and one.ballot.mode for one in _answering(state, group) or group.servers]
+    return Mode.ENFORCING in modes or set(modes) == {Mode.DECIDING}
+
+
+def can_succeed(state: State, group: Group) -> bool:
+    """Whether the ballots in INFO give a winner. Otherwise a fence would only stop the group."""
+    return _winner(group, _shown(state, group), planned=False) is not None
+
+
+def is_stuck(state: State, group: Group) -> bool:
+    """Whether the primary answers, but only an election can make the group whole again.
+
+    It has restarted or stepped down, or a member has promised a later epoch and cannot follow it.
+    """
+    ballots = _shown(state, group)
+    own = ballots.get(group.primary)
+    promised = [one.promised for one in ballots.values() if one.mode == Mode.ENFORCING]
+    is_blocked = (
+        own is not None
+        and own.mode != Mode.WAITING
+        and bool(promised)
+        and not (own.is_serving and own.epoch >= max(promised))
+    )
+    if not (is_blocked and can_succeed(state, group)):
+        group.stuck_since = None
+    elif group.stuck_since is None:
+        group.stuck_since = state.now
+    return group.stuck_since is not None and state.now - group.stuck_since > STUCK_MS_MAX
+
+
+def check_permission(state: State, group: Group, server: Server) -> None:
+    """Find out early if an ACL rule would make the election fail."""
+    is_due = server.refusal or state.now - server.checked_at >= state.timings.info_period
+    if server.ballot is None or not is_due or not server.link.ready:
+        return
+
+    def on_reply(reply: Value) -> None:
+        is_denied = isinstance(reply, ErrorReply) and reply.text.startswith("NOPERM")
+        server.refusal = "may not run SHARDIS ELECT" if is_denied else ""
+
+    server.checked_at = state.now
+    server.link.send(group.command(server, *ELECT, "CHECK"), on_reply)
+
+
+def collect(
+    state: State, group: Group, failover: Failover, on_ballot: Callable[[], None]
+) -> Server | None:
+    """Ask the members for their promise, and return the winner once there is one.
+
+    A healthy primary is asked first, so that its replicas can get its last writes.
+    """
+    ballots, primary = failover.ballots, group.primary
+    is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
+    if is_flushing and primary not in ballots:
+        _ask(state, group, failover, primary, on_ballot)
+        return None
+    missing = [one for one in _shown(state, group) if one not in ballots]
+    for server in missing:
+        _ask(state, group, failover, server, on_ballot)
+    winner = _winner(group, ballots, planned=failover.coordinated)
+    if winner is not None and failover.decided_at is None:
+        failover.decided_at = state.now
+    is_final = not missing or state.now - (failover.decided_at or state.now) >= STRAGGLER_MS_MAX
+    return winner if is_final else None
+
+
+def promote(
+    state: State, group: Group, failover: Failover, on_reply: Callable[[Value], None]
+) -> bool:
+    """Tell the winner, once per connection. Returns whether that was now."""
+    chosen, ballots = failover.chosen, failover.ballots
+    assert chosen is not None
+    if not _is_unasked(failover, chosen):
+        return False
+    words = ["LEAD", str(failover.epoch), state.id]
+    best = max(one.preference for one in (ballots[chosen], *ballots.values()) if not one.is_damaged)
+    if not failover.coordinated and best > ballots[chosen].preference:
+        words.append("YIELD")
+    failover.asking[chosen] = chosen.link.dialed_at
+    chosen.link.send(group.command(chosen, *ELECT, *words), on_reply)
+    return True
+
+
+def _ask(
+    state: State, group: Group, failover: Failover, server: Server, on_ballot: Callable[[], None]
+) -> None:
+    if not _is_unasked(failover, server) or state.now < failover.retry_at.get(server, state.now):
+        return
+
+    def on_reply(reply: Value) -> None:
+        del failover.asking[server]
+        failover.retry_at[server] = state.now + RETRY_MS
+        if isinstance(reply, str) and (ballot := Ballot.parse(reply)) and not failover.chosen:
+            failover.ballots[server] = ballot
+            on_ballot()
+
+    verb = "FLUSH" if failover.flushes and server is group.primary else "PROMISE"
+    failover.asking[server] = server.link.dialed_at
+    server.link.send(group.command(server, *ELECT, verb, str(failover.epoch), state.id), on_reply)
+
+
+def _is_unasked(failover: Failover, server: Server) -> bool:
+    """A request that was in flight on an earlier connection is lost."""
+    return server.link.ready and failover.asking.get(server) != server.link.dialed_at
+
+
+def _answering(state: State, group: Group) -> list[Server]:
+    """A member without a role answers PING with an error, so being down says nothing here."""
+    return [
+        one
+        for one in group.servers
+        if one.asks_sentinels and one.link.is_open
+        if state.now - one.reported_at <= BALLOT_AGE_MS_MAX
+    ]
+
+
+def _shown(state: State, group: Group) -> dict[Server, Ballot]:
+    return {one: one.ballot for one in _answering(state, group) if one.ballot}
+
+
+def _winner(group: Group, ballots: Mapping[Server, Ballot], *, planned: bool) -> Server | None:
+    """A member that is known under two addresses counts once."""
+    by_process = {one.endpoint.run_id: one for one in reversed(group.servers) if one in ballots}
+    distinct = {one: ballots[one] for one in by_process.values()}
+    return choose(distinct, group.primary, planned=planned)

@@ -1,0 +1,145 @@
+"""Members of min-sync-replicas with the real election rules, whose data is a list of writes.
+
+The check: a primary starts with every write that a client was told of in an earlier epoch.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+from replication.election.ballot import NONE, Ballot, choose
+from replication.election.elector import Elector, Offer, Point
+
+
+class Ledger:
+    def __init__(self):
+        self.ids = itertools.count()
+        self.told = {}  # by epoch: the longest list of writes that a client has seen
+        self.starts = {}  # by epoch: the writes that its primary started with
+
+    def tell(self, epoch, log):
+        if len(log) > len(self.told.get(epoch, ())):
+            self.told[epoch] = log
+            self._check([epoch], self.starts)
+
+    def start(self, epoch, log):
+        assert epoch not in self.starts, "two primaries in one epoch"
+        self.starts[epoch] = log
+        self._check(self.told, [epoch])
+
+    def _check(self, told, starts):
+        for earlier, later in itertools.product(told, starts):
+            log = self.told[earlier]
+            assert later <= earlier or self.starts[later][: len(log)] == log, "a write was lost"
+
+
+class Node:
+    def __init__(self, ledger, members=3):
+        self.ledger, self.members = ledger, members
+        self.log, self.priority, self.fsyncs = (), 100, False
+        self.elector, self.led, self.stored_epoch = Elector(), NONE, NONE
+        self.restart(0, 0)
+
+    def restart(self, kept, voted):
+        """With `kept` of its writes. None: without its volume."""
+        self.stored_epoch = max(self.stored_epoch, self.ballot().epoch) if self.log else NONE
+        if kept is None:
+            self.stored_epoch = self.led = NONE
+        self.log, self.replid = self.log[: kept or 0], str(next(self.ledger.ids))
+        self.elector, self.source, self.is_primary = Elector(), None, False
+        self.elector.learn(max(voted, self.stored_epoch))
+
+    def crash_shard(self):
+        self.log, self.replid = self.log[::2], str(next(self.ledger.ids))
+        self.source, self.is_primary, self.stored_epoch = None, False, NONE
+        self.elector.lose()
+
+    @property
+    def at(self):
+        return Point(self.replid, len(self.log))
+
+    def ballot(self):
+        stored = Ballot(
+            self.members,
+            epoch=self.stored_epoch,
+            offset=len(self.log),
+            priority=self.priority,
+            has_led=self.led == self.stored_epoch,
+            fsyncs=self.fsyncs,
+            has_keys=bool(self.log),
+        )
+        return self.elector.ballot(stored, self.at)
+
+    def write(self):
+        if self.is_primary:
+            self.log += (next(self.ledger.ids),)
+
+    def follow(self, primary, full=False):
+        offer = primary.ballot()
+        if primary is self or not offer.is_serving or not self.elector.accepts(offer.epoch):
+            return False
+        full |= primary.log[: len(self.log)] != self.log
+        self.elector.follow(Offer(offer.epoch, offer.since, primary.at), self.at, is_full=full)
+        self.source, self.replid, self.is_primary = primary, primary.replid, False
+        self.log = primary.log if full else self.log
+        return True
+
+    @property
+    def is_linked(self):
+        return bool(self.source and self.source.is_primary and self.source.replid == self.replid)
+
+    def receive(self, count=1):
+        """Apply and acknowledge. A new primary answers nothing until a replica has its start."""
+        if self.is_linked:
+            self.log = self.source.log[: len(self.log) + count]
+            if len(self.log) >= len(self.ledger.starts[epoch := self.source.led]):
+                self.ledger.tell(epoch, self.log)
+
+    def promise(self, epoch, leader="leader"):
+        if not self.elector.promise(epoch, leader):
+            return None
+        if self.elector.promised == epoch:
+            self.source, self.is_primary = None, False
+        self.elector.report(epoch, self.at)
+        return self.ballot()
+
+    def lead(self, epoch):
+        if not self.elector.lead(epoch):
+            return False
+        self.replid, self.source, self.is_primary = str(next(self.ledger.ids)), None, True
+        self.led = self.stored_epoch = epoch
+        self.ledger.start(epoch, self.log)
+        return True
+
+
+class Trio:
+    """The steps of a group, in any order. It starts with `nodes[0]` as the primary of epoch 1."""
+
+    def __init__(self, members=3):
+        self.ledger, self.voted, self.ballots = Ledger(), 0, {}
+        self.nodes = [Node(self.ledger, members) for _ in range(members)]
+        assert self.elect(*self.nodes) is self.nodes[0]
+        for node in self.nodes[1:]:
+            node.follow(self.nodes[0])
+
+    def begin(self):
+        self.voted += 1
+        self.ballots[self.voted] = {}
+        return self.voted
+
+    def ask(self, epoch, node):
+        if epoch in self.ballots and (ballot := node.promise(epoch)):
+            self.ballots[epoch][node] = ballot
+
+    def finish(self, epoch):
+        """Returns the new primary, if there is one."""
+        if winner := choose(self.ballots.get(epoch, {}), self.nodes[0]):
+            del self.ballots[epoch]
+            return winner if winner.lead(epoch) else None
+        return None
+
+    def elect(self, *nodes):
+        epoch = self.begin()
+        for node in nodes:
+            self.ask(epoch, node)
+        return self.finish(epoch)

@@ -1,0 +1,285 @@
+"""Real sentinel cores fail over members with min-sync-replicas, on the simulated network."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from replication.election.ballot import FIELD, Mode
+from sentinel.core import failover
+from sentinel.core.environment import ErrorReply
+from sentinel.core.model import Stage
+from tests.sentinel.electors import Ledger, Node
+from tests.sentinel.network import Network
+from tests.sentinel.world import Redis, Sentinel, World
+from tests.support.soak import scaled
+
+TICK_MS = 100
+UNKNOWN = 9999
+
+
+class Member(Redis):
+    """A primary writes in every tick, and its replicas lag by a random amount."""
+
+    def __init__(self, world, port):
+        self.node, self.kept, self.yields = Node(world.ledger), 0, False
+        super().__init__(world, port, UNKNOWN)
+        world.later(world.rng.randrange(TICK_MS), self._tick)
+
+    def start(self):
+        super().start()
+        self.upstream, self.is_informed, self.is_paused = UNKNOWN, False, False
+        self.node.restart(self.kept, 0)
+
+    def crash(self, kept=...):
+        self.kept = len(self.node.log) if kept is ... else kept
+        self.node.is_primary = False
+        self.kill()
+
+    def reaches(self, other):
+        is_running = other.alive and other.frozen_until <= self.world.now
+        return is_running and not {(self, other), (other, self)} & self.world.cuts
+
+    @property
+    def link_up(self):
+        return self.alive and self.node.is_linked
+
+    def execute(self, socket, words):
+        match words:
+            case ["PING"] if self.upstream == UNKNOWN:
+                return ErrorReply("NOPRIMARY")
+            case ["SLAVEOF", "NO", "ONE"] | ["FAILOVER", *_]:
+                return ErrorReply("ERR not allowed with min-sync-replicas")
+            case ["SLAVEOF", _, port] if int(port) != self.upstream:
+                self.upstream, self.node.source, self.node.is_primary = int(port), None, False
+                self.node.elector.resign()
+            case ["SHARDIS", "ELECT", "PROMISE" | "FLUSH" as verb, epoch, leader]:
+                for other in self.world.servers if verb == "FLUSH" else ():
+                    if other.node.source is self.node and self.reaches(other):
+                        other.node.receive(len(self.node.log))
+                if not (ballot := self.is_informed and self.node.promise(int(epoch), leader)):
+                    return ErrorReply("STALE")
+                self.upstream = UNKNOWN
+                return str(ballot)
+            case ["SHARDIS", "ELECT", "LEAD", epoch, _, *flags]:
+                if not self.node.lead(int(epoch)):
+                    return ErrorReply("STALE")
+                self.upstream, self.yields = None, bool(flags)
+            case ["SHARDIS" | "SLAVEOF", *_]:
+                pass
+            case _:
+                return super().execute(socket, words)
+        return "OK"
+
+    def _info(self):
+        mode = Mode.ENFORCING if self.is_informed else Mode.DECIDING
+        others = [one.port for one in self.world.servers if one is not self]
+        self.extra_info = [
+            "sentinel_state:ready",
+            f"{FIELD}:{replace(self.node.ballot(), mode=mode)}",
+            *(f"slave{port}:ip=127.0.0.1,port={port}" for port in others),
+        ]
+        return super()._info().replace(f"master_port:{UNKNOWN}", "master_port:0")
+
+    def _tick(self):
+        world, node = self.world, self.node
+        world.later(TICK_MS, self._tick)
+        if not self.alive or self.frozen_until > world.now:
+            return
+        if node.is_primary:
+            node.write()
+        elif node.is_linked:
+            if self.reaches(world.hosts[self.upstream]):
+                node.receive(world.rng.choice([0, 1, 2, 50]))
+            else:
+                node.source = None
+        elif len(groups := [one.group for one in world.sentinels if self.reaches(one)]) > 1:
+            if not self.is_informed:
+                node.elector.learn(max(max(one.vote.epoch, one.config_epoch) for one in groups))
+                self.is_informed = True
+            named = max(groups, key=lambda one: one.config_epoch).advertised.address.port
+            for port in {named, self.upstream} - {UNKNOWN}:
+                if self.reaches(world.hosts[port]) and node.follow(world.hosts[port].node):
+                    self.upstream = port
+
+
+class Deployment(World):
+    """Three machines with the manual's timeouts, after their first election."""
+
+    def __init__(self, seed=0):
+        Network.__init__(self, seed)
+        self.facts, self.voter_restarts, self.ledger = {}, 0.0, Ledger()
+        self.servers = [Member(self, port) for port in (1, 2, 3)]
+        self.sentinels = [Sentinel(self, port, 2) for port in (1001, 1002, 1003)]
+        for one in self.sentinels:
+            one.group.policy.down_after_milliseconds = 5000
+            one.group.policy.failover_timeout = 10_000
+            one.save()
+        self.settle()
+
+    @property
+    def newest_write(self):
+        return max((log[-1] for log in self.ledger.told.values()), default=0)
+
+    def await_write(self, ms=120_000):
+        """Returns how long it took until a new write was confirmed."""
+        since, first = self.now, next(self.ledger.ids)
+        self.until(lambda: self.newest_write > first, ms)
+        return self.now - since
+
+    def settle(self):
+        """End all faults, and return the primary once the group has caught up."""
+        self.cuts.clear()
+        self.delay_ms, self.loss = 2, 0
+        for host in self.hosts.values():
+            if not host.alive:
+                host.start()
+
+        def is_whole():
+            return self.primary() and all(
+                one.node.ballot().is_current and (one.node.is_primary or one.link_up)
+                for one in self.servers
+            )
+
+        self.until(is_whole, 120_000)
+        self.await_write()
+        self.run(3000)
+        self.until(is_whole, 120_000)
+        return self.primary()
+
+    def leader(self, stage):
+        def found():
+            failovers = ((one, one.group.failover) for one in self.sentinels if one.alive)
+            return next((one for one, it in failovers if it and it.stage is stage), None)
+
+        while not found():
+            assert self.now < 600_000
+            self.run(1)
+        return found()
+
+    def force_failover(self, sentinel):
+        return sentinel.group.failover or failover.start(
+            sentinel.state, sentinel.group, forced=True
+        )
+
+
+def test_a_crash_pauses_writes_for_little_more_than_its_detection():
+    world = Deployment()
+    world.servers[0].crash()
+    assert world.await_write() < 7000
+
+
+def test_a_primary_that_restarts_at_once_is_replaced():
+    world = Deployment()
+    world.servers[0].crash(kept=3)
+    world.servers[0].start()
+    assert world.settle() is not world.servers[0]
+
+
+def test_a_forced_failover_takes_votes_and_ballots():
+    world = Deployment()
+    a, b, c = world.servers
+    world.isolate(world.sentinels[0], c)
+    world.run(1000)
+    world.force_failover(world.sentinels[0])
+    world.run(12_000)
+    assert "-failover-abort-not-elected" in world.sentinels[0].events
+    assert a.node.is_primary
+    world.force_failover(world.sentinels[1])
+    world.until(lambda: b.node.is_primary and a.link_up, 5000)
+    world.settle()
+
+
+def test_the_old_primary_is_elected_again_if_the_leader_dies_after_fencing_it():
+    world = Deployment()
+    a = world.servers[0]
+    world.force_failover(world.sentinels[0])
+    world.until(lambda: world.leader(Stage.PROMOTION))
+    world.sentinels[0].kill()
+    world.cuts |= {(world.sentinels[0], one) for one in world.servers}
+    assert {one.upstream for one in world.servers} == {UNKNOWN}
+    world.await_write(30_000)
+    assert a.node.is_primary
+    assert not world.seen("+switch-master")
+
+
+def test_a_member_with_a_later_promise_gets_an_election():
+    world = Deployment()
+    c = world.servers[2]
+    c.node.promise(1 << 31)
+    world.until(lambda: c.link_up, 10_000)
+    assert world.settle() is world.servers[0]
+
+
+def test_the_highest_position_wins_and_is_told_to_hand_over():
+    world = Deployment()
+    a, b, c = world.servers
+    b.node.priority = 0
+    world.cuts |= {(a, c), (c, a)}
+    world.await_write()
+    world.await_write()
+    a.crash()
+    world.await_write()
+    assert (b.node.is_primary, b.yields) == (True, True)
+
+
+def test_one_current_member_is_not_fenced_or_promoted():
+    world = Deployment()
+    a, b, _ = world.servers
+    a.crash()
+    b.crash(kept=None)
+    b.start()
+    votes = [one.group.vote for one in world.sentinels]
+    world.run(60_000)
+    assert [one.group.vote for one in world.sentinels] == votes
+    a.node.fsyncs = True
+    assert world.settle() is a
+
+
+def test_after_three_crashes_all_three_are_awaited():
+    world = Deployment()
+    a, b, c = world.servers
+    for one in world.servers:
+        one.crash()
+    b.start()
+    c.start()
+    world.run(60_000)
+    assert not any(one.node.is_primary for one in (b, c))
+    assert world.settle() is a
+
+
+def disturb(world):
+    rng, hosts = world.rng, list(world.hosts.values())
+    match rng.randrange(6):
+        case 0:
+            world.cuts.clear()
+            world.isolate(*rng.sample(hosts, rng.randrange(1, 4)))
+        case 1:
+            world.cuts.add(tuple(rng.sample(hosts, 2)))
+        case 2:
+            rng.choice(hosts).frozen_until = world.now + rng.randrange(8000)
+        case 3:
+            world.delay_ms, world.loss = rng.choice((2, 50, 400)), rng.choice((0, 0.1))
+        case 4:
+            sentinel = rng.choice(world.sentinels)
+            sentinel.kill()
+            world.later(rng.randrange(5000), lambda: sentinel.alive or sentinel.start())
+        case 5 if (sentinel := rng.choice(world.sentinels)).alive:
+            world.force_failover(sentinel)
+
+
+@pytest.mark.parametrize("seed", range(scaled(6, 300)))
+def test_random_faults_lose_nothing_and_the_group_recovers(seed):
+    world = Deployment(seed)
+    rng = world.rng
+    for _ in range(3):
+        victim = rng.choice([world.primary(), *world.servers])
+        for step in rng.sample(range(5), 5):
+            if step:
+                disturb(world)
+            else:
+                victim.crash(rng.choice([None, rng.randint(0, len(victim.node.log))]))
+                world.later(rng.randrange(9000), lambda one=victim: one.alive or one.start())
+            world.run(rng.randrange(4000))
+        world.settle()

@@ -1,0 +1,155 @@
+"""The elections of min-sync-replicas among real servers."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+
+from replication.election.ballot import FIELD, Ballot
+from tests.sentinel.fleet import Fleet
+from tests.sentinel.groups import Group, wipe
+from tests.support import processes
+from tests.support.replicas import info
+
+pytestmark = pytest.mark.distributed
+ON = ("min-sync-replicas 1",)
+
+
+@pytest.fixture
+def fleet():
+    with Fleet() as fleet:
+        yield fleet
+
+
+def await_active(group):
+    """Returns the primary and the replicas, once the sentinel has seen that all are current."""
+
+    def is_whole():
+        _, cached = group.sentinel.ask("SENTINEL INFO-CACHE main")
+        texts = [text or "" for _, text in cached]
+        return sum("sync_guarantee:active" in x and "is_current=1" in x for x in texts) == 3
+
+    primary = group.primary()
+    group.until(lambda: all(info(one)["sync_guarantee"] == "active" for one in group.servers))
+    group.until(lambda: all(info(one)["sentinel_state"] == "ready" for one in group.servers))
+    group.until(is_whole)
+    return primary, *(one for one in group.servers if one is not primary)
+
+
+def await_reason(group, server, words):
+    group.until(lambda: words in info(server).get("sync_guarantee_reason", ""))
+
+
+def increment(group, server, expected):
+    group.until(lambda: server.ask("INCR n").isdigit())
+    assert server.ask("GET n") == str(expected)
+
+
+def test_only_an_election_changes_the_primary(fleet):
+    group = Group(fleet, lines=[ON] * 3)
+    a, b, _ = await_active(group)
+    increment(group, a, 1)
+    for server, line in (b, "REPLICAOF NO ONE"), (a, "FAILOVER"):
+        assert "not allowed with min-sync-replicas" in server.ask(line)
+    assert a.ask("SHARDIS ELECT PROMISE 1 late").startswith("STALE")
+    assert b.ask("SHARDIS ELECT LEAD 99 unasked").startswith("STALE")
+    assert b.ask("SHARDIS ELECT PROMISE -1 leader") == "ERR syntax error"
+
+    assert group.sentinel.ask("SENTINEL FAILOVER main") == "OK"
+    group.until(lambda: group.sentinel.primary_port() != a.port)
+    second, *_ = await_active(group)
+    increment(group, second, 2)
+    assert "sync_full:0" in second.ask("INFO stats")
+
+    shard = next(
+        pid for pid in second.pids() if processes.process(pid).name.startswith("shardis-s0")
+    )
+    os.kill(shard, signal.SIGKILL)
+    group.until(lambda: group.sentinel.primary_port() != second.port)
+    third, replica, _ = await_active(group)
+    increment(group, third, 3)
+
+    # A leader dies after it has fenced one replica.
+    epoch = Ballot.parse(info(third)[FIELD]).epoch
+    group.until(lambda: Ballot.parse(replica.ask(f"SHARDIS ELECT PROMISE {epoch + 5} dead")))
+    group.until(lambda: Ballot.parse(info(replica)[FIELD]).epoch > epoch + 5)
+    assert await_active(group)[0] is third
+    group.check("GET n", "3")
+
+
+def test_the_highest_position_wins_and_hands_over(fleet):
+    group = Group(fleet, lines=[ON, (*ON, "replica-priority 0"), ON])
+    a, b, c = await_active(group)
+    assert c.ask("CONFIG SET masterauth wrong") == "OK"
+    assert c.ask("CLIENT KILL TYPE master") == "1"
+    increment(group, a, 1)
+    group.until(lambda: b.ask("GET n") == "1")
+    a.crash()
+    assert c.ask("GET n") is None
+    with c.client() as client:
+        client.call("CONFIG", "SET", "masterauth", "")
+    group.until(lambda: info(c)["role"] == "master")
+    assert "Elected as the primary" in b.log()
+    increment(group, c, 2)
+
+
+def test_several_restarts_wait_for_all_members_or_the_operator(fleet):
+    group = Group(fleet, lines=[(*ON, "appendfsync always")] * 3)
+    a, b, c = await_active(group)
+    increment(group, a, 1)
+    for one in b, c:
+        one.crash()
+    a.crash()
+    wipe(c)
+    for one in group.servers:
+        one.start(wait=False)
+    assert await_active(group)[0] is a
+    group.check("GET n", "1")
+
+    for one in group.servers:
+        one.crash()
+    for one in b, c:
+        one.start(wait=False)
+    group.until(lambda: all(",mode=2," in info(one)[FIELD] for one in (b, c)))
+    assert group.sentinel.ask("SENTINEL FAILOVER main").startswith("NOGOODSLAVE")
+    assert c.ask("SHARDIS ACCEPT-LOSS") == "OK"
+    increment(group, c, 2)
+
+
+def test_it_is_turned_on_and_off_while_the_group_runs(fleet):
+    group = Group(fleet)
+    a, votes = group.primary(), group.sentinel.ask("SENTINEL LEADER-EPOCH main")
+    assert not [name for name in info(a) if name.startswith("sync_g") or name == FIELD]
+    for server in group.servers[:2]:
+        assert server.ask("CONFIG SET min-sync-replicas 1") == "OK"
+    await_reason(group, a, f"{group.servers[2].port} has min-sync-replicas 0")
+    increment(group, a, 1)
+    assert group.servers[2].ask("CONFIG SET min-sync-replicas 1") == "OK"
+    assert await_active(group)[0] is a
+    assert group.sentinel.ask("SENTINEL LEADER-EPOCH main") == votes
+
+    assert a.ask("ACL SETUSER default -shardis|elect") == "OK"
+    await_reason(group, a, "may not run SHARDIS ELECT")
+    assert a.ask("ACL SETUSER default +@all") == "OK"
+    await_active(group)
+
+    a.crash()
+    group.until(lambda: group.sentinel.primary_port() != a.port)
+    second = next(one for one in group.servers if one.port == group.sentinel.primary_port())
+    assert "Elected as the primary" in second.log()
+    increment(group, second, 2)
+    assert second.ask("CONFIG SET min-sync-replicas 0") == "OK"
+    assert FIELD not in info(second)
+
+
+def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
+    group = Group(fleet, lines=[ON] * 3, sentinel="theirs")
+    a = group.primary()
+    await_reason(group, a, "is Redis's")
+    group.write("SET n 1")
+    group.until(lambda: group.sentinel.ask("SENTINEL FAILOVER main") == "OK")
+    group.until(lambda: group.sentinel.primary_port() != a.port)
+    second = next(one for one in group.servers if one.port == group.sentinel.primary_port())
+    increment(group, second, 2)
