@@ -92,6 +92,13 @@ groups:
           severity: warning
         annotations:
           summary: A replica is missing. Run shardctl doctor on the primary.
+      - alert: ShardisSyncGuaranteeInactive
+        expr: shardis_sync_guarantee_inactive == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A failover can lose writes despite min-sync-replicas. Run shardctl doctor.
       - alert: ShardisReplicaLagging
         expr: redis_connected_slave_lag_seconds > 10 or shardis_connected_replica_lag_bytes > 128e6
         for: 2m

@@ -254,6 +254,12 @@ class Scrape(Collector):
             "Replicas that have disconnected and not been replaced, or are missing from the group.",
             max(len(look.info.get("lost_replicas", "").split()), look.number("missing_replicas")),
         )
+        if guarantee := look.info.get("sync_guarantee"):
+            yield gauge(
+                "shardis_sync_guarantee_inactive",
+                "1 if min-sync-replicas is set, but a failover could still lose writes.",
+                int(guarantee != "active"),
+            )
         yield from search_metrics(look.info)
         yield from self._databases()
         yield from self._commands()

@@ -232,6 +232,13 @@ def replicas(facts: Facts) -> Iterator[Finding]:
             f"Writes fail with NOREPLICAS: {good} of {needed} required replicas are up to date.",
             "Bring the replicas back, or lower min-replicas-to-write.",
         )
+    if facts.info.get("sync_guarantee") == "inactive":
+        yield risk(
+            "min-sync-replicas is inactive, so a failover can lose acknowledged writes: "
+            f"{facts.info.get('sync_guarantee_reason')}.",
+            "It needs three or more sentinel-servers that all set it, and shardis's sentinels, "
+            "all newer than 0.3.0.",
+        )
     lost = facts.info.get("lost_replicas", "").split()
     for name in lost:
         yield risk(

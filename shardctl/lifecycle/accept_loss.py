@@ -22,7 +22,7 @@ def accept_loss(target: Target, as_json: bool, yes: bool) -> None:
     as *.unloadable.
 
     With sentinel-group, a replica that has not synced since it started becomes eligible for
-    promotion.
+    promotion. With min-sync-replicas, a server without a primary can then be elected on its own.
     """
     with Client(target) as client:
         if not yes:

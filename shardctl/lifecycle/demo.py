@@ -95,9 +95,10 @@ def _launch(role: str, log: Path) -> subprocess.Popen[bytes]:
 class Demo:
     """Processes on consecutive ports. They exit with this one, even after kill -9."""
 
-    def __init__(self, directory: Path, first_port: int) -> None:
+    def __init__(self, directory: Path, first_port: int, min_sync_replicas: int = 0) -> None:
         self.directory = directory
         self.first_port = first_port
+        self.min_sync_replicas = min_sync_replicas
         self.members: list[Member] = []
         self.supervised: list[Member] = []
         self.balancer: Balancer | None = None
@@ -208,6 +209,7 @@ def start_ha(demo: Demo) -> list[str]:
         "appendonly yes",
         "min-replicas-to-write 1",
         "min-replicas-max-lag 3",
+        f"min-sync-replicas {demo.min_sync_replicas}",
         "repl-ping-replica-period 1",
         "repl-backlog-size 64mb",
         f"sentinel-group {GROUP}",
@@ -290,16 +292,24 @@ TOPOLOGIES: Final[dict[str, Callable[[Demo], list[str]]]] = {
     type=click.IntRange(1, PORT_MAX),
     help="First of up to ten consecutive ports. A cluster also uses each port + 10000.",
 )
-def demo(topology: str, port: int) -> None:
+@click.option(
+    "--min-sync-replicas",
+    default=0,
+    type=click.IntRange(0, 1),
+    help="With 1, a failover of the ha setup loses no acknowledged write.",
+)
+def demo(topology: str, port: int, min_sync_replicas: int) -> None:
     """Run a replica, Sentinel, one-address (ha) or cluster setup on this machine.
 
     Everything listens on 127.0.0.1. Ctrl-C stops all processes and deletes their data.
     """
+    if min_sync_replicas and topology != "ha":
+        raise click.UsageError("--min-sync-replicas needs the ha setup.")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with (
         contextlib.suppress(KeyboardInterrupt),
         tempfile.TemporaryDirectory(prefix="demo-shardis-") as directory,
-        contextlib.closing(Demo(Path(directory), port)) as running,
+        contextlib.closing(Demo(Path(directory), port, min_sync_replicas)) as running,
     ):
         click.echo(f"Starting the {topology} demo...\n")
         commands = TOPOLOGIES[topology](running)

@@ -15,6 +15,9 @@ tls:
   existingSecret: ""
   authClients: false
 
+# With 1, replies wait for a replica, and no single failure loses an acknowledged write.
+minSyncReplicas: 0
+
 # Keep this below the memory limit, to leave room for buffers and process overhead.
 maxmemory: 3gb
 # More lines for shardis.conf.

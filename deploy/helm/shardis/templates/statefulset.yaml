@@ -81,6 +81,7 @@ spec:
                   optional: true
             {{- end }}
             - {name: SHARDCTL_PORT, value: "6380"}
+            - {name: SHARDIS_MIN_SYNC_REPLICAS, value: {{ .Values.minSyncReplicas | default 0 | quote }}}
             - name: SHARDIS_CONFIG
               value: |
                 maxmemory {{ .Values.maxmemory }}

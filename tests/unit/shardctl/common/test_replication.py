@@ -58,6 +58,7 @@ def test_status(fields: str, shown: str, capsys: pytest.CaptureFixture[str]) -> 
         ("lost_replicas:h:7", {}, False, "h:7 has disconnected"),
         ("missing_replicas:1", {}, False, "missing 1 of the replicas"),
         ("lost_replicas:h:7 missing_replicas:2", {}, False, "missing 2 of the replicas"),
+        ("sync_guarantee:inactive sync_guarantee_reason:why", {}, False, "writes: why."),
         ("damaged:1 damaged_reason:shard-1", {}, True, "shard-1"),
         ("stuck:1 stuck_reason:shard-1", {}, True, "PING and writes: shard-1"),
         ("stalled_seconds:7 stalled_reason:why", {}, True, "not advanced for 7s: why"),
