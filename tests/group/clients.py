@@ -50,9 +50,9 @@ def violations(outcomes, lists, may_lose):
 
 
 class Clients(contextlib.ExitStack):
-    def __init__(self, machines):
+    def __init__(self, machines, use_wait=True):
         super().__init__()
-        self.machines = machines
+        self.machines, self._use_wait = machines, use_wait
         self.outcomes = [{} for _ in TARGETS]
         self.acknowledged = [0] * len(TARGETS)
         self.probes = set()
@@ -103,7 +103,7 @@ class Clients(contextlib.ExitStack):
             elif b"\n-" not in reply:
                 outcomes[id] = Outcome.ACKNOWLEDGED
                 self.acknowledged[number] += 1
-                if number % 3 == 0:
+                if self._use_wait and number % 3 == 0:
                     client.send(encode("WAIT", 2, 200))
                     if self._read(client, machine) == b":2\r\n":
                         outcomes[id] = Outcome.CONFIRMED

@@ -15,6 +15,7 @@ from tests.support.patience import until
 from tests.support.resp_client import RespClient
 
 STEPS = {**ROUTINE, **FAILURES}
+MULTIPLE_FAILURES = {"crash_all"}
 DIGEST_KEYS = 50
 
 
@@ -44,7 +45,8 @@ def digests(host):
 
 
 class Run:
-    def __init__(self, seed, group):
+    def __init__(self, seed, group, is_sync=False):
+        self.is_sync = is_sync
         self.random, self.group, self._started = Random(seed), group, time.monotonic()
 
     def note(self, text):
@@ -60,6 +62,8 @@ class Run:
 
     def settle(self):
         self.primary = self.group.settle()
+        for one in self.group.machines if self.is_sync else ():
+            until(lambda one=one: one.info().get("sync_guarantee") == "active", what=one.info)
         self.replicas = [one for one in self.group.machines if one is not self.primary]
 
     def start(self, megabytes):
@@ -67,7 +71,7 @@ class Run:
         keys = fill(self.primary, megabytes)
         self._contents = digests(self.primary.host)
         assert self._contents.keys() > set(keys)
-        self.clients = self.group.enter_context(Clients(self.group.machines))
+        self.clients = self.group.enter_context(Clients(self.group.machines, not self.is_sync))
         self.clients.await_writes()
 
     def step(self, name):
@@ -78,9 +82,12 @@ class Run:
         with self.clients.paused():
             self.settle()
             assert self._contents.items() <= self.await_equal_members().items(), "data has changed"
-            self.clients.check(self.primary, may_lose=name in FAILURES)
+            self.clients.check(self.primary, may_lose=self.may_lose(name))
         self.clients.probe(self.primary)
         self.clients.await_writes()
+
+    def may_lose(self, step):
+        return step in (MULTIPLE_FAILURES if self.is_sync else FAILURES)
 
     def await_equal_members(self):
         """With the clients paused. Returns their digests."""
@@ -120,13 +127,15 @@ class Run:
         shutil.rmtree(restored)
 
 
-def run(directory, seed, steps, megabytes):
+def run(directory, seed, steps, megabytes, *, is_sync=False):
+    """With `is_sync`, the group has min-sync-replicas 1, and clients send no WAIT."""
     with Group() as group:
-        this = Run(seed, group)
+        this = Run(seed, group, is_sync)
         shape = f"shards {this.random.randint(2, 3)}", f"io-workers {this.random.randint(1, 2)}"
         this.note(f"seed {seed}: {', '.join(shape)}, {megabytes} MB: {' '.join(steps)}")
         try:
-            group.start(directory, 8 * megabytes + 256, (*shape, "repl-diskless-sync-delay 1"))
+            lines = *shape, "repl-diskless-sync-delay 1", *["min-sync-replicas 1"] * is_sync
+            group.start(directory, 8 * megabytes + 256, lines)
             this.start(megabytes)
             for name in steps:
                 this.step(name)

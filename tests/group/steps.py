@@ -1,7 +1,7 @@
 """What happens to a group. Each step starts with a healthy one, whose clients keep writing.
 
 A routine step may lose no acknowledged write. After a failure, only those that `WAIT 2` confirmed
-must remain.
+must remain. With min-sync-replicas, a single failure may lose none either.
 """
 
 from __future__ import annotations

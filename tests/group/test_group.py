@@ -12,6 +12,7 @@ from tests.group.runs import STEPS, run
 
 SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_GROUP_SEEDS", "0,1,2,3,4,5,6,7").split(",")]
 MEGABYTES = int(os.environ.get("SHARDIS_GROUP_MB", "200"))
+IS_SYNC = os.environ.get("SHARDIS_GROUP_SYNC") == "1"
 STEPS_PER_SEED = 9
 
 
@@ -33,11 +34,17 @@ def test_a_group_survives(tmp_path, step):
 
 
 @pytest.mark.distributed
+@pytest.mark.timeout(600)
+def test_min_sync_replicas_keeps_plain_writes(tmp_path):
+    run(tmp_path, 0, ["forced_failover", "lose_primary_machine"], megabytes=4, is_sync=True)
+
+
+@pytest.mark.distributed
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_steps_lose_nothing(tmp_path, seed):
-    run(tmp_path, seed, schedule(seed), MEGABYTES)
+    run(tmp_path, seed, schedule(seed), MEGABYTES, is_sync=IS_SYNC)
 
 
 @pytest.mark.parametrize(
