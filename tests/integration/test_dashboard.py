@@ -590,6 +590,14 @@ def test_a_new_primary_reports_a_member_that_it_has_never_seen(request, oracle) 
     call(oracle, "REPLICAOF", "NO", "ONE")
 
 
+def test_held_replies_are_reported(own_server: Start) -> None:
+    port = free_port()
+    own_server(extra=("--dashboard-port", str(port), "--min-sync-replicas", "1"))
+    lines = Browser(port).wait().request("/metrics").body.splitlines()
+    for name in b"held_bytes", b"held_replies_total", b"held_timeouts_total", b"sync_lease":
+        assert b"shardis_%b 0.0" % name in lines
+
+
 def test_a_lost_replica_and_a_lost_primary_are_reported(own_server: Start, oracle) -> None:
     port = free_port()
     server = own_server(extra=("--dashboard-port", str(port), "--repl-diskless-sync-delay", "0"))
