@@ -61,7 +61,7 @@ class WorkerProcess(Worker, SimHost):
 
     connect, disconnect = SimHost.connect, SimHost.disconnect
     connection_closed, report_sample = SimHost.connection_closed, SimHost.report_sample
-    cluster_node, cron_paused = None, False
+    cluster_node, spinning, cron_paused = None, None, False
     connections = SimpleNamespace(apply_tls=len)
 
     def __init__(self, boot: Any, table: Any) -> None:
