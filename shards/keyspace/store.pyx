@@ -97,6 +97,7 @@ from shards.keyspace.table cimport (
     bucket_entry,
     bucket_of,
     entries_free,
+    entries_push,
     table_buckets,
     table_find,
     table_find_bits,
@@ -128,6 +129,7 @@ cdef enum:
     LFU_COUNTER_START = 5
     SLOT_BITS = 14
     NEAR_SLOTS = 64                 # checking so many in turn is faster than searching the tree
+    SMALL_BUCKETS = 64          # store_walk may take such a table whole
 
 cdef Knob INLINE_BYTES = knob("large-value-bytes", INLINE_BYTES_MAX, lowest=64)
 cdef Knob LAZY_FREE_BYTES = knob("lazy-free-bytes", FREE_LATER_BYTES, lowest=64)
@@ -1254,7 +1256,8 @@ cdef uint64_t store_walk(Store *store, uint32_t number, bint expiring, uint64_t 
     cdef uint32_t slot = <uint32_t>(cursor & (SLOTS - 1))
     cdef uint64_t home = cursor >> SLOT_BITS
     cdef size_t wanted = found.count + count
-    cdef uint64_t visits = count * 10
+    cdef uint64_t bucket, visits = count * 10
+    cdef Table *table
     if database == NULL or (database.expiring_size if expiring else database.size) == 0:
         return 0
     tables = database.expiring if expiring else database.keys
@@ -1276,7 +1279,17 @@ cdef uint64_t store_walk(Store *store, uint32_t number, bint expiring, uint64_t 
             continue
         if found.count >= wanted or visits == 0:
             return home << SLOT_BITS | slot
-        home = table_scan(&store.rules, tables[slot], home, found)
+        table = tables[slot]
+        if (home == 0 and table.old == NULL and table.mask < min(visits, <uint64_t>SMALL_BUCKETS)
+                and found.count + table.count < wanted):
+            # With few keys per slot, going home by home would cost more than the keys themselves.
+            for bucket in table_buckets(table)[:table.mask + 1]:
+                if bucket:
+                    entries_push(found, bucket_entry(bucket))
+            visits -= table.mask + 1
+            slot += 1
+            continue
+        home = table_scan(&store.rules, table, home, found)
         visits -= 1
         if home == 0:
             slot += 1
