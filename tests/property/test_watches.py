@@ -156,3 +156,24 @@ def test_a_worker_that_goes_takes_its_clients_watches_along() -> None:
     watches.forget_link(1)
     watches.check()
     assert context.keyspace is keyspace
+
+
+def test_the_tables_grow_and_shrink_with_many_keys_and_clients() -> None:
+    keyspace = Keyspace(1, bytes(16), 1)
+    context = Context(keyspace, Settings({}), None, 1)
+    watches = Watches(keyspace)
+    clients = range(1, 2001)
+    for client in clients:
+        for key in (b"shared", b"own%d" % client, b"shared"):
+            watches.watch(client, 0, key)
+        watches.watch(0, 0, b"own%d" % client)
+    watches.check()
+    assert watches.figures == (2001, 2001)
+    context.changed(b"own7", b"set")
+    assert [client for client in (0, *clients) if not watches.unchanged(client)] == [0, 7]
+    context.changed(b"shared", b"set")
+    assert not any(map(watches.unchanged, clients))
+    assert watches.figures == (2001, 0)
+    watches.forget_link(watches.link)
+    watches.check()
+    assert watches.figures == (0, 0)

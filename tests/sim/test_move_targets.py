@@ -219,3 +219,21 @@ def test_a_client_may_leave_while_its_fence_waits():
     world.clock.after(50_000, reader.session.closed_by_driver)
     live(world, [])
     assert (reader.replies, direct(world, "LLEN", B)) == (b"", b"0")
+
+
+def test_a_move_that_blocked_with_one_shard_is_published_when_the_server_grows():
+    world = calm_world(1, replace(CALM, workers=1))
+    host = world.workers[0].host
+    names = (b"k%d" % number for number in range(100))
+    source, target = [key for key in names if host.shard_client.shard_of(key) == 0][:2]
+    host.dispatcher.set_shard_count(1)
+    mover = Connection(world, 1, worker=0).send(("BLMOVE", source, target, "LEFT", "LEFT", 0))
+    rest(world)
+    assert not host.blocked.fences.has_move_between([source, target])
+    host.dispatcher.set_shard_count(len(world.shards))
+    assert host.blocked.fences.has_move_between([source, target])
+    Connection(world, 2, worker=0).send(("RPUSH", source, "x"))
+    live(world, [])
+    assert mover.replies == b"$1\r\nx\r\n"
+    assert not host.blocked.fences.has_move_between([source, target])
+    host.blocked.fences.check()
