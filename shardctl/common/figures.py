@@ -15,7 +15,7 @@ from shardctl.common.replication import Replication, replication_from
 Process = dict[str, Any]
 """A process's INFO fields, its kind and index, and two rates.
 
-`cpu_percent` (of one core) and `ops_per_second` are None without an earlier sample.
+`cpu_percent` (of one core, less busy-polling) and `ops_per_second` are None without an earlier sample.
 """
 
 
@@ -216,9 +216,10 @@ def add_rates(status: Status, earlier: Status) -> None:
         if old is None or old["pid"] != process["pid"] or process["state"] not in SERVING:
             continue
         cpu = process["cpu"] - old["cpu"]
+        spin = process.get("spin", 0) - old.get("spin", 0)
         commands = process["commands"] - old["commands"]
         if cpu >= 0:
-            process["cpu_percent"] = round(cpu * 100 / seconds, 1)
+            process["cpu_percent"] = round(max(cpu - spin, 0) * 100 / seconds, 1)
         if commands >= 0:
             process["ops_per_second"] = round(commands / seconds, 1)
 

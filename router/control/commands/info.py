@@ -671,7 +671,8 @@ def shards(figures: Figures) -> Fields:
                 f",blocked={figure.get('blocked_clients', 0)}"
                 f",queued_bytes={queued_bytes(figures.workers, child.index)}"
                 f",unsynced_ms={figure.get('log', {}).get('unsynced_ms', 0)}"
-                f",saved_perc={100 * saving[0] / max(saving[1], 1) if saving else 100:.2f}",
+                f",saved_perc={100 * saving[0] / max(saving[1], 1) if saving else 100:.2f}"
+                f",spin={figure.get('spin_us', 0) / 1e6:.6f}",
             )
         )
     return fields
@@ -735,7 +736,8 @@ def workers(figures: Figures) -> Fields:
                 f",rss={figure.get('rss', 0)},input_bytes={figure.get('input_bytes', 0)}"
                 f",output_bytes={figure.get('output_bytes', 0)}"
                 f",messages={sum(link['messages'] for link in figure.get('links', ()))}"
-                f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}",
+                f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}"
+                f",spin={figure.get('spin_us', 0) / 1e6:.6f}",
             )
         )
     if (replicator := supervisor.replicator) is not None and figures.node is None:

@@ -84,6 +84,13 @@ def test_rates_are_what_changed_in_the_time_between() -> None:
     assert (later.router["ops_per_second"], later.router["cpu_percent"]) == (0.0, 0.0)
 
 
+def test_busy_polling_does_not_count_as_cpu_usage() -> None:
+    earlier = status_from(info(cpu="1.0,spin=0.5"), now=10.0)
+    later = status_from(info(cpu="3.0,spin=2.0"), now=12.0)
+    add_rates(later, earlier)
+    assert later.shards[0]["cpu_percent"] == 25.0
+
+
 def test_what_began_anew_has_no_rate() -> None:
     earlier = status_from(info(), now=10.0)
     later = status_from(info(commands=5, worker=999, state="down"), now=12.0)
