@@ -51,7 +51,7 @@ def command(
     unknown.
     """
     specs = (keys,) if isinstance(keys, Keys) else tuple(keys)
-    is_exempt = place is not Place.SHARD or flags & (F.INTERNAL | F.NO_MANDATORY_KEYS)
+    is_exempt = place is not Place.SHARD or flags & (F.INTERNAL | F.NO_MANDATORY_KEYS | F.LINKED)
     if cross is None and has_several(specs) and not is_exempt:
         if F.WRITE in flags:
             raise DeclarationError(f"{name}: a multi-key write needs a strategy (cross=...)")

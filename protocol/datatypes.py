@@ -54,6 +54,9 @@ DATA_TYPES: Final = (
         versions=(1, 2),
         length_command="FT.SUGLEN",
     ),
+    DataTypeInfo(
+        14, "TSDB-TYPE", "timeseries", "shards.modules.timeseries.datatype", versions=(8, 7, 9)
+    ),
 )
 
 BY_NAME: Final = {info.name: info for info in DATA_TYPES}

@@ -37,6 +37,9 @@ class F(IntFlag):
     TOUCHES_ARBITRARY_KEYS = auto()
     # Our own flag: only for use between our processes. Clients get an unknown command error.
     INTERNAL = auto()
+    # Also our own: it may use keys that its keys are linked to (protocol/links.pxd),
+    LINKED = auto()
+    LINKED_IF_LATEST = auto()  # but only with that option
 
 
 class Place(Enum):

@@ -31,6 +31,7 @@ MODULES: Final = (
         {"BF": "bloom", "CF": "cuckoo", "CMS": "cms", "TOPK": "topk"},
         ("redisbloom.so",),
     ),
+    Module("timeseries", 80200, {"TS": "timeseries"}, ("redistimeseries.so",)),
 )
 
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.PROFILE", "FT.HYBRID")

@@ -36,7 +36,7 @@ COMMANDS: Final = frozenset(
         *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop")),
     }
 )
-CATEGORIES: Final = frozenset({"array", "tdigest", "timeseries"})
+CATEGORIES: Final = frozenset({"array", "tdigest"})
 
 
 def data_type(command: str) -> str | None:

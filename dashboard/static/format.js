@@ -67,5 +67,6 @@ export const typeName = (type) =>
     MBbloomCF: "Cuckoo filter",
     "CMSk-TYPE": "Count-min sketch",
     "TopK-TYPE": "Top-K",
+    "TSDB-TYPE": "Time series",
     trietype0: "Suggestions",
   })[type] ?? type ?? "–";

@@ -8,6 +8,8 @@ from protocol.replies import elements
 from router.worker.transactions.merge import bulk
 from router.worker.transactions.shard_client import ShardLost
 
+APPENDS: Final = -1
+"""In place of a step's command ID: its arguments are a list of (ID, arguments) of appends."""
 APPLY: Final = b"SHARDIS.APPLY"
 ORDERED: Final = b"ORDERED"
 """The SHARDIS.APPLY option that returns keyspace events and messages instead of publishing them."""

@@ -9,6 +9,7 @@ from protocol.strategies import Selection
 from replication.replica.cluster_commands import NAMES, translate
 from replication.replica.errors import BadData, printable
 from replication.replica.framing import FRAMING
+from replication.replica.parts import APPENDS
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t
@@ -19,6 +20,7 @@ from protocol.cross cimport (
     CROSS_ALL_OR_NONE, CROSS_COMPUTE, CROSS_MOVE, CROSS_PER_KEY, CROSS_RENAME,
     TRAIT_MAY_LEAVE_DATABASE,
 )
+from protocol.links cimport is_append, needs_links
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.reply cimport reply_bulk, reply_header
@@ -42,6 +44,7 @@ cdef enum Kind:
 cdef enum:
     NONE = 0xFFFFFFFF           # key or shard
 
+cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint32_t SHARED_KEYS_MAX = 32  # so many consecutive keys are searched for those of one part
 
 cdef dict FRAMING_KINDS = {"ignored": IGNORED, "database": DATABASE, "options": OPTIONS}
@@ -102,6 +105,10 @@ cdef class Routing:
         if unlikely(not takes(spec, scanned.argc)):
             raise refusal(self, "wrong number of arguments for")
         kind = (<const uint8_t *>self.kinds)[id]
+        if (unlikely(spec.flags & FLAG_LINKED) and kind == KEYED and self.shard_count > 1
+                and add_linked(self, spec)):
+            buffer_append(&round.uncounted, &short_id, sizeof(short_id))
+            return 0
         if likely(kind == KEYED and spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last
                   and <uint32_t>spec.key_first < scanned.argc):
             slot = slot_at(self, spec.key_first)
@@ -310,6 +317,21 @@ cdef int add_step(Routing self, const CommandSpec *spec) except -1:
     round.part(wave, 0)         # the wave must exist, even if it is empty
     round.floor = wave + 1
     return 0
+
+
+cdef bint add_linked(Routing self, const CommandSpec *spec) except -1:
+    """Add a step if the command needs one. Consecutive appends share theirs."""
+    cdef Round round = self.round
+    step = round.steps.get(round.floor - 1) if round.waves == round.floor else None
+    if is_append(spec) and step is not None and step[:2] == (round.database, APPENDS):
+        step[2].append((spec.id, words(self)))
+        return True
+    if not needs_links(spec, self.raw):
+        return False
+    add_step(self, spec)
+    if is_append(spec):
+        round.steps[round.floor - 1] = round.database, APPENDS, [(spec.id, words(self))]
+    return True
 
 
 cdef uint32_t wave_at(Routing self, uint32_t home, uint32_t but) noexcept:

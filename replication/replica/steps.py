@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from protocol.commands import Command
 from protocol.errors import CommandError
 from protocol.replies import replies
 from protocol.requests import encode
-from replication.replica.parts import APPLY, Outcome, outcome_of, strings
+from replication.replica.parts import APPENDS, APPLY, Outcome, outcome_of, strings
 from router.worker.commands.multi_shard import run_command
+from router.worker.transactions.links import Call, run_appends
 from router.worker.transactions.merge import bulk, is_error
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
@@ -19,15 +20,25 @@ BEFORE_ANY_EXPIRY_MS: Final = 1
 """The clock of a step. Only the primary decides when a key has expired."""
 
 
-async def run_step(shards: Shards, database: int, id: int, args: list[bytes]) -> Outcome:
-    command = shards.services.native_table.table.by_id[id]
+async def run_step(shards: Shards, database: int, id: int, args: list[Any]) -> Outcome:
+    by_id = shards.services.native_table.table.by_id
     shards.database = database
+    if id == APPENDS:
+        return await run_linked_appends(shards, [(by_id[id], words) for id, words in args])
+    command = by_id[id]
     run = run_as_on_primary if names_all_keys(command, args) else run_beside_source
     try:
         reply = await run(shards, command, args)
     finally:
         shards.context.copy_budget.release(shards.transaction)  # the round only releases the locks
     return Outcome(b"", [], [(command.name.encode(), reply[1:-2])] if is_error(reply) else [])
+
+
+async def run_linked_appends(shards: Shards, calls: list[Call]) -> Outcome:
+    with shards.transaction.at_time(BEFORE_ANY_EXPIRY_MS):
+        answers = zip(calls, await run_appends(shards, calls), strict=True)
+    failed = {(call[0].name.encode(), reply[1:-2]) for call, reply in answers if is_error(reply)}
+    return Outcome(b"", [], list(failed))
 
 
 async def run_as_on_primary(shards: Shards, command: Command, args: list[bytes]) -> bytes:

@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 
 from actors.system.scheduling import parse_cpulist
 from protocol.numbers import parse_double
+from protocol.timeseries_settings import default_rules
 from protocol.version import version_number
 from router.config.words import bytes_of, quote_word
 
@@ -135,6 +136,7 @@ class Integer:
     percent: bool = False  # a percentage is stored negative
     octal: bool = False
     unsigned: bool = False
+    multiple: int = 1
     served: int = ULONG_MAX  # our own upper limit, where Redis accepts up to `high`
     several: bool = False
     accumulates: bool = False
@@ -151,6 +153,8 @@ class Integer:
         elif not self.low <= value <= self.high:
             low, high = (f"{self.low:o}", f"{self.high:o}") if self.octal else (self.low, self.high)
             raise ValueRefused(f"argument must be between {low} and {high} inclusive")
+        if value % self.multiple:
+            raise ValueRefused(f"argument must be a multiple of {self.multiple}")
         if value > self.served:
             raise ValueRefused(f"argument must be at most {self.served}")
         return value
@@ -303,6 +307,18 @@ def processor_list(text: str) -> None:
         raise ValueRefused("argument must be a CPU list, such as 0,2,4-8") from None
     if text and not processors & os.sched_getaffinity(0):
         raise ValueRefused("none of these CPUs is available to this process")
+
+
+def compaction_policy(text: str) -> None:
+    try:
+        default_rules(text)
+    except ValueError as error:
+        raise ValueRefused(str(error)) from None
+
+
+def difference(text: str) -> None:
+    if not re.fullmatch(r"[0-9]+(\.[0-9]*)?([eE][-+]?[0-9]{1,2})?", text):
+        raise ValueRefused("argument must be a number that is not negative")
 
 
 def host_name(text: str) -> None:

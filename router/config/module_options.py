@@ -23,13 +23,9 @@ SEARCH_TUNING: Final = """
     threads tiered-hnsw-buffer-limit topology-validation-timeout union-iterator-heap vss-max-resize
     worker-threads workers-priority-bias-threshold
 """
-TIME_SERIES: Final = """
-    chunk-size-bytes compaction-policy duplicate-policy encoding ignore-max-time-diff
-    ignore-max-val-diff num-threads retention-policy
-"""
 MODULE_DIRECTIVES_WITHOUT_EFFECT: Final[dict[str, Pending]] = {
     **{f"search-{name}": harmless(NOT_NEEDED) for name in SEARCH_TUNING.split()},
-    **{f"ts-{name}": harmless("time series are not supported") for name in TIME_SERIES.split()},
+    "ts-num-threads": harmless(NOT_NEEDED),
     "search-ext-load": refuses("search extensions are not supported", ""),
     "search-min-stem-len": refuses("stemming is not configurable", "4"),
     "search-multi-text-slop": refuses("array elements are always 100 positions apart", "100"),
@@ -59,6 +55,14 @@ BLOOM_OPTIONS: Final = {
     "INITIAL_SIZE": "bf-initial-size",
     "BF-INITIAL-SIZE": "bf-initial-size",
 }
+TIME_SERIES: Final = """
+    CHUNK_SIZE_BYTES COMPACTION_POLICY DUPLICATE_POLICY ENCODING IGNORE_MAX_TIME_DIFF
+    IGNORE_MAX_VAL_DIFF NUM_THREADS RETENTION_POLICY
+"""
+TIME_SERIES_OPTIONS: Final = {
+    **{option: "ts-" + option.lower().replace("_", "-") for option in TIME_SERIES.split()},
+    "CHUNK_TYPE": "ts-encoding",
+}
 FLAGS: Final = ("search-no-gc", "search-no-mem-pools")  # their options take no value
 
 
@@ -82,7 +86,11 @@ def directives_in(module: str, arguments: list[str]) -> Iterator[tuple[str, str]
     """The directives and values that a module's arguments stand for. Raises ValueRefused."""
     rest = iter(arguments)
     for option in rest:
-        names = {"search": search_directive(option), "bf": BLOOM_OPTIONS.get(option.upper())}
+        names = {
+            "search": search_directive(option),
+            "bf": BLOOM_OPTIONS.get(option.upper()),
+            "timeseries": TIME_SERIES_OPTIONS.get(option.upper()),
+        }
         if (name := names.get(module)) is None:
             raise ValueRefused(f"unknown module argument '{option}'")
         if (value := "yes" if name in FLAGS else next(rest, None)) is None:

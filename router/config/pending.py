@@ -32,8 +32,8 @@ def harmless(reason: str) -> Pending:
 
 
 MODULES: Final = (
-    "modules are not supported, other than the built-in JSON, search, Bloom and cuckoo filters, "
-    "count-min sketches and Top-K"
+    "modules are not supported, other than the built-in JSON, search, time series, Bloom and "
+    "cuckoo filters, count-min sketches and Top-K"
 )
 
 SO_FAR: Final = "not implemented yet"

@@ -34,7 +34,6 @@ from router.config.words import bytes_of, split_words, text_of
 
 WRONG_NUMBER = "wrong number of arguments"
 NO_SYNC_IN_CLUSTER = "min-sync-replicas is not allowed in cluster mode"
-SKIPPED_MODULES = ("redistimeseries.so",)  # in Redis 8's stock config file, but not built in
 LINK_DIRECTIVES = frozenset({"replicaof", "masteruser", "masterauth", "tls-replication"})
 
 
@@ -161,9 +160,6 @@ class Config:
                 if directive not in self.given:  # as in Redis, the directive wins
                     self._load_words([directive, value])
             self.remarks.append(f"{arguments[0]} is not loaded; using the built-in module")
-            return
-        if name == "loadmodule" and os.path.basename(arguments[0]) in SKIPPED_MODULES:
-            self.remarks.append(f"{arguments[0]} is not loaded; its commands and data are refused")
             return
         if name in NOT_ACTED_ON:
             raise ValueRefused(NOT_ACTED_ON[name].reason)

@@ -18,6 +18,7 @@ from lua.flags import ScriptFlags, flags_of_call
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import OVERSIZE_REPLY, CommandError
+from protocol.links import needs_plan
 from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
 from protocol.transit import transit_budget
@@ -26,6 +27,7 @@ from router.worker.batching.sampling import Sampler
 from router.worker.blocking.handover import Handover
 from router.worker.blocking.waits import BlockedClients
 from router.worker.commands.exec import execute
+from router.worker.commands.linked_appends import LinkedAppends
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.dispatch.confinement import Confinement
 from router.worker.dispatch.dispatch import WorkerDispatcher
@@ -123,6 +125,7 @@ class Host(Barriers):
             barriers=self.barriers,
             long_merges=LongMerges(),
         )
+        self.linked_appends = LinkedAppends(self.services)
 
     def _copy_bytes_max(self, grows: bool) -> int:
         """This worker's share, rounded up, of transit-memory-budget or of the room for growth."""
@@ -259,6 +262,10 @@ class Host(Barriers):
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a command that needs more than this process and one shard."""
+        if self._is_linked(command, args):
+            if not self.linked_appends.take(session, command, args):
+                self.run_alone(session, command, args)
+            return
         if self.batcher.take(session, args):
             return
         if command.name == "WAIT":
@@ -272,6 +279,13 @@ class Host(Barriers):
             self.subscribe(session, command, args)
         else:
             self.run_alone(session, command, args)
+
+    def _is_linked(self, command: Command, args: list[bytes]) -> bool:
+        return (
+            F.LINKED in command.flags
+            and self.dispatcher.gate is None
+            and needs_plan(self.native_table, command.id, args)
+        )
 
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a barrier command without batching it with others."""

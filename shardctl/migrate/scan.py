@@ -26,6 +26,7 @@ from shardctl.migrate.key_types import unsupported_keys
 from shardctl.migrate.report import Report
 from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import DATABASE, MigrationError, Pacer, Progress, Server
+from shardctl.migrate.timeseries import recreate_rules
 from shardctl.migrate.topology import Topology, connected
 
 PASSES_MAX: Final = 3
@@ -79,6 +80,7 @@ class ScanMigration:
         counters = [_write_counters(source) for source in sources]
         Checkpoint.remove(target)
         try:
+            recreate_rules(sources, target)
             completion.finish(sources[0], self.search)
             if counters != [_write_counters(source) for source in sources]:
                 raise MigrationError("The source was written to. Stop all writers.")

@@ -9,6 +9,7 @@ from typing import Final
 
 from persistence.aof.commands import made_by
 from persistence.rdb.dump import is_intact, restore
+from shards.inspect.digest import of_value
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.views.hash import HashView
@@ -40,6 +41,8 @@ class Decoder:
                     return self._fields(expired_before_ms) or None
                 case b"set":
                     return {item for words in made_by(self._context, KEY) for item in words[2:]}
+                case b"TSDB-TYPE":  # servers cut the samples into different chunks
+                    return of_value(self._context, KEY)
                 case _:
                     return list(made_by(self._context, KEY))
         finally:

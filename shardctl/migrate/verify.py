@@ -19,6 +19,7 @@ from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.key_types import TYPES, unsupported_keys
 from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.migrate.sync import Link
+from shardctl.migrate.timeseries import TIME_SERIES, summaries
 
 ELEMENTS_MAX: Final = 1000
 STRING_BYTES_MAX: Final = 64 * 1024
@@ -159,6 +160,9 @@ class Verifier:
             shapes = server.pipeline([("TOPK.INFO", key) for key in sketches])
             for key, shape in zip(sketches, shapes, strict=True):
                 values[key].length = shape[:6] if isinstance(shape, list) else None  # the sizes
+        series = [key for key, value in values.items() if value.type == TIME_SERIES]
+        for key, summary in summaries(server, series) if series else ():
+            values[key].length = summary
         _read_dumps(server, {key: value for key, value in values.items() if value.type in others})
         return values
 

@@ -23,6 +23,7 @@ from sessions.net.tls_context import migration_context
 from shards.arguments.options import Option, Options, int64
 from shards.commands.cluster import TAKES
 from shards.commands.propagation import propagate_deletion
+from shards.types.naming import without_links
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -63,7 +64,7 @@ logger = logging.getLogger("shardis")
 )
 def dump_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return a key's value in serialized form, null for a missing key. O(N) for N bytes."""
-    reply.bulk_or_null(dump(ctx, args[1]))
+    reply.bulk_or_null(without_links(dump, ctx, args[1]))
 
 
 @command(

@@ -107,7 +107,7 @@ def type_() -> None:
 @command(
     "RENAME",
     arity=3,
-    flags=F.WRITE,
+    flags=F.WRITE | F.LINKED,
     verbatim=True,
     keys=(Keys(1, flags="RW access delete"), Keys(2, flags="OW update")),
     cross=Rename(overwrites=True),
@@ -120,7 +120,7 @@ def rename() -> None:
 @command(
     "RENAMENX",
     arity=3,
-    flags=F.WRITE | F.FAST,
+    flags=F.WRITE | F.FAST | F.LINKED,
     verbatim=True,
     keys=(Keys(1, flags="RW access delete"), Keys(2, flags="OW insert")),
     cross=Rename(overwrites=False),

@@ -10,6 +10,8 @@ from shards.commands.arguments_native cimport (
     fail_expire_time, fail_quoting, read_integer,
 )
 from shards.commands.common_native cimport is_word
+from shards.lane.context cimport Context
+from shards.lane.context_handler cimport add_with_context, arg_bytes
 from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
 from shards.lane.effects cimport log_raw
 from shards.lane.events cimport (
@@ -19,12 +21,14 @@ from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs, shard_notify,
 )
+from shards.keyspace.entry cimport entry_pointer
 from shards.keyspace.store cimport store_has_passed, store_rename
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_delete, store_read,
     store_set_expire, store_write,
 )
 from shards.lane.wall_clock cimport wall_ms
+from shards.types.naming cimport naming_hooks
 from shards.types.registry cimport type_name
 
 cdef extern from "<string.h>" nogil:
@@ -224,17 +228,26 @@ cdef int persist(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return reply_count(out, 1)
 
 
-cdef int rename_key(Shard *shard, const Argv *argv, Buffer *out, bint overwrites) noexcept:
+cdef int rename_key(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
+                    bint overwrites) except -1:
     cdef const Arg *name = &argv.args[2]
     cdef Key target
-    if store_write(shard.store, &argv.key) == NULL:
+    cdef Entry *entry = store_write(shard.store, &argv.key)
+    if entry == NULL:
         return fail(out, b"ERR no such key")
     key_at(shard, name, &target)
     cdef bint moves = (
         (argv.key.length != name.length or memcmp(argv.key.data, name.data, name.length) != 0)
         and (overwrites or store_write(shard.store, &target) == NULL))
     if moves:
+        relink = None
+        if naming_hooks[<int>entry_type(entry)].renaming != NULL:
+            relink = naming_hooks[<int>entry_type(entry)].renaming(
+                ctx, entry_pointer(entry), arg_bytes(&argv.args[1]), arg_bytes(name))
         store_rename(shard.store, &argv.key, &target)
+        if relink is not None:
+            log_raw(shard.store)
+            relink()
         shard_changed(shard, &argv.key, EVENT_RENAME_FROM, 1)
         shard_notify(shard, &target, EVENT_RENAME_TO)
     if not overwrites:
@@ -243,12 +256,12 @@ cdef int rename_key(Shard *shard, const Argv *argv, Buffer *out, bint overwrites
     return NATIVE_DONE
 
 
-cdef int rename(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return rename_key(shard, argv, out, True)
+cdef int rename(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return rename_key(ctx, shard, argv, out, True)
 
 
-cdef int renamenx(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return rename_key(shard, argv, out, False)
+cdef int renamenx(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    return rename_key(ctx, shard, argv, out, False)
 
 
 def register(NativeLane lane):
@@ -267,5 +280,5 @@ def register(NativeLane lane):
     lane.add("EXPIRETIME", expiretime)
     lane.add("PEXPIRETIME", pexpiretime)
     lane.add("PERSIST", persist)
-    lane.add("RENAME", rename)
-    lane.add("RENAMENX", renamenx)
+    add_with_context(lane, "RENAME", rename)
+    add_with_context(lane, "RENAMENX", renamenx)

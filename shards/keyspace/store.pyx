@@ -41,6 +41,7 @@ from shards.memory.blob cimport (
     blob_retain,
     blob_take_over,
 )
+from shards.types.naming cimport naming_hooks
 from shards.keyspace.entry cimport (
     EMBSTR_BYTES_MAX,
     ENCODING_BLOB,
@@ -1104,6 +1105,14 @@ cdef Pool *store_pool(Store *store, uint32_t database) noexcept nogil:
     return &database_open(store, database).pool
 
 
+cdef inline void tell_stored(Database *database, const Entry *entry) noexcept:
+    cdef size_t n
+    cdef const char *name
+    if unlikely(naming_hooks[<int>entry_type(entry)].stored != NULL):
+        name = entry_key(entry, &n)
+        naming_hooks[<int>entry_type(entry)].stored(&database.pool, entry_pointer(entry), name, n)
+
+
 cdef Entry *store_set_value(Store *store, const Key *key, EntryType type, EntryEncoding encoding,
                             void *value, int64_t expire_ms) noexcept:
     cdef Entry *entry
@@ -1113,6 +1122,7 @@ cdef Entry *store_set_value(Store *store, const Key *key, EntryType type, EntryE
     store64(entry_value(entry), <uint64_t><size_t>value)
     cdef Database *database = store.databases[key.database]
     reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)
+    tell_stored(database, entry)
     return entry
 
 
@@ -1207,6 +1217,7 @@ cdef Entry *transplant(Store *store, const Key *source, const Key *target, bint 
         pool_charge(&database.pool, bytes)
     link(store, database, target, entry)
     reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)
+    tell_stored(database, entry)
     return entry
 
 

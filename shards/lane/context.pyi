@@ -18,6 +18,13 @@ class Settings:
     lfu_decay_time: int
     proto_max_bulk_len: int
     rdbcompression: bool
+    ts_chunk_size_bytes: int
+    ts_compaction_policy: str
+    ts_duplicate_policy: bytes
+    ts_encoding: bytes
+    ts_ignore_max_time_diff: int
+    ts_ignore_max_val_diff: str
+    ts_retention_policy: int
     bf_error_rate: float
     bf_expansion_factor: int
     bf_initial_size: int

@@ -7,6 +7,8 @@ clients) hangs on `changed`, so that no handler can do half of it. Like the nati
 
 from random import Random
 
+from protocol.links import link_new_keys
+
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t
@@ -49,6 +51,13 @@ class Settings:
         self.cf_max_iterations = 20
         self.stream_idmp_duration = 100
         self.stream_idmp_maxsize = 100
+        self.ts_chunk_size_bytes = 4096
+        self.ts_compaction_policy = ""
+        self.ts_duplicate_policy = b"block"
+        self.ts_encoding = b"compressed"
+        self.ts_ignore_max_time_diff = 0
+        self.ts_ignore_max_val_diff = "0"
+        self.ts_retention_policy = 0
         self.old_json_rules = False
         self.active_expire = True
         self.skip_checksum_validation = False
@@ -77,6 +86,8 @@ class Settings:
                 if isinstance(current, bytes) and isinstance(value, str):
                     value = value.encode()
                 setattr(self, name, value)
+        if "ts-compaction-policy" in changes:
+            link_new_keys(bool(self.ts_compaction_policy))
 
 
 class NeedKeys(Exception):

@@ -16,6 +16,9 @@ from shards.modules.search import aggregate_commands as search_aggregate
 from shards.modules.search import commands as search
 from shards.modules.search import inspect_commands as search_inspect
 from shards.modules.suggestions import commands as suggestions
+from shards.modules.timeseries import commands as timeseries
+from shards.modules.timeseries import query_commands as timeseries_queries
+from shards.modules.timeseries import rule_commands as timeseries_rules
 from shards.modules.topk import commands as topk
 
 FAMILIES: tuple[ModuleType, ...] = (
@@ -31,4 +34,7 @@ FAMILIES: tuple[ModuleType, ...] = (
     search_admin,
     search_aggregate,
     search_inspect,
+    timeseries,
+    timeseries_queries,
+    timeseries_rules,
 )

@@ -9,9 +9,12 @@ from shards.modules.cms import native as cms
 from shards.modules.cuckoo import native as cuckoo
 from shards.modules.json import native as json
 from shards.modules.suggestions import native as suggestions
+from shards.modules.timeseries import datatype as _  # noqa: F401 - registers the type
+from shards.modules.timeseries import reads as timeseries_reads
+from shards.modules.timeseries import writes as timeseries_writes
 from shards.modules.topk import native as topk
 
-LANES = (core, bloom, cuckoo, cms, topk, suggestions, json)
+LANES = (core, bloom, cuckoo, cms, topk, suggestions, json, timeseries_reads, timeseries_writes)
 
 
 def register(lane: NativeLane) -> None:

@@ -386,7 +386,7 @@ def test_clients_get_loading_while_the_file_is_loaded(replica, scripted) -> None
 
 @pytest.mark.parametrize(
     ("bad", "reason"),
-    [(("TS.ADD", "k"), "unknown command 'TS.ADD'"), (("SET", "k", 1, "NEW"), "syntax error")],
+    [(("XY.ADD", "k"), "unknown command 'XY.ADD'"), (("SET", "k", 1, "NEW"), "syntax error")],
 )
 def test_a_command_that_is_not_understood_stops_the_link(replica, scripted, bad, reason) -> None:
     scripted.full_sync(rdb_with())

@@ -27,7 +27,7 @@ Facts = dict[str, Any]
 
 # Where a command is offered, not what it does; and what Redis computes from the key specs.
 SENTINEL_FLAGS = {"SENTINEL", "ONLY_SENTINEL"}
-COMPUTED_FLAGS = {"MOVABLEKEYS", "INTERNAL"}
+COMPUTED_FLAGS = {"MOVABLEKEYS", "INTERNAL", "LINKED"}
 
 
 @pytest.fixture(scope="module")

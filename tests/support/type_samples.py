@@ -139,6 +139,19 @@ SAMPLES = {
         "",
         untested=("TOPK.RESERVE",),
     ),
+    "TSDB-TYPE": Sample(
+        lambda key, size: [
+            ["TS.CREATE", key, "DUPLICATE_POLICY", "SUM", "CHUNK_SIZE", 512, "LABELS", "a", "b"],
+            ["TS.MADD", *(word for n in range(3 * size) for word in (key, n * n, n / 7))],
+        ],
+        """
+        TS.ADD {k} {n} {u}; TS.ADD {k} {n}00000 0.{n}; TS.MADD {k} {n}0 1 {k} {n}000 {n}
+        TS.INCRBY {k} {n} TIMESTAMP 999999999; TS.DECRBY {k} 1 TIMESTAMP 999999999
+        TS.DEL {k} {n}0 {n}9; TS.ALTER {k} CHUNK_SIZE 256 LABELS a {n}
+        """,
+        "d",
+        untested=("TS.CREATE", "TS.CREATERULE", "TS.DELETERULE"),
+    ),
     "trietype0": Sample(
         lambda key, size: [
             ["FT.SUGADD", key, item(n), n, "PAYLOAD", "p" * n] for n in range(min(size, 300))

@@ -10,6 +10,7 @@ from protocol.scan_pages import discard_last_merge
 from protocol.strategies import PerKey
 from router.worker.calls.fiber import wait
 from router.worker.transactions.async_transaction import ABSENT
+from router.worker.transactions.links import run_appends
 from router.worker.transactions.merge import bulk, is_null, items
 from router.worker.transactions.needs import NeedsMore, is_reversible
 
@@ -24,6 +25,7 @@ from protocol.calls cimport CALL_CAPTURES, CALL_FOR_CLIENT, CALL_QUIET, CALL_REP
 from protocol.cross cimport (
     CROSS_COMPUTE, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_RENAME, TRAIT_CONVERTS,
 )
+from protocol.links cimport is_append, needs_links
 from protocol.merges cimport first_error, merge, merge_fan_out
 from protocol.oversize cimport OVERSIZE_BYTES_MIN
 from protocol.replies cimport skip
@@ -56,6 +58,7 @@ cdef enum Stage:                # what a call in flight does after the next roun
 
 cdef uint32_t FLAG_WRITE = F.WRITE, FLAG_READONLY = F.READONLY, FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING, FLAG_MAY_REPLICATE = F.MAY_REPLICATE
+cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint8_t PLACE_SHARD = Place.SHARD.value, PLACE_FANOUT = Place.FANOUT.value
 cdef uint8_t PLACE_ADMIN = Place.ADMIN.value
 cdef dict CURSORS = {"SCAN": 1, "HSCAN": 2, "SSCAN": 2, "ZSCAN": 2}
@@ -116,7 +119,8 @@ cdef class Pipeline:
                 call.keys.append(at[:spans[indexes[i]].length])
         self.had_open_slots |= self.dispatcher.open_slots is not None
         if (not count or self.had_open_slots or spec.extractor == EXTRACT_MIGRATE
-                or (spec.incomplete and argc > 2)):
+                or (spec.incomplete and argc > 2)
+                or (spec.flags & FLAG_LINKED and needs_links(spec, raw))):
             return 0
         if not spans_shards:
             call.kind = SINGLE
@@ -133,11 +137,17 @@ cdef class Pipeline:
     cdef int execute(self, list calls) except -1:
         cdef Call call
         self.is_ordered = self.dispatcher.coordinator.orders_events
+        cdef list appends = []
         for call in calls:
+            if is_linked_append(self, call, appends):
+                appends.append(call)
+                continue
+            run_linked_appends(self, appends)
             if call.kind != EXTERNAL:
                 submit(self, call)
                 if self.transport.queued_bytes > QUEUED_BYTES_MAX:
                     advance(self)
+        run_linked_appends(self, appends)
         return drain(self)
 
 
@@ -389,6 +399,36 @@ cdef int run_alone(Pipeline self, Call call) except -1:
         call.kind = EXTERNAL
         call.traits |= UNCOUNTED
     return set_reply(self, call, reply)
+
+
+cdef inline bint is_linked_append(Pipeline self, Call call, list earlier) except -1:
+    """Whether a call can share a plan with the earlier ones (transactions/links.py)."""
+    cdef const CommandSpec *spec
+    if call.kind != STEPWISE:
+        return False
+    spec = &self.table.specs[call.id]
+    return (spec.flags & FLAG_LINKED and is_append(spec) and not self.reordered
+            and self.dispatcher.gate is None and call.audience == REPL_AOF | REPL_REPLICA
+            and (not earlier or (<Call>earlier[0]).database == call.database))
+
+
+cdef int run_linked_appends(Pipeline self, list calls) except -1:
+    cdef Call call
+    if not calls:
+        return 0
+    drain(self)
+    self.flow = None
+    shards = self.shards
+    database, shards.database = shards.database, (<Call>calls[0]).database
+    commands = [(self.commands[call.id], split_command(call.raw)) for call in calls]
+    try:
+        replies = wait(run_appends(shards, commands))
+    finally:
+        shards.database = database
+    for call, reply in zip(calls, replies):
+        set_reply(self, call, reply)
+    calls.clear()
+    return 0
 
 
 cdef int set_audience(transaction, int audience) except -1:

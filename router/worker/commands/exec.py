@@ -18,6 +18,7 @@ from router.worker.calls.transport import Call
 from router.worker.commands.multi_shard import run_nested
 from router.worker.dispatch.multi import ALSO
 from router.worker.transactions.async_transaction import EXCLUSIVE
+from router.worker.transactions.links import follows_links
 from router.worker.transactions.merge import array, integer, null
 from router.worker.transactions.needs import Needs, is_reversible, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
@@ -77,7 +78,9 @@ class Block:
             self.needs.shards.add(0)  # for pub/sub messages
         if not all(map(is_reversible, commands)):
             longest = dict(sorted(queued, key=lambda one: len(one[1])))
-            if not all(names_all_keys(by_id[id], args) for id, args in longest.items()):
+            if not all(names_all_keys(by_id[id], args) for id, args in longest.items()) or any(
+                follows_links(shards, by_id[id], args) for id, args in queued
+            ):
                 self.needs.add_server(exclusive=True)  # it could not be retried with more locks
 
     async def run(self) -> bytes:

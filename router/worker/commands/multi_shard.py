@@ -15,6 +15,7 @@ from protocol.strategies import Exchange, FanOut, PerStream
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.plans import run_plan
 from router.worker.transactions.async_transaction import EXCLUSIVE
+from router.worker.transactions.links import follows_links, run_linked
 from router.worker.transactions.needs import Needs, names_all_keys
 from router.worker.transactions.scope import Shards
 from sessions.host.barriers import Rejected
@@ -71,7 +72,13 @@ async def run_command(shards: Shards, command: Command, args: list[bytes]) -> by
     keys = shards.keys(command, args)
     if not keys:  # a message, or wrong arguments
         return await shards.run(min(shards.transaction.locks, default=0), args)
-    await shards.locate(keys)
+    if follows_links(shards, command, args):
+        return await run_linked(shards, command, args, partial(run_keyed, shards, command, args))
+    return await run_keyed(shards, command, args)
+
+
+async def run_keyed(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    await shards.locate(shards.keys(command, args))
     home = home_of(shards, command, args)
     if home is not None and not (shards.retry_args and isinstance(command.cross, PerStream)):
         return (await shards.execute(command, [(home, args)]))[0]

@@ -25,6 +25,7 @@ from protocol.envelope cimport (
     TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader, RunHeader, TransactionHeader,
 )
 from protocol.histogram cimport histogram_record
+from protocol.links cimport needs_links
 from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
@@ -108,6 +109,7 @@ cdef uint64_t FIRST_ID_COUNTER = ID_COUNTER_MAX - 3     # so that every test cro
 cdef bytes REFUSED = b"-REFUSED\r\n"
 cdef bytes EXEC_ABORTED = b"EXECABORT Transaction discarded because of: "
 cdef uint32_t FLAG_WRITE = F.WRITE
+cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 
 cdef dict POLICIES = {
@@ -656,7 +658,8 @@ cdef class Transaction:
                 raise EnvelopeError("reply length does not match the key count")
             while item != NULL:
                 item.reply = read_reply(&rest)
-                if item.reply.data[0] not in b"$_":
+                if item.reply.data[0] not in b"$_" and not (
+                        self.writes and item.reply.data[0] in b":-"):
                     raise EnvelopeError("expected bulk string replies")
                 item = item.next
         if unlikely(rest.size != 0):
@@ -1093,6 +1096,7 @@ cdef class Coordinator:
             or (self.orders_events and spec.flags & FLAG_WRITE
                 and is_observed(self.batches, OBSERVES_EVENTS))
             or self.batches.scan.length > <size_t>self.part_bytes_max * self.batches.shard_count
+            or (spec.flags & FLAG_LINKED and needs_links(spec, raw))
         ):
             return HOLD
         cdef Transaction transaction = admit(self, session, policy, False)

@@ -10,6 +10,7 @@ from protocol.cross cimport CROSS_FAN_OUT, CROSS_LOCAL
 from protocol.envelope cimport (
     RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
+from protocol.links cimport needs_links
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.reply cimport reply_bulk, reply_bulk_integer, reply_header
@@ -37,6 +38,7 @@ cdef enum:
     SCRATCH_KEEP_BYTES = 4096
 
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
+cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
@@ -86,6 +88,8 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
     cdef bint may_return = queue.flags & FLAG_SCRIPT and not worker.single
     if unlikely(may_return) and not may_try_on_shard(worker, session, queue):
         queue.mixed = True
+    if unlikely(queue.flags & FLAG_LINKED) and not worker.single and worker.gate is None:
+        queue.mixed |= uses_links(worker, queue)
     if queue.mixed or queue.rechecks or worker.open_slots is not None:
         return HOLD
     if unlikely(worker.feed.on) and session.watched:
@@ -125,6 +129,19 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
         session.end_watches()           # the shard forgets them, too
     session.end_multi()
     return TAKEN
+
+
+cdef bint uses_links(WorkerState worker, CommandQueue queue) noexcept:
+    """A key may have been linked since its command was queued."""
+    cdef const char *raw = queue.raw.data
+    cdef const CommandSpec *spec
+    cdef uint32_t i
+    for i in range(queue.count):
+        spec = &worker.table.specs[queue.header(i).id]
+        if spec.flags & FLAG_LINKED and needs_links(spec, raw):
+            return True
+        raw += queue.header(i).length
+    return False
 
 
 cdef inline bint is_deferrable(WorkerState worker, Session session, CommandQueue queue) noexcept:

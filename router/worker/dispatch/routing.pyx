@@ -7,6 +7,7 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr
 
 from protocol.envelope cimport CommandHeader
+from protocol.links cimport needs_links
 from protocol.native cimport likely, unlikely
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
@@ -24,6 +25,7 @@ cdef enum:
     CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
 
 cdef uint32_t FLAG_READONLY = F.READONLY
+cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
 
@@ -82,6 +84,9 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
     cdef bint one_key = has_one_key(spec)
     if worker.open_slots is not None and (not one_key or header.slot in worker.open_slots):
         return SEVERAL_SHARDS       # the host finds out where its keys are
+    if (unlikely(spec.flags & FLAG_LINKED) and worker.shard_count > 1 and worker.gate is None
+            and needs_links(spec, raw)):
+        return SEVERAL_SHARDS
     if likely(one_key) or worker.shard_count == 1 or worker.gate is not None:
         return shard                # a gate admits one slot only
     if spec.key_mode == KEYS_DECLARED:

@@ -57,6 +57,7 @@ cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED.value
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB.value
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL.value
+cdef uint32_t FLAG_LINKED = F.LINKED.value
 
 
 class ReplayError(Exception):
@@ -369,7 +370,8 @@ cdef class Replay:
         """Whether a command is a log's; others expect a client, a worker or the router."""
         cdef const CommandSpec *spec = &self.table.specs[id]
         if spec.flags & FLAG_INTERNAL:
-            return self.time_ms != 0 or self.replicated or self.is_migration    # our own
+            return (self.time_ms != 0 or self.replicated or self.is_migration   # our own
+                    or spec.flags & FLAG_LINKED != 0)
         return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
             and not spec.flags & FLAG_PROTECTED
 

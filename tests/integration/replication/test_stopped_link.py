@@ -24,7 +24,7 @@ def stop_link(primary: Server, replica: Server, *command: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "bad", ["TS.ADD k", "SELECT 99", "SET k v NEW", "EXEC"], ids=lambda line: line.split()[0]
+    "bad", ["XY.ADD k", "SELECT 99", "SET k v NEW", "EXEC"], ids=lambda line: line.split()[0]
 )
 def test_repeating_replicaof_syncs_past_the_bad_command(pair, bad: str) -> None:
     primary, replica = pair
@@ -40,7 +40,7 @@ def test_the_priority_stays_0_until_a_sync_has_succeeded(pair) -> None:
     primary, replica = pair
     assert call(replica, "REPLICAOF", "127.0.0.1", primary.port).startswith(b"+OK")
     await_info(replica, master_link_status="up")
-    stop_link(primary, replica, "TS.ADD", "k")
+    stop_link(primary, replica, "XY.ADD", "k")
     assert call(replica, "REPLICAOF", "127.0.0.1", free_port()) == OK
     assert "master_link_stopped" not in info(replica)
     assert info(replica)["slave_priority"] == "0"
@@ -57,7 +57,7 @@ def test_cluster_replicate_restarts_a_stopped_link() -> None:
         assert replica.ask(f"CLUSTER REPLICATE {primary.id}") == "OK"
         fleet.until(lambda: replica.follows(primary))
         assert replica.ask(f"CLUSTER REPLICATE {primary.id}") == "OK"  # changes nothing
-        stop_link(primary, replica, "TS.ADD", "k")
+        stop_link(primary, replica, "XY.ADD", "k")
         assert primary.ask("SET missed 1") == "OK"
         for line in ("CLUSTER FAILOVER", "CLUSTER FAILOVER FORCE"):
             assert "stopped applying" in replica.ask(line)

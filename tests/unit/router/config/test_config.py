@@ -469,9 +469,7 @@ def test_a_built_in_module_stands_in_for_its_library() -> None:
 def test_a_stock_module_that_is_not_built_in_gets_a_warning() -> None:
     config = Config()
     config.load("loadmodule ./redistimeseries.so NUM_THREADS 3")
-    assert config.remarks == [
-        "./redistimeseries.so is not loaded; its commands and data are refused"
-    ]
+    assert config.remarks == ["./redistimeseries.so is not loaded; using the built-in module"]
 
 
 def test_the_page_lists_what_has_no_effect() -> None:

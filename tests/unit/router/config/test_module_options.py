@@ -13,7 +13,7 @@ FULL = """
 search-default-dialect 3
 loadmodule ./redisbloom.so ERROR_RATE 0.02 cf-max-expansions 9
 loadmodule ./redisearch.so NOGC timeout 7 DEFAULT_DIALECT 2 MAXSEARCHRESULTS -1 GCSCANSIZE 5
-loadmodule ./redistimeseries.so NUM_THREADS 3
+loadmodule ./redistimeseries.so NUM_THREADS 3 DUPLICATE_POLICY LAST
 search-_numeric-compress no
 search-ext-load ""
 search-max-aggregate-results 2147483648
@@ -26,7 +26,8 @@ def test_module_arguments_set_the_directives_that_the_file_does_not():
     config, settings = Config(), SearchSettings()
     config.load(FULL)
     assert (config.show("bf-error-rate"), config["cf-max-expansions"]) == ("0.02", 9)
-    assert {"search-no-gc", "search-gc-scan-size", "ts-compaction-policy"} < {*config.accepted}
+    assert {"search-no-gc", "search-gc-scan-size", "ts-num-threads"} < {*config.accepted}
+    assert config["ts-duplicate-policy"] == "last"
     settings.update(config.values)
     expected = SearchSettings(timeout=7, default_dialect=3, default_scorer="TFIDF")
     assert replace(settings, version=0) == expected

@@ -1,0 +1,127 @@
+"""Runs the appends to linked keys that arrive together as one transaction, to share its cost."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass
+from typing import Final
+
+from protocol.commands import Command
+from protocol.errors import OUT_OF_MEMORY
+from protocol.links import appends
+from protocol.strategies import PerKey
+from router.worker.dispatch.appends import peek_appends, skip_appends
+from router.worker.transactions.links import Call, run_appends
+from router.worker.transactions.needs import Needs
+from router.worker.transactions.scope import Services, Shards
+from router.worker.transactions.shard_client import ShardAbsent
+from sessions.core.session import Session
+from sessions.host.barriers import Rejected
+from sessions.host.clients import Readmit
+
+CALLS_MAX: Final = 512
+"""Of one group."""
+TURN_SECONDS_MAX: Final = 0.01
+"""A group waits this long for the previous one, which may be waiting for a lock."""
+
+
+@dataclass(slots=True)
+class Member:
+    session: Session
+    calls: list[Call]
+    """Its waiting command, and those that it has pipelined behind it."""
+    pipelined_bytes: int = 0
+
+
+Group = list[Member]
+
+
+class LinkedAppends:
+    """A group gathers members while the previous one runs."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._host = services.host
+        self._open: dict[tuple[int, ...], Group] = {}  # by what its members have in common
+        self._latest: asyncio.Task[None] | None = None
+
+    def take(self, session: Session, command: Command, args: list[bytes]) -> bool:
+        """Take over a barrier command on a linked key, if it is an append."""
+        table = self._services.native_table
+        if not appends(table, command.id) or session.tracks or session.pinned >= 0:
+            return False
+        kind = session.database, session.resp, session.permissions.number, session.no_touch
+        group = self._open.get(kind)
+        if group is None or len(group) == CALLS_MAX:
+            group = self._open[kind] = []
+            self._latest = self._host.spawn(self._run_in_turn(kind, group, self._latest))
+            self._services.barriers.add(self._latest)
+            self._latest.add_done_callback(self._services.barriers.discard)
+        group.append(Member(session, [(command, args)]))
+        return True
+
+    async def _run_in_turn(
+        self, kind: tuple[int, ...], group: Group, previous: asyncio.Task[None] | None
+    ) -> None:
+        try:
+            try:
+                await self._host.clients.admit()
+                if previous is not None and not previous.done():
+                    await asyncio.wait([previous], timeout=TURN_SECONDS_MAX)
+            finally:
+                if self._open.get(kind) is group:
+                    del self._open[kind]
+        except Readmit:
+            for member in group:
+                self._host.resubmit(member.session, member.calls[0][1])
+            return
+        del previous
+        by_id = self._services.native_table.table.by_id
+        for member in group:
+            followers, member.pipelined_bytes = peek_appends(
+                member.session, CALLS_MAX // len(group) - 1
+            )
+            member.calls += [(by_id[id], args) for id, args in followers]
+        await self._run(group)
+
+    async def _run(self, members: list[Member]) -> None:
+        calls = [call for member in members for call in member.calls]
+        started = time.perf_counter_ns()
+        try:
+            replies = iter(await self._transact(members[0].session, calls))
+        except Exception as error:
+            if isinstance(error, ShardAbsent) and len(calls) > 1:  # others may not need that shard
+                for member in members:
+                    await self._run([Member(member.session, member.calls[:1])])
+                return
+            for member in members:
+                self._host.fail_barrier(member.session, *member.calls[0], error)
+            return
+        share_ns = (time.perf_counter_ns() - started) // len(calls)
+        for member in members:
+            answers = [next(replies) for _ in member.calls]
+            for (command, args), reply in zip(member.calls, answers, strict=True):
+                self._host.dispatcher.count_call(member.session, command.id, share_ns, args, reply)
+            skip_appends(member.session, member.pipelined_bytes)
+            member.session.complete_barrier(b"".join(answers))
+        self._host.schedule_flush()
+
+    async def _transact(self, session: Session, calls: list[Call]) -> list[bytes]:
+        shards, needs = Shards(self._services, session), Needs()
+        if shards.dispatcher.is_full:
+            raise Rejected(OUT_OF_MEMORY)
+        for command, args in calls:
+            is_many = isinstance(command.cross, PerKey)
+            needs.keys.update(
+                dict.fromkeys(shards.keys(command, args) if is_many else args[1:2], True)
+            )
+
+        async def attempt() -> list[bytes]:
+            shards.transaction.begin_undo()
+            replies = await run_appends(shards, calls)
+            if shards.transaction.is_granted:
+                await shards.transaction.commit()
+            return replies
+
+        return await shards.transact(needs, attempt)

@@ -1,0 +1,58 @@
+"""What a migration needs to know about time series: DUMP leaves out their compaction rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from shardctl.migrate.servers import Server
+
+TIME_SERIES: Final = "TSDB-TYPE"
+COMPARED: Final = ("totalSamples", "firstTimestamp", "lastTimestamp", "sourceKey", "labels")
+SCAN_COUNT: Final = "1000"
+
+
+def _describe(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, dict[str, Any]]]:
+    """TS.INFO of those keys that the server has as series."""
+    for key, info in zip(keys, server.call_all([("TS.INFO", key) for key in keys]), strict=True):
+        if isinstance(info, list):
+            yield key, dict(zip(info[::2], info[1::2], strict=True))
+
+
+def summaries(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, object]]:
+    """What can be compared of a series of any size."""
+    for key, info in _describe(server, keys):
+        yield key, ([info[name] for name in COMPARED], sorted(info["rules"]))
+
+
+def _series_on(server: Server) -> Iterator[list[str]]:
+    cursor = "0"
+    while True:
+        cursor, keys = server.call("SCAN", cursor, "COUNT", SCAN_COUNT, "TYPE", TIME_SERIES)
+        if keys:
+            yield keys
+        if cursor == "0":
+            return
+
+
+def recreate_rules(sources: Sequence[Server], target: Server) -> None:
+    """Give the copied series the rules of their originals. It may be repeated."""
+    for database in target.key_counts():
+        target.select(database)
+        for keys in _series_on(target):
+            copies = dict(_describe(target, keys))
+            for source in sources:
+                source.select(database)
+                for key, info in _describe(source, keys):
+                    if key in copies and sorted(info["rules"]) != sorted(copies[key]["rules"]):
+                        _replace_rules(target, key, copies[key]["rules"], info)
+
+
+def _replace_rules(target: Server, key: str, stale: list[Any], info: dict[str, Any]) -> None:
+    commands = [["TS.DELETERULE", key, rule[0]] for rule in stale]
+    for destination, duration, aggregator, *alignment in info["rules"]:
+        bucket = map(str, (duration, *alignment))
+        commands.append(["TS.CREATERULE", key, destination, "AGGREGATION", aggregator, *bucket])
+    if info["totalSamples"]:  # it changes no sample, but has the open buckets computed
+        commands.append(["TS.ADD", key, str(info["lastTimestamp"]), "nan", "ON_DUPLICATE", "FIRST"])
+    target.pipeline(commands)

@@ -1,0 +1,1 @@
+"""Time series, as in RedisTimeSeries. docs/internals/timeseries.md describes the design."""

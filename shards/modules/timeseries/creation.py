@@ -1,0 +1,146 @@
+"""The options of a new or altered series, and the rules that ts-compaction-policy gives it."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from protocol.errors import CommandError
+from protocol.numbers import parse_double, parse_int64
+from protocol.slots import key_slot
+from protocol.timeseries_settings import default_rules
+from shards.lane.effects import NO_EVENT
+from shards.modules.timeseries import peers
+from shards.modules.timeseries.model import (
+    AGGREGATORS,
+    POLICIES,
+    Links,
+    Options,
+    Rule,
+    error,
+    policy_in,
+)
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+    from shards.modules.timeseries.view import SeriesView
+
+CHUNK_SIZES: Final = range(48, (1 << 20) + 1, 8)
+FILTER_SYNTAX: Final = re.compile(rb"[(),]")
+
+_rules_of = lru_cache(maxsize=1)(default_rules)
+
+
+def default_policy(ctx: Context) -> int:
+    return POLICIES.index(ctx.settings.ts_duplicate_policy)
+
+
+def default_options(ctx: Context) -> Options:
+    settings = ctx.settings
+    return Options(
+        settings.ts_retention_policy,
+        settings.ts_chunk_size_bytes,
+        settings.ts_encoding == b"uncompressed",
+        default_policy(ctx),
+        settings.ts_ignore_max_time_diff,
+        float(settings.ts_ignore_max_val_diff),
+    )
+
+
+def parse_options(args: list[bytes], base: Options) -> tuple[Options, list[bytes] | None]:
+    """Return the options, and the labels if there are any. Raises CommandError.
+
+    As in Redis, an option is found anywhere, even among the labels, and other words are skipped.
+    """
+    if not args:
+        return base, None
+    words = [arg.upper() for arg in args]
+
+    def after(name: bytes, distance: int = 1) -> bytes | None:
+        at = words.index(name) + distance
+        return args[at] if at < len(args) else None
+
+    retention, chunk_size, is_plain, policy, interval, change = base
+    labels = None
+    if b"LABELS" in words:
+        labels = args[words.index(b"LABELS") + 1 :]
+        del labels[len(labels) // 2 * 2 :]
+        if not all(labels) or any(map(FILTER_SYNTAX.search, labels[1::2])):
+            raise error(b"Couldn't parse LABELS")
+    if b"RETENTION" in words:
+        if (number := parse_int64(after(b"RETENTION") or b"")) is None:
+            raise error(b"Couldn't parse RETENTION")
+        if (retention := number) < 0:
+            raise CommandError(b"TSDB: Couldn't parse RETENTION")
+    if b"CHUNK_SIZE" in words:
+        if (number := parse_int64(after(b"CHUNK_SIZE") or b"")) is None:
+            raise error(b"Couldn't parse CHUNK_SIZE")
+        if (chunk_size := number) not in CHUNK_SIZES:
+            raise error(b"CHUNK_SIZE value must be a multiple of 8 in the range [48 .. 1048576]")
+    if b"ENCODING" in words:
+        encoding = (after(b"ENCODING") or b"").upper()
+        if encoding not in (b"COMPRESSED", b"UNCOMPRESSED"):
+            raise error(b"unknown ENCODING parameter")
+        is_plain = encoding == b"UNCOMPRESSED"
+    elif b"UNCOMPRESSED" in words:
+        is_plain = True
+    if b"DUPLICATE_POLICY" in words:
+        policy = policy_in(after(b"DUPLICATE_POLICY"))
+    if b"IGNORE" in words:
+        number = parse_int64(after(b"IGNORE") or b"")
+        difference = parse_double(after(b"IGNORE", 2) or b"")
+        if number is None or difference is None:
+            raise error(b"Couldn't parse IGNORE")
+        if (interval := number) < 0 or (change := difference) < 0:
+            raise error(b"IGNORE arguments cannot be negative")
+    return Options(retention, chunk_size, is_plain, policy, interval, change), labels
+
+
+def spelled_out(options: Options, labels: list[bytes]) -> list[bytes]:
+    """Arguments that mean the same under any configuration."""
+    return [
+        *(b"RETENTION", b"%d" % options.retention, b"CHUNK_SIZE", b"%d" % options.chunk_size),
+        *(b"ENCODING", b"UNCOMPRESSED" if options.is_plain else b"COMPRESSED"),
+        *(b"DUPLICATE_POLICY", POLICIES[options.policy]),
+        *(b"IGNORE", b"%d" % options.ignored_interval, b"%r" % options.ignored_change),
+        *(b"LABELS", *labels),
+    ]
+
+
+def create(ctx: Context, key: bytes, options: Options, labels: list[bytes]) -> SeriesView:
+    """Store an empty series, and write it to the AOF."""
+    from shards.modules.timeseries.view import SeriesView
+
+    series = SeriesView.create(ctx, key, options, labels)
+    if ctx.logs:
+        peers.log_locally(ctx, [b"TS.CREATE", key, *spelled_out(options, labels)])
+    return series
+
+
+def set_links(ctx: Context, key: bytes, series: SeriesView, links: bytes) -> None:
+    series.links = links
+    peers.log_locally(ctx, [b"SHARDIS.TS.LINK", key, links, b""])
+
+
+def create_for_sample(ctx: Context, key: bytes, args: list[bytes]) -> None:
+    """Create the series that a command adds to, with the default rules. Raises CommandError."""
+    options, labels = parse_options(args, defaults := default_options(ctx))
+    rules: dict[bytes, Rule] = {}
+    outputs = []
+    for kind, duration, retention, alignment in _rules_of(ctx.settings.ts_compaction_policy):
+        name = AGGREGATORS[kind].upper()
+        destination = b"%b_%b_%d" % (key, name, duration) + (b"_%d" % alignment) * bool(alignment)
+        if ctx.runner.gate is not None and key_slot(destination) != key_slot(key):
+            continue  # another node may serve it
+        rules.setdefault(destination, Rule.new(destination, kind, duration, alignment))
+        its_labels = [*(labels or ()), b"aggregation", name, b"time_bucket", b"%d" % duration]
+        words = spelled_out(defaults._replace(retention=retention), its_labels)
+        outputs.append([b"SHARDIS.TS.DERIVE", destination, key, *words])
+    if rules:
+        peers.admit(ctx, rules)
+    series = create(ctx, key, options, labels or [])
+    ctx.notify(key, NO_EVENT)
+    if rules:
+        set_links(ctx, key, series, Links(None, tuple(rules.values())).pack())
+        peers.deliver(ctx, outputs)

@@ -1,0 +1,138 @@
+"""See labels.pxd."""
+
+cimport cython
+from libc.stdint cimport uint32_t
+from libc.string cimport memcmp
+
+from protocol.native cimport load32
+
+cdef extern from *:
+    """
+    #define STUB_SWAP(p, v) __atomic_exchange_n((p), (v), __ATOMIC_ACQUIRE)
+    #define STUB_PUSH(p, old, v) \
+        __atomic_compare_exchange_n((p), (old), (v), 0, __ATOMIC_RELEASE, __ATOMIC_RELAXED)
+    """
+    Stub *swap "STUB_SWAP"(Stub **at, Stub *value) noexcept nogil
+    bint replace "STUB_PUSH"(Stub **at, Stub **expected, Stub *value) noexcept nogil
+
+cdef enum:
+    PURGED_PER_TICKET = 4
+    PURGED_PER_QUERY = 4096
+
+cdef dict postings = {}         # a packed label and value -> a Ticket, or a set of several
+cdef Stub *cancelled = NULL     # shared with other threads
+cdef Stub *purging = NULL       # taken from there
+
+
+@cython.final
+@cython.no_gc
+cdef class Ticket:
+    pass
+
+
+cdef list unpack_labels(bytes labels):
+    cdef const char *at = labels
+    cdef const char *end = at + len(labels)
+    cdef list words = []
+    while at < end:
+        words.append(at[4:4 + load32(at)])
+        at += 4 + load32(at)
+    return words
+
+
+cdef list pairs_of(bytes labels):
+    cdef const char *at = labels
+    cdef const char *end = at + len(labels)
+    cdef list pairs = []
+    cdef size_t n
+    while at < end:
+        n = 4 + load32(at)
+        n += 4 + load32(at + n)
+        pairs.append(at[:n])
+        at += n
+    return pairs
+
+
+cdef bytes packed(bytes word):
+    cdef uint32_t n = len(word)
+    return (<const char *>&n)[:4] + word
+
+
+cdef int purge(int most) except -1:
+    global purging
+    cdef Ticket ticket
+    if purging == NULL:
+        purging = swap(&cancelled, NULL)
+    while purging != NULL and most:
+        ticket = <Ticket>purging.ticket
+        purging = purging.next
+        most -= 1
+        for pair in pairs_of(ticket.labels):
+            found = postings.get(pair)
+            if type(found) is set:
+                (<set>found).discard(ticket)
+                if len(<set>found) == 1:
+                    postings[pair] = (<set>found).pop()
+            elif found is ticket:
+                del postings[pair]
+    return 0
+
+
+cdef Stub *issue_ticket(bytes key, bytes labels) except NULL:
+    cdef Ticket ticket = Ticket.__new__(Ticket)
+    purge(PURGED_PER_TICKET)
+    ticket.key, ticket.labels, ticket.stub.ticket = key, labels, <void *>ticket
+    for pair in pairs_of(labels):
+        found = postings.setdefault(pair, ticket)
+        if type(found) is set:
+            (<set>found).add(ticket)
+        elif found is not ticket:
+            postings[pair] = {found, ticket}
+    return &ticket.stub
+
+
+cdef void cancel_ticket(Stub *stub) noexcept nogil:
+    stub.next = NULL
+    while not replace(&cancelled, &stub.next, stub):
+        pass
+
+
+cdef bint has_label(bytes labels, bytes name, frozenset values) except -1:
+    cdef const char *at = labels
+    cdef const char *end = at + len(labels)
+    cdef bint is_named
+    while at < end:
+        is_named = load32(at) == <size_t>len(name) and not memcmp(
+            at + 4, <const char *>name, len(name))
+        at += 4 + load32(at)
+        if is_named and (values is None or at[4:4 + load32(at)] in values):
+            return True
+        at += 4 + load32(at)
+    return False
+
+
+cdef list find_tickets(list matchers):
+    """O(series that pass the most selective matcher)"""
+    cdef list best = None, groups
+    cdef Py_ssize_t size, least = 0
+    cdef Ticket ticket
+    purge(PURGED_PER_QUERY)
+    for matcher in matchers:
+        name, values, is_wanted = matcher
+        if is_wanted and values is not None:
+            groups, size = [], 0
+            for value in values:
+                found = postings.get(packed(name) + packed(value), ())
+                groups.append((found,) if type(found) is Ticket else found)
+                size += len(groups[len(groups) - 1])
+            if best is None or size < least:
+                best, least, chosen = groups, size, matcher
+    if not best:
+        return []
+    cdef list tickets = list(best[0] if len(best) == 1 else set().union(*best))
+    for matcher in matchers:
+        if matcher is not chosen:
+            name, values, is_wanted = matcher
+            tickets = [
+                ticket for ticket in tickets if has_label(ticket.labels, name, values) == is_wanted]
+    return tickets

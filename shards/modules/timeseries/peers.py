@@ -1,0 +1,170 @@
+"""How a handler reaches the *peers* of its series: its source, and its rules' destinations.
+
+It reads their links with `links_of`, and writes to them with *outputs*, which are internal
+single-key commands. What happens then depends on how the command was sent:
+
+    in a worker's plan      The plan supplies the links, and sends the outputs to their shards.
+    with all keys here      They are read and run directly.
+    otherwise               It is refused before it changes anything. A script or a batch then moves
+                            to the worker.
+
+Replicas get the client's command, and follow its links themselves. Each shard's AOF gets the
+changes to its own keys, in a form that follows none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from protocol.errors import CommandError
+from protocol.reply import Reply
+from protocol.requests import encode
+from protocol.slots import key_slot
+from shards.lane.context import NeedKeys
+from shards.lane.effects import TO_AOF, TO_REPLICAS
+from shards.modules.timeseries.model import Links
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+Args = list[bytes]
+
+NO_SERIES: Final = b"-"
+"""In place of the links of a missing key."""
+OTHER_TYPE: Final = b"?"
+JUST_LINKED: Final = b"TRYAGAIN TSDB: the key has just been linked by a compaction rule"
+AT_SHARD_PORT: Final = b"ERR TSDB: a linked series is on another shard: use the server's main port"
+
+
+@dataclass(slots=True)
+class Plan:
+    given: dict[bytes, bytes]
+    outputs: list[Args] = field(default_factory=list)
+
+
+_plans: list[Plan] = []  # that of the running command, if any
+
+
+def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
+    """See SHARDIS.LINKED."""
+    end = 3 + 2 * int(args[2])
+    command, inner = args[end:], Reply(reply.resp)
+    _plans.append(plan := Plan(dict(zip(args[3:end:2], args[4:end:2], strict=True))))
+    ctx.runner.lend(command[2:3])  # TS.CREATERULE names a key that it does not open
+    try:
+        ctx.runner.run_arguments(command, inner)
+    except NeedKeys as needed:
+        reply.bulks([b"", *needed.keys])
+        return
+    finally:
+        ctx.runner.end_loan()
+        _plans.pop()
+    if plan.outputs:
+        reply.bulks([inner.take(), *map(encode, plan.outputs)])
+    else:
+        reply.bulk(inner.take())
+
+
+def is_here(ctx: Context, key: bytes) -> bool:
+    return ctx.own_slots is None or bool(ctx.own_slots[key_slot(key)])
+
+
+def admit(ctx: Context, keys: Iterable[bytes]) -> None:
+    """Raise unless the running command may use these peers."""
+    if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
+        return
+    if ctx.cluster:  # as in any cluster, keys are only shared within a node
+        if not all(is_here(ctx, key) for key in keys):
+            raise CommandError(AT_SHARD_PORT)
+    elif ctx.runner.lent is not None or (ctx.scripts is not None and ctx.scripts.runs):
+        raise NeedKeys([])
+    else:
+        raise CommandError(JUST_LINKED)
+
+
+def admit_links(ctx: Context, links: bytes) -> None:
+    if not _plans and ctx.own_slots is not None:
+        admit(ctx, Links.unpack(links).peers)
+
+
+def local_links(ctx: Context, key: bytes) -> bytes:
+    """A key's packed links, NO_SERIES or OTHER_TYPE. It leaves no trace."""
+    from shards.modules.timeseries.view import SeriesView
+
+    if not is_here(ctx, key):
+        return NO_SERIES
+    if (series := SeriesView.find(ctx, key)) is not None:
+        return series.links
+    return NO_SERIES if ctx.type(key, counted=False) is None else OTHER_TYPE
+
+
+def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
+    """Like `local_links`, for any keys. Call it before changing anything."""
+    if not keys:
+        return []
+    if not _plans:
+        admit(ctx, keys)
+        return [local_links(ctx, key) for key in keys]
+    given = _plans[-1].given
+    if missing := [key for key in keys if key not in given]:
+        raise NeedKeys(missing)
+    return [given[key] for key in keys]
+
+
+def parsed(links: bytes) -> Links:
+    return Links() if links in (NO_SERIES, OTHER_TYPE) else Links.unpack(links)
+
+
+def confirmed(ctx: Context, key: bytes, links: Links) -> Links:
+    """The links that their other ends still agree with."""
+    others = dict(zip(links.peers, map(parsed, links_of(ctx, links.peers)), strict=True))
+    has_source = links.source is not None and key in others[links.source].destinations
+    return Links(
+        links.source if has_source else None,
+        tuple(rule for rule in links.rules if others[rule.destination].source == key),
+    )
+
+
+def log_locally(ctx: Context, args: Args) -> None:
+    if ctx.logs:
+        with ctx.effects.only(TO_AOF):
+            ctx.propagate(args)
+
+
+def replicate(ctx: Context, args: Args) -> None:
+    if ctx.logs:
+        with ctx.effects.only(TO_REPLICAS):
+            ctx.propagate(args)
+
+
+def deliver(ctx: Context, outputs: list[Args]) -> None:
+    if _plans:
+        _plans[-1].outputs += outputs
+        return
+    for args in outputs:
+        if is_here(ctx, args[1]):
+            ctx.table[args[0].decode()].handler(ctx, args, Reply(2))
+
+
+def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
+    """Propagate a write to a source, and deliver its outputs."""
+    if outputs is None:
+        ctx.propagate(args)
+        return
+    replicate(ctx, args)
+    log_locally(ctx, [b"SHARDIS.LINKED", args[1], b"0", *args])
+    deliver(ctx, outputs)
+
+
+def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:
+    """What gives a renamed series its links back, and tells its peers."""
+    told = ([b"SHARDIS.TS.RENAMED", peer, old, new] for peer in Links.unpack(links).peers)
+    return [[b"SHARDIS.TS.LINK", new, links, b""], *told]
+
+
+def before_rename(ctx: Context, old: bytes, new: bytes, links: bytes) -> Callable[[], None]:
+    admit_links(ctx, links)
+    return partial(deliver, ctx, renaming_outputs(old, new, links))

@@ -1,0 +1,206 @@
+"""The commands that link series, and the internal ones with which links are followed (peers.py)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from protocol.commands import F, Keys, command
+from protocol.errors import CommandError, wrong_count
+from protocol.numbers import parse_int64
+from shards.lane.effects import NO_EVENT
+from shards.modules.timeseries import creation, peers
+from shards.modules.timeseries.model import AGGREGATORS, NO_KEY, WRONG_TYPE, Links, Rule, error
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from shards.lane.context import Context
+    from shards.modules.timeseries.view import SeriesView
+
+BOTH: Final = Keys(1, 2, flags="RW update")
+WRITES: Final = F.WRITE | F.INTERNAL | F.LINKED  # F.LINKED admits them to the AOF
+READS: Final = F.READONLY | F.INTERNAL
+CHANGED: Final = Keys(1, flags="RW update")
+READ: Final = Keys(1, flags="RO access")
+
+
+def _open(ctx: Context, key: bytes) -> SeriesView:
+    from shards.modules.timeseries.view import SeriesView
+
+    return SeriesView.open(ctx, key, write=True)
+
+
+def _find(ctx: Context, key: bytes) -> SeriesView | None:
+    from shards.modules.timeseries.view import SeriesView
+
+    return SeriesView.find(ctx, key, write=True)
+
+
+def _parse_rule(args: list[bytes]) -> Rule:
+    if len(args) > 7 or args[3].upper() != b"AGGREGATION":
+        raise wrong_count(b"ts.createrule")
+    if (duration := parse_int64(args[5])) is None:
+        raise error(b"Couldn't parse AGGREGATION")
+    if b"," in (name := args[4].lower()):
+        raise error(b"CREATERULE requires exactly one aggregation type")
+    if not name or name not in AGGREGATORS:
+        raise error(b"Unknown aggregation type")
+    if duration <= 0:
+        raise error(b"bucketDuration must be greater than zero")
+    alignment = parse_int64(args[6]) if len(args) == 7 else 0
+    if alignment is None or alignment < 0:
+        raise error(b"Couldn't parse alignTimestamp")
+    return Rule.new(args[2], AGGREGATORS.index(name), duration, alignment)
+
+
+def _relink(ctx: Context, args: list[bytes], ours: Links, theirs: Links, event: bytes) -> None:
+    """Finish a command that changes the links of a source and a destination."""
+    peers.replicate(ctx, args)
+    creation.set_links(ctx, args[1], _open(ctx, args[1]), ours.pack())
+    ctx.changed(args[1], event + b":src")
+    peers.deliver(ctx, [[b"SHARDIS.TS.LINK", args[2], theirs.pack(), event + b":dest"]])
+
+
+@command("TS.CREATERULE", arity=-6, flags=F.WRITE | F.DENYOOM | F.FAST | F.LINKED, keys=BOTH)
+def create_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Aggregate a series' future samples into another. O(rules)"""
+    rule, source, destination = _parse_rule(args), args[1], args[2]
+    if source == destination:
+        raise error(b"the source key and destination key should be different")
+    ours = peers.confirmed(ctx, source, Links.unpack(_open(ctx, source).links))
+    if ours.source is not None:
+        raise error(b"the source key already has a source rule")
+    (packed,) = peers.links_of(ctx, [destination])
+    if packed in (peers.NO_SERIES, peers.OTHER_TYPE):
+        raise CommandError(NO_KEY if packed == peers.NO_SERIES else WRONG_TYPE)
+    theirs = peers.confirmed(ctx, destination, Links.unpack(packed))
+    if theirs.rules:
+        raise error(b"the destination key already has a dst rule")
+    if theirs.source is not None:
+        raise error(b"the destination key already has a src rule")
+    _relink(ctx, args, Links(None, (*ours.rules, rule)), Links(source), b"ts.createrule")
+    reply.ok()
+
+
+@command("TS.DELETERULE", arity=3, flags=F.WRITE | F.FAST | F.LINKED, keys=BOTH)
+def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Delete a compaction rule, but not its destination. O(rules)"""
+    ours = peers.confirmed(ctx, args[1], Links.unpack(_open(ctx, args[1]).links))
+    if args[2] not in ours.destinations:
+        raise error(b"compaction rule does not exist")
+    others = tuple(rule for rule in ours.rules if rule.destination != args[2])
+    _relink(ctx, args, Links(None, others), Links(), b"ts.deleterule")
+    reply.ok()
+
+
+# What a worker's plan sends: see router/worker/transactions/links.py
+
+
+@command("SHARDIS.LINKED", arity=-5, flags=WRITES, keys=CHANGED)
+@command("SHARDIS.LINKED_RO", arity=-5, flags=READS, keys=READ)
+def linked(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Run a command without touching the keys that its key is linked to.
+
+    Arguments: its key, the number of other keys, each with its LINKS, then the command.
+    The reply is the command's raw reply, or an array of that and the commands to run on other
+    keys, or an array of an empty string and the keys whose LINKS it needs.
+    """
+    peers.run_planned(ctx, args, reply)
+
+
+@command("SHARDIS.LINKS", arity=2, flags=READS, keys=READ)
+def links(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return what commands on other keys may ask about this one. O(rules)"""
+    reply.bulk(peers.local_links(ctx, args[1]))
+
+
+@command("SHARDIS.DERIVED", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
+def derived(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return 1 if any of the keys may get outputs. O(keys)"""
+    from shards.modules.timeseries.view import SeriesView
+
+    found = filter(None, (SeriesView.find(ctx, key) for key in args[1:]))
+    reply.integer(any(series.source is not None for series in found))
+
+
+@command("SHARDIS.DETACH", arity=2, flags=WRITES, keys=CHANGED)
+def detach(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Remove and return a key's links before it is renamed; empty if it has none. O(rules)"""
+    series = _find(ctx, args[1])
+    packed = b"" if series is None else series.links
+    if series is not None and packed:
+        creation.set_links(ctx, args[1], series, b"")
+        ctx.notify(args[1], NO_EVENT)
+    reply.bulk(packed)
+
+
+@command("SHARDIS.ATTACH", arity=4, flags=WRITES, keys=CHANGED)
+def attach(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Undo DETACH: the key's new name, its old one, and the links. O(rules)"""
+    peers.deliver(ctx, peers.renaming_outputs(args[2], args[1], args[3]))
+    reply.ok()
+
+
+# Outputs. Each names its source, and does nothing if the key is no longer linked to that.
+
+
+def _destination(ctx: Context, args: list[bytes]) -> SeriesView | None:
+    series = _find(ctx, args[1])
+    return series if series is not None and series.source == args[2] else None
+
+
+@command("SHARDIS.TS.PUT", arity=6, flags=WRITES, keys=CHANGED)
+def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Store a bucket: key, source, timestamp, value, and `closed` or `revised`. As TS.ADD"""
+    series, is_closed = _destination(ctx, args), args[5] == b"closed"
+    if series and series.put(int(args[3]), float(args[4]), may_be_expired=not is_closed):
+        peers.log_locally(ctx, args)
+        ctx.notify(args[1], b"ts.add:dest" if is_closed else NO_EVENT)
+    reply.ok()
+
+
+@command("SHARDIS.TS.CUT", arity=5, flags=WRITES, keys=CHANGED)
+def cut(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Delete buckets: key, source, first and last timestamp. As TS.DEL"""
+    series = _destination(ctx, args)
+    if series and series.delete(int(args[3]), int(args[4])):
+        peers.log_locally(ctx, [b"TS.DEL", args[1], *args[3:]])
+        ctx.notify(args[1], NO_EVENT)
+    reply.ok()
+
+
+@command("SHARDIS.TS.DERIVE", arity=-4, flags=WRITES, keys=CHANGED)
+def derive(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Create the destination of a default rule, unless its key exists: key, source, options."""
+    if not ctx.exists(args[1], write=True):
+        options, labels = creation.parse_options(args[3:], creation.default_options(ctx))
+        series = creation.create(ctx, args[1], options, labels or [])
+        creation.set_links(ctx, args[1], series, Links(args[2]).pack())
+        ctx.notify(args[1], NO_EVENT)
+    reply.ok()
+
+
+@command("SHARDIS.TS.LINK", arity=4, flags=WRITES, keys=CHANGED)
+def link(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Replace the links of a series: key, links, and a keyspace event or nothing. O(rules)"""
+    if series := _find(ctx, args[1]):
+        creation.set_links(ctx, args[1], series, args[2])
+        ctx.notify(args[1], args[3] or NO_EVENT)
+    reply.ok()
+
+
+@command("SHARDIS.TS.RENAMED", arity=4, flags=WRITES, keys=CHANGED)
+def renamed(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Follow a peer that was renamed: key, the old name and the new one. O(rules)"""
+    _, key, old, new = args
+    series = _find(ctx, key)
+    if series and old in (before := Links.unpack(series.links)).peers:
+        # A rule for the key that was overwritten must not pass to its successor.
+        rules = tuple(
+            rule._replace(destination=new) if rule.destination == old else rule
+            for rule in before.rules
+            if rule.destination != new or old == new
+        )
+        source = new if before.source == old else before.source
+        creation.set_links(ctx, key, series, Links(source, rules).pack())
+        ctx.notify(key, NO_EVENT)
+    reply.ok()

@@ -1,0 +1,107 @@
+"""Parses the commands that select series by their labels."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from protocol.errors import wrong_count
+from shards.modules.timeseries.model import AGGREGATORS, error
+
+Matcher = tuple[bytes, frozenset[bytes] | None, bool]
+"""A label, its values or None for any, and whether a series must have one of them or none."""
+
+SELECTED_LABELS_MAX: Final = 50
+NO_REDUCERS: Final = (b"", b"first", b"last", b"twa")
+RANGE_OPTIONS: Final = {b"COUNT", b"AGGREGATION", b"ALIGN", b"FILTER_BY_VALUE", b"FILTER_BY_TS"}
+KEYWORDS: Final = {*RANGE_OPTIONS, b"WITHLABELS", b"FILTER", b"GROUPBY", b"REDUCE", b"LATEST"}
+
+
+@dataclass(slots=True)
+class Request:
+    matchers: list[Matcher]
+    range: list[bytes] | None = None
+    """The bounds and options of a range query."""
+    is_reversed: bool = False
+    wants_latest: bool = False
+    shows_labels: bool = False
+    selected_labels: list[bytes] = field(default_factory=list)
+    grouped_by: bytes | None = None
+    reducer: int = 0
+
+
+def _matcher(text: bytes) -> Matcher:
+    is_wanted = b"!=" not in text
+    name, separator, rest = text.partition(b"=" if is_wanted else b"!=")
+    if not separator:
+        raise error(b"failed parsing labels")
+    if rest.startswith(b"("):
+        values = rest[1:-1].split(b",") if len(rest) > 2 else []
+        if not rest.endswith(b")") or not all(values) or b"(" in rest[1:]:
+            raise error(b"failed parsing labels")
+        return name, frozenset(values), is_wanted
+    if not (name and rest):  # label= asks that it be missing, and label!= that it exist
+        return name, None, not is_wanted
+    return name, frozenset([rest]), is_wanted
+
+
+def parse_filter(args: list[bytes]) -> list[Matcher]:
+    """Raises CommandError."""
+    matchers = list(map(_matcher, args))
+    if not any(is_wanted and values is not None for _, values, is_wanted in matchers):
+        raise error(b"please provide at least one matcher")
+    return matchers
+
+
+def _take_selected(args: list[bytes], words: list[bytes]) -> list[bytes]:
+    """Remove SELECTED_LABELS and its labels from both lists, and return the labels."""
+    if b"SELECTED_LABELS" not in words:
+        return []
+    at = words.index(b"SELECTED_LABELS")
+    end = next((i for i in range(at + 1, len(words)) if words[i] in KEYWORDS), len(words))
+    selected = args[at + 1 : end]
+    if b"WITHLABELS" in words:
+        raise error(b"cannot accept WITHLABELS and SELECT_LABELS together")
+    if not selected:
+        raise error(b"SELECT_LABELS should have at least 1 parameter")
+    if len(selected) > SELECTED_LABELS_MAX:
+        raise error(b"reached max size for SELECT_LABELS")
+    del args[at:end], words[at:end]
+    return selected
+
+
+def _parse_grouping(request: Request, name: bytes, args: list[bytes]) -> None:
+    if len(args) < 4 or args[2].upper() != b"REDUCE":
+        raise wrong_count(name)
+    reducer = args[3].lower()
+    if reducer in NO_REDUCERS or reducer not in AGGREGATORS:
+        raise error(b"Invalid reducer type")
+    request.grouped_by, request.reducer = args[1], AGGREGATORS.index(reducer)
+
+
+def parse_request(name: bytes, args: list[bytes]) -> Request:
+    """Parse the arguments after a command's lower-case name, except for the options of its range.
+
+    Raises CommandError.
+    """
+    if name == b"ts.queryindex":
+        return Request(parse_filter(args))
+    args, words = list(args), [arg.upper() for arg in args]
+    has_range = name != b"ts.mget"
+    if b"FILTER" not in words:
+        raise error(b"missing FILTER argument") if has_range else wrong_count(name)
+    selected = _take_selected(args, words)
+    at, end = words.index(b"FILTER"), len(args)
+    if has_range and b"GROUPBY" in words and (end := words.index(b"GROUPBY")) < at:
+        raise error(b"GROUPBY should always come after filter")
+    if end == at + 1:
+        raise error(b"missing labels for filter argument")
+    request = Request(parse_filter(args[at + 1 : end]), selected_labels=selected)
+    if end < len(args):
+        _parse_grouping(request, name, args[end:])
+    options = words[:at] + words[end + 4 :]
+    request.shows_labels, request.wants_latest = b"WITHLABELS" in options, b"LATEST" in options
+    if has_range:
+        request.range = [*args[: max(at, 2)], *args[end + 4 :]]
+        request.is_reversed = name == b"ts.mrevrange"
+    return request

@@ -1,0 +1,229 @@
+"""Time series on a server with several shards, where rules link keys of different ones."""
+
+from __future__ import annotations
+
+import ast
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.support.datasets import ask
+from tests.support.replicas import await_sync, follow
+from tests.support.servers import Configuration
+
+RECORDING = Path(__file__).parents[1] / "data" / "timeseries-replies.txt"
+SOURCE, NEAR, FAR = "{b}raw", "{b}near", "{a}far"  # with two shards, only FAR is on the second
+RUN_ALL = "for _, line in ipairs(cjson.decode(ARGV[1])) do redis.call(unpack(line)) end"
+
+
+@pytest.fixture
+def server(server_pool):
+    return server_pool.get(Configuration(shards=2, workers=2))
+
+
+@pytest.fixture
+def client(server):
+    with server.client() as client:
+        client.call("FLUSHALL")
+        yield client
+
+
+def run(client, lines):
+    return [ask(client, *line.split()) for line in lines.split("; ")][-1]
+
+
+def link(client, aggregator="sum"):
+    ask(client, "TS.CREATE", SOURCE, "DUPLICATE_POLICY", "LAST", "LABELS", "kind", "raw")
+    for key in (NEAR, FAR):
+        ask(client, "TS.CREATE", key, "LABELS", "kind", "sum")
+        ask(client, "TS.CREATERULE", SOURCE, key, "AGGREGATION", aggregator, 10)
+
+
+def samples(client, key, *options):
+    found = ask(client, "TS.RANGE", key, "-", "+", *options)
+    return [(int(time), float(value)) for time, value in found]
+
+
+def info(client, key):
+    words = ask(client, "TS.INFO", key)
+    return {name.decode(): value for name, value in zip(words[::2], words[1::2], strict=True)}
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_replies_equal_those_recorded_from_redistimeseries(server_pool, shards):
+    lines = [ast.literal_eval(line) for line in RECORDING.read_text().splitlines()]
+    with server_pool.get(Configuration(shards=shards, workers=shards)).client() as client:
+        replies = client.pipeline([command.split(" ") for command, _ in lines])
+    for (command, expected), reply in zip(lines, replies, strict=True):
+        assert expected is None or reply == expected, command
+
+
+@pytest.mark.parametrize("how", ["pipeline", "madd", "exec", "script"])
+def test_a_read_right_behind_a_write_sees_its_buckets(client, how):
+    link(client)
+    adds = [["TS.ADD", SOURCE, str(time), "1"] for time in (1, 2, 11, 21, 3)]
+    writes = {
+        "pipeline": adds,
+        "madd": [["TS.MADD", *(word for add in adds for word in add[1:])]],
+        "exec": [["MULTI"], *adds, ["EXEC"]],
+        "script": [["EVAL", RUN_ALL, 0, str(adds).replace("'", '"')]],
+    }[how]
+    replies = client.pipeline([*writes, ["TS.RANGE", FAR, "-", "+"], ["TS.RANGE", NEAR, "-", "+"]])
+    assert replies[-2:] == [b"*2\r\n*2\r\n:0\r\n+3\r\n*2\r\n:10\r\n+1\r\n"] * 2
+    latest = ask(client, "TS.MGET", "LATEST", "FILTER", "kind=sum")
+    assert [found[2] for found in latest] == [[b"20", b"1"]] * 2
+
+
+def test_no_reader_sees_a_source_ahead_of_its_destination(server, client):
+    link(client)
+
+    def write():
+        with server.client() as writer:
+            for time in range(0, 3000, 10):
+                ask(writer, "TS.ADD", SOURCE, time, 1)
+
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(write)
+        while not writing.done():
+            found = ask(client, "TS.MRANGE", "-", "+", "FILTER", "kind=(raw,sum)")
+            far, near, raw = (len(series[2]) for series in found)
+            assert far == near == max(raw - 1, 0)
+        writing.result()
+
+
+def test_a_write_to_a_destination_keeps_its_place_among_those_to_its_source(client):
+    link(client)
+    reply = client.call("TS.MADD", SOURCE, 1, 5, SOURCE, 11, 1, FAR, 0, 99)
+    assert b"BLOCK" in reply
+    assert samples(client, FAR) == [(0, 5)]
+
+
+@pytest.mark.parametrize("new", ["{a}new", "{b}new"])
+def test_renaming_either_end_keeps_the_rule(client, new):
+    link(client)
+    run(
+        client,
+        f"TS.ADD {SOURCE} 1 5; RENAME {SOURCE} {new}; RENAME {FAR} {new}2; TS.ADD {new} 11 1",
+    )
+    assert samples(client, f"{new}2") == samples(client, NEAR) == [(0, 5)]
+    assert info(client, NEAR)["sourceKey"] == new.encode()
+    assert ask(client, "RENAMENX", new, NEAR) == b"0"
+    assert len(info(client, new)["rules"]) == 2
+    assert ask(client, "TS.QUERYINDEX", "kind=raw") == [new.encode()]
+
+
+@pytest.mark.parametrize(
+    "removal", ["DEL {0}", "PEXPIREAT {0} 1", "MOVE {0} 1", "COPY {0} other; DEL {0}"]
+)
+def test_a_rule_ends_with_either_key_even_if_that_is_created_again(client, removal):
+    link(client)
+    run(client, f"TS.ADD {SOURCE} 1 1; {removal.format(FAR)}; TS.ADD {FAR} 500 1")
+    ask(client, "TS.ADD", SOURCE, 11, 1)
+    assert samples(client, FAR) == [(500, 1)]
+    assert [rule[0] for rule in info(client, SOURCE)["rules"]] == [NEAR.encode()]
+    run(client, f"{removal.format(SOURCE).replace('other', 'third')}; TS.ADD {SOURCE} 30 1")
+    assert samples(client, NEAR, "LATEST", "AGGREGATION", "sum", 10) == [(0, 1)]
+    assert info(client, NEAR)["sourceKey"] is None
+
+
+def test_copies_and_dumps_have_labels_but_no_rules(client):
+    link(client)
+    ask(client, "COPY", SOURCE, "{a}copy")
+    ask(client, "RESTORE", SOURCE, 0, ask(client, "DUMP", SOURCE), "REPLACE")
+    assert info(client, SOURCE)["rules"] == info(client, "{a}copy")["rules"] == []
+    assert ask(client, "TS.QUERYINDEX", "kind=raw") == [b"{a}copy", SOURCE.encode()]
+
+
+def test_rules_and_labels_stay_in_their_database(client):
+    ask(client, "SELECT", 3)
+    link(client)
+    ask(client, "TS.MADD", SOURCE, 1, 1, SOURCE, 11, 1)
+    assert samples(client, FAR) == [(0, 1)]
+    ask(client, "SWAPDB", 3, 0)
+    assert ask(client, "TS.QUERYINDEX", "kind=sum") == []
+    ask(client, "SELECT", 0)
+    assert len(ask(client, "TS.QUERYINDEX", "kind=sum")) == 2
+
+
+def test_deleting_the_open_bucket_reopens_the_previous_one(client):
+    link(client, "avg")
+    run(client, f"TS.MADD {SOURCE} 1 1 {SOURCE} 11 11; TS.DEL {SOURCE} 10 13")
+    assert samples(client, FAR) == []
+    ask(client, "TS.MADD", SOURCE, 2, 3, SOURCE, 22, 22)
+    assert samples(client, FAR) == [(0, 2)]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("120 100 AGGREGATION twa 10 EMPTY", []),
+        ("- + FILTER_BY_TS 16 AGGREGATION twa 10", [[b"10", b"16"]]),
+        ("- + FILTER_BY_VALUE 15.5 16.5 AGGREGATION twa 10", [[b"10", b"16"]]),
+        ("- + AGGREGATION min,countNaN,countAll 10", [[b"10", b"15", b"1", b"4"]]),
+        (f"- + ALIGN 16 AGGREGATION count {2**63 - 1}", [[b"0", b"1"], [b"16", b"2"]]),
+    ],
+)
+def test_unusual_ranges(client, query, expected):
+    run(client, "TS.ADD key 15 15; TS.MADD key 16 16 key 17 17 key 18 nan")
+    assert run(client, f"TS.RANGE key {query}") == expected
+
+
+def test_bad_input_is_refused_at_once_and_changes_nothing(client):
+    run(client, f"TS.ADD key 0 1; TS.ADD key {2**62} 1")
+    reply = client.call("TS.RANGE", "key", "-", "+", "AGGREGATION", "sum", 1, "EMPTY")
+    assert b"empty buckets" in reply
+    assert len(run(client, "TS.REVRANGE key - + COUNT 3 AGGREGATION sum 1 EMPTY")) == 3
+    for line in ("INCRBY new x", "INCRBY new 1 TIMESTAMP -5", "ADD new 1 1 CHUNK_SIZE 999999992"):
+        assert client.call(*f"TS.{line}".split()).startswith(b"-ERR TSDB")
+    assert ask(client, "EXISTS", "new") == b"0"
+
+
+def test_a_filter_needs_read_permission_for_its_matches(server, client):
+    link(client)
+    ask(client, "ACL", "SETUSER", "near", "reset", "on", "nopass", "+@timeseries", "~{b}*")
+    with server.client() as user:
+        ask(user, "AUTH", "near", "any")
+        assert ask(user, "TS.QUERYINDEX", "kind=sum") == [NEAR.encode()]
+        assert len(ask(user, "TS.MGET", "FILTER", "kind=raw")) == 1
+        for line in ("MGET", "MGET LATEST", "MRANGE - +", "MREVRANGE - +"):
+            assert user.call(*f"TS.{line} FILTER kind=sum".split()).startswith(b"-NOPERM")
+        assert user.call("TS.DELETERULE", SOURCE, FAR).startswith(b"-NOPERM")
+    ask(client, "ACL", "DELUSER", "near")
+
+
+def test_a_destination_has_keyspace_events(server, client):
+    ask(client, "CONFIG", "SET", "notify-keyspace-events", "Kd")
+    with server.client() as listener:
+        ask(listener, "SUBSCRIBE", f"__keyspace@0__:{FAR}")
+        link(client)
+        run(client, f"TS.MADD {SOURCE} 1 1 {SOURCE} 11 1; TS.DELETERULE {SOURCE} {FAR}")
+        events = [message.split()[-1] for message in listener.read_replies(4)]
+    ask(client, "CONFIG", "SET", "notify-keyspace-events", "")
+    assert events == [b"ts.create", b"ts.createrule:dest", b"ts.add:dest", b"ts.deleterule:dest"]
+
+
+def test_rules_survive_replication_the_aof_its_rewrite_and_a_resize(own_server, tmp_path):
+    options = ("--appendonly", "yes", "--aof-use-rdb-preamble", "no", "--dir", str(tmp_path))
+    policy = ("--ts-compaction-policy", "max:10m:0m;count:1s:1h", "--repl-diskless-sync-delay", "0")
+    primary = own_server(shards=2, extra=options + policy)
+    replica = own_server(shards=3, extra=policy)
+    with primary.client() as client:
+        link(client, "twa")
+        follow(replica, primary)
+        for turn in range(3):
+            times = range(100 * turn, 100 * turn + 60, 7)
+            client.pipeline([["TS.ADD", key, at, at] for at in times for key in (SOURCE, "auto")])
+            run(client, f"TS.DEL {SOURCE} {100 * turn + 5} {100 * turn + 25}; TS.ADD {SOURCE} 1 9")
+            run(client, "TS.ADD now * 1 RETENTION 5000 ON_DUPLICATE SUM; TS.INCRBY n 1 LABELS a b")
+            client.pipeline([["MULTI"], ["RENAME", FAR, "x"], ["RENAME", "x", FAR], ["EXEC"]])
+            await_sync(primary, replica)
+            if turn < 2:
+                ask(client, *(["BGREWRITEAOF"], ["CONFIG", "SET", "shards", 3])[turn])
+        assert samples(client, "auto_MAX_10")[:2] == [(0, 7), (10, 14)]
+        before = ask(client, "DEBUG", "DIGEST")
+    primary.stop()
+    with own_server(shards=2, extra=options).client() as client:
+        assert ask(client, "DEBUG", "DIGEST") == before
+        ask(client, "TS.ADD", SOURCE, 999, 1)
+        assert samples(client, FAR)[-1][0] == 250

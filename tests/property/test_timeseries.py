@@ -1,0 +1,208 @@
+"""A time series against a model, through rollbacks and snapshots, and with damaged input."""
+
+from __future__ import annotations
+
+import statistics
+import struct
+from random import Random
+
+import pytest
+
+from persistence.rdb.dump import as_restore
+from persistence.snapshot.snapshot import Snapshot
+from shards.execution.undo.undo import Undo
+from tests.property.test_bloom import damaged
+from tests.property.test_sketches import replay
+from tests.support.datasets import ask
+from tests.support.resp_client import encode
+from tests.support.shard import Shard
+from tests.support.snapshots import digest, load
+from tests.support.soak import scaled
+
+TIME_MAX = 2**63 - 1
+POLICIES = {
+    "FIRST": lambda old, new: old,
+    "LAST": lambda old, new: new,
+    "MIN": min,
+    "MAX": max,
+    "SUM": lambda old, new: old + new,
+}
+AGGREGATORS = {
+    "min": min,
+    "max": max,
+    "sum": sum,
+    "avg": statistics.fmean,
+    "count": len,
+    "first": lambda values: values[0],
+    "last": lambda values: values[-1],
+    "range": lambda values: max(values) - min(values),
+    "var.p": statistics.pvariance,
+    "std.s": lambda values: statistics.stdev(values) if len(values) > 1 else 0,
+}
+# RedisTimeSeries's DUMP of the series in the test that uses it
+DUMPED = bytes.fromhex(
+    "07814d20c1f9360f100805036b657902000230020202800020000004555555555555054002090202020002000400"
+    "000000000000000201050161050162020002020230020602416a0200020002800001312d02800000f12d02813ffa"
+    "aaaaaaaaaaab020b020005c329300385455f55600009fdcf6f15fc180f2fbaaa6000023eb55760160755e5c3cd05"
+    "00c8ff600002010000023002030240ca02814000000000000000028000044580028000200000028000136f090281"
+    "4005555555555555020d020105c31f3007dfdd1202c02e5e55400007f5931c5900b8c5ff6000010300e00a000100"
+    "00000b00181533ba267559fc"
+)
+
+
+def samples(shard, *words):
+    return [(int(time), float(value)) for time, value in ask(shard, *words)]
+
+
+def buckets(model, aggregator, duration, alignment=0):
+    found = {}
+    for time, value in sorted(model.items()):
+        found.setdefault(max(time - (time - alignment) % duration, 0), []).append(value)
+    return [(time, AGGREGATORS[aggregator](values)) for time, values in found.items()]
+
+
+def assert_close(found, expected):
+    assert [time for time, _ in found] == [time for time, _ in expected]
+    assert [value for _, value in found] == pytest.approx([one for _, one in expected], abs=1e-4)
+
+
+def any_double(draw):
+    value = struct.unpack("d", draw.randbytes(8))[0]
+    return value if abs(value) < 1e300 else 0.0
+
+
+def random_write(draw, model):
+    """A command on `key`, which is applied to the model."""
+    last = max(model, default=0)
+    if draw.random() < 0.06:
+        start = draw.randrange(last + 2)
+        end = start + draw.choice([0, 5, 60, 400])
+        for time in [time for time in model if start <= time <= end]:
+            del model[time]
+        return ["TS.DEL", "key", start, end]
+    time = last + draw.choice([1, 1, 3, 40]) if draw.random() < 0.7 else draw.randrange(last + 1)
+    value, policy = draw.randrange(-400, 400) / 8, draw.choice(list(POLICIES))
+    model[time] = POLICIES[policy](model[time], value) if time in model else value
+    return ["TS.ADD", "key", time, value, "ON_DUPLICATE", policy]
+
+
+def with_rules(encoding="COMPRESSED", *options):
+    shard = Shard()
+    ask(shard, "TS.CREATE", "key", "CHUNK_SIZE", 64, "ENCODING", encoding, *options)
+    for name in (*AGGREGATORS, "twa"):
+        ask(shard, "TS.CREATE", name, "CHUNK_SIZE", 48)
+        ask(shard, "TS.CREATERULE", "key", name, "AGGREGATION", name, 25, 7)
+    return shard
+
+
+@pytest.mark.parametrize("encoding", ["COMPRESSED", "UNCOMPRESSED"])
+@pytest.mark.parametrize("seed", range(scaled(1, 20)))
+def test_samples_queries_and_rules_match_a_model(encoding, seed):
+    draw, shard, model = Random(seed), with_rules(encoding), {}
+    for _ in range(30):
+        for _ in range(10):
+            ask(shard, *random_write(draw, model))
+        shard.keyspace.check()
+        assert samples(shard, "TS.RANGE", "key", "-", "+") == sorted(model.items())
+        name, duration = draw.choice(list(AGGREGATORS)), draw.choice([1, 10, 77])
+        start, end = sorted(draw.randrange(max(model, default=0) + 9) for _ in range(2))
+        part = {time: value for time, value in model.items() if start <= time <= end}
+        query = ["key", start, end, "ALIGN", 3, "AGGREGATION", name, duration]
+        expected = buckets(part, name, duration, 3)
+        assert_close(samples(shard, "TS.RANGE", *query), expected)
+        assert_close(samples(shard, "TS.REVRANGE", *query, "COUNT", 4), expected[::-1][:4])
+        expected = buckets(model, name, 25, 7)
+        assert_close(samples(shard, "TS.RANGE", name, "-", "+"), expected[:-1])
+        assert_close(samples(shard, "TS.RANGE", name, "-", "+", "LATEST"), expected)
+
+
+@pytest.mark.parametrize("seed", range(scaled(1, 20)))
+def test_any_timestamp_and_value_survive_compression_and_both_protocols(seed):
+    draw, shard = Random(seed), Shard()
+    times = {0, TIME_MAX, *(draw.getrandbits(draw.randint(1, 63)) for _ in range(600))}
+    kinds = [any_double, Random.random, lambda draw: round(draw.uniform(0, 1e9), 3)]
+    added = [(time, draw.choice(kinds)(draw)) for time in sorted(times)]
+    ask(shard, "TS.CREATE", "key", "CHUNK_SIZE", 256)
+    ask(shard, "TS.MADD", *(word for sample in added for word in ("key", *sample)))
+    ask(shard, "RESTORE", "copy", 0, ask(shard, "DUMP", "key"))
+    shard.keyspace.check()
+    assert samples(shard, "TS.RANGE", "copy", "-", "+") == added
+    for (_, text), (_, value) in zip(ask(shard, "TS.RANGE", "key", "-", "+"), added, strict=True):
+        assert significant_digits(text.decode()) == significant_digits(repr(value))
+
+
+def significant_digits(text):
+    return text.lower().partition("e")[0].replace(".", "").strip("-0")
+
+
+def test_the_same_commands_give_what_a_dump_of_redis_holds():
+    built, restored = Shard(), Shard()
+    ask(built, "TS.CREATE", "key", "CHUNK_SIZE", 48, "DUPLICATE_POLICY", "LAST", "LABELS", "a", "b")
+    ask(built, "TS.MADD", *(word for n in range(9) for word in ("key", n**7, n / 3)))
+    ask(restored, "RESTORE", "key", 0, DUMPED)
+    assert digest(restored) == digest(built)
+
+
+@pytest.mark.parametrize("options", [(), ("RETENTION", 150)], ids=["forever", "retention"])
+@pytest.mark.parametrize("seed", range(scaled(1, 10)))
+def test_snapshots_and_rollbacks_keep_the_earlier_state(options, seed):
+    draw, shard, model = Random(seed), with_rules("COMPRESSED", *options), {}
+    undo = Undo(shard.keyspace)
+    others = [
+        [("TS.ALTER", "key", "LABELS", "a", "other")],
+        [("RENAME", "key", "new"), ("TS.ADD", "new", 0, 1), ("RENAME", "new", "key")],
+        [("RENAME", "sum", "new")],
+        [("TS.DELETERULE", "key", "max")],
+        [("TS.DEL", "key", "-", "+")],
+        [("DEL", "key")],
+    ]
+    ask(shard, "TS.ALTER", "key", "LABELS", "a", "b")
+    for turn in range(12):
+        before, pieces = digest(shard), []
+        snapshot = Snapshot(shard.keyspace, pieces.append, frozen_bytes_min=1)
+        undo.begin()
+        scratch = dict(model)
+        for words in [random_write(draw, scratch) for _ in range(15)] + others[turn % len(others)]:
+            shard.call(*words)
+        undo.put_back()
+        assert digest(shard) == before
+        assert ask(shard, "TS.QUERYINDEX", "a=(b,other)") == [b"key"]
+        for _ in range(30):
+            shard.call(*random_write(draw, model))
+        assert snapshot.step(0)
+        assert digest(load(b"".join(pieces))) == before
+        shard.keyspace.check()
+
+
+@pytest.mark.parametrize("encoding", ["COMPRESSED", "UNCOMPRESSED"])
+def test_a_damaged_value_is_refused_or_usable(encoding):
+    draw, shard, model = Random(0), with_rules(encoding, "LABELS", "a", "b"), {}
+    for _ in range(25):
+        ask(shard, *random_write(draw, model))
+    shard.context.settings.skip_checksum_validation = True
+    shard.context.settings.rdbcompression = False
+    dumps = [as_restore(shard.context, b"key")[3], ask(shard, "DUMP", "key")]  # with rules, without
+    outcomes = set()
+    for _ in range(scaled(400, 20_000)):
+        dump = draw.choice(dumps)
+        payload = damaged(draw, dump[:-10], 10) + dump[-10:]
+        outcomes.add(reply := shard.call("RESTORE", "key", 0, payload, "REPLACE")[:1])
+        if reply == b"+":
+            shard.call("TS.INFO", "key", "DEBUG")
+            shard.call("TS.MRANGE", "-", "+", "AGGREGATION", "twa", 9, "FILTER", "a=b")
+            shard.call("TS.GET", "avg", "LATEST")
+            for _ in range(3):
+                assert b"internal" not in shard.call(*random_write(draw, dict(model))).lower()
+            shard.keyspace.check()
+    assert outcomes == {b"+", b"-"}
+
+
+def test_a_rollback_does_not_copy_a_large_series():
+    shard = replay(Shard(), b"".join(encode("TS.ADD", "key", n, n / 7) for n in range(30_000)))
+    undo, size, before = Undo(shard.keyspace), shard.keyspace.used_memory, digest(shard)
+    undo.begin()
+    ask(shard, "TS.ADD", "key", 30_000, 1)
+    ask(shard, "TS.ADD", "key", 5, 1, "ON_DUPLICATE", "LAST")
+    assert shard.keyspace.used_memory < size + int(ask(shard, "MEMORY", "USAGE", "key")) // 10
+    undo.put_back()
+    assert digest(shard) == before
