@@ -15,7 +15,8 @@ from shardctl.common.replication import Replication, replication_from
 Process = dict[str, Any]
 """A process's INFO fields, its kind and index, and two rates.
 
-`cpu_percent` (of one core, less busy-polling) and `ops_per_second` are None without an earlier sample.
+`cpu_percent` (of one core, less busy-polling) and `ops_per_second` are None without an earlier
+sample.
 """
 
 
