@@ -17,8 +17,8 @@ class SearchSettings:
     default_dialect: int = 1
     default_scorer: str = "BM25STD"
     index_cursor_limit: int = 128
-    max_aggregate_results: int = 1_000_000
-    max_prefix_expansions: int = 100_000
+    max_aggregate_results: int = 1 << 31
+    max_prefix_expansions: int = (1 << 32) - 1
     max_search_results: int = 1_000_000
     min_prefix: int = 1
     on_timeout: str = "FAIL"

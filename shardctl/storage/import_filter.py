@@ -33,7 +33,7 @@ def without_unsupported(source: Path, directory: Path, left_out: LeftOut) -> Pat
             raise BackupError(f"{source} is not an RDB file")
         _copy(source, 0, directory / source.name, types)
         return directory / source.name
-    lines = []
+    lines: list[str] = []
     for number, (part, size) in enumerate(zip(parts, replayable_sizes(parts), strict=True), 1):
         name = f"{number}.{'incr' if lines else 'base'}.aof"
         _copy(part, size, directory / name, types)

@@ -5,11 +5,13 @@ import os
 import random
 import statistics
 import struct
+import zlib
 from collections import Counter, defaultdict
 
 import pytest
 
 from protocol.errors import CommandError
+from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate import rounds, source, steps
 from shards.modules.search.expressions.functions import FUNCTIONS
 from shards.modules.search.expressions.parser import Expression
@@ -260,7 +262,7 @@ def test_any_expression_has_a_value_or_a_clear_error(rng):
         ("GROUPBY 1 @n SORTBY 1 @x", "`x` not loaded nor in pipeline"),
         ("SORTBY 1 @z", "`z` not loaded nor in schema"),
         ("SORTBY 3 @n", "SORTBY"),
-        ("LIMIT 0 1000001", "LIMIT exceeds"),
+        ("LIMIT 0 2147483649", "LIMIT exceeds"),
         ("FILTER @colour=='red'", "EXISTS if applicable for colour"),
         ("APPLY 1+ AS a", "Syntax error"),
         ("APPLY 'a'*2 AS a", "Could not convert"),
@@ -282,6 +284,7 @@ def test_bad_pipelines_get_clear_errors(pipeline, message):
 def test_results_are_limited(pipeline, limit, value, monkeypatch):
     server = Server(3, corpus(random.Random(0)))
     monkeypatch.setattr(limits, limit, value)
+    monkeypatch.setattr(SEARCH, "max_aggregate_results", 50)
     with pytest.raises(CommandError, match=f"limit of {value}"):
         server("*", pipeline)
 
@@ -338,3 +341,22 @@ def test_scores_are_the_same_with_and_without_a_survey(rng, scorer):
         rows.sort(key=lambda row: -float(row["__score"]))
         assert server(query, f"{start} {best}") == (total, rows[:5])
         assert server(query, f"{start} FILTER 1 {best}") == (total, rows[:5])
+
+
+@pytest.mark.parametrize("is_uneven", [False, True])
+def test_cursor_pages_are_full_however_the_keys_are_spread(is_uneven):
+    keys = [f"doc:{number:04}" for number in range(1500)]
+    keys = [
+        key
+        for at, key in enumerate(keys)
+        if not is_uneven or at > 900 or zlib.crc32(key.encode()) % 3 == 0
+    ]
+    server = Server(3, {key: {"n": 1} for key in keys})
+    (_, *rows), cursor = server.call(
+        *["FT.AGGREGATE", "index", "*", "LOAD", "1", "@__key", "WITHCURSOR", "COUNT", "90"]
+    )
+    while int(cursor):
+        assert len(rows) % 90 == 0
+        (_, *more), cursor = server.call("FT.CURSOR", "READ", "index", cursor)
+        rows += more
+    assert [row["__key"].decode() for row in named(rows)] == keys

@@ -9,7 +9,7 @@ import pytest
 from protocol.errors import CommandError
 from shards.modules.search.index.access import View
 from shards.modules.search.index.index import Index
-from shards.modules.search.query import contenders, evaluate, excerpts, limits, measures
+from shards.modules.search.query import contenders, evaluate, limits, measures, tokens
 from shards.modules.search.query.merge import merge
 from shards.modules.search.query.options import QueryOptions
 from shards.modules.search.query.run import Matches
@@ -239,7 +239,7 @@ def test_filters_beyond_the_limit_match_without_a_score(monkeypatch):
 @pytest.mark.parametrize("option", ["SUMMARIZE", "HIGHLIGHT"])
 def test_a_timeout_interrupts_a_long_field(option, monkeypatch):
     shards, seen = Shards(1, {b"a": {"body": "red " * 5000}}), []
-    monkeypatch.setattr(excerpts, "fold", lambda word: seen.append(word) or word)
+    monkeypatch.setattr(tokens, "fold", lambda word: seen.append(word) or word)
     monkeypatch.setattr(limits, "monotonic", lambda: len(seen))
     with pytest.raises(CommandError, match="Timeout"):
         shards.search("red", option, "TIMEOUT", 100)

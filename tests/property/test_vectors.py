@@ -184,6 +184,20 @@ def test_overwriting_vectors_needs_no_more_memory(links_per_write):
     field.check()
 
 
+def test_vectors_find_themselves_after_many_replacements():
+    rng, count = np.random.default_rng(0), 1500
+    field, vectors = create("HNSW", dim=48, extra="M 8 EF_CONSTRUCTION 64"), {}
+    for documents in range(count), *(rng.choice(count, 600, False).tolist() for _ in range(3)):
+        for document in documents:
+            if document in vectors:
+                field.remove(document)
+            vectors[document] = rng.standard_normal(48, np.float32).tobytes()
+            field.add(document, [vectors[document]])
+        settle(field)
+    lost = [one for one, blob in vectors.items() if field.knn(blob, 1, None, NEVER)[0][0] != one]
+    assert len(lost) < count / 200
+
+
 @pytest.mark.skipif(not kernels.graph_metric("L2"), reason="the CPU lacks AVX2")
 @pytest.mark.parametrize("metric", METRICS)
 def test_the_graph_metrics_follow_their_definitions(metric):

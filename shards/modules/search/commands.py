@@ -10,7 +10,7 @@ import msgpack
 from protocol.commands import F, Place, command
 from protocol.replies import replies as split_replies
 from protocol.search_settings import SEARCH
-from protocol.strategies import FanOut, Request, Survey
+from protocol.strategies import Exchange, FanOut, Request, Rounds, Survey
 from shards.modules.search.index.access import without_documents
 from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
 from shards.modules.search.readiness import open_query
@@ -36,10 +36,10 @@ def _merger() -> Callable[[list[bytes]], bytes]:
 
 
 @cache
-def _survey_test() -> Callable[[list[bytes]], bool]:
+def _round_tests() -> tuple[Callable[[list[bytes]], bool], Callable[[list[bytes]], bool]]:
     from shards.modules.search.query import survey
 
-    return survey.needs_survey
+    return survey.needs_survey, survey.loads_late
 
 
 @cache
@@ -56,7 +56,35 @@ def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
 
 def needs_survey(args: list[bytes]) -> bool:
     """Whether to take two rounds."""
-    return _survey_test()(args)
+    return _round_tests()[0](args)
+
+
+def loads_late(args: list[bytes]) -> bool:
+    """Whether to run `page_rounds`."""
+    return _round_tests()[1](args)
+
+
+def page_rounds(args: list[bytes], resp: int) -> Exchange:
+    """Survey, rank, and then load the page's documents, unless the survey has determined them."""
+    from shards.modules.search.query.merge import Ranking, payloads
+
+    surveys = (yield [b"SHARDIS.FT.SURVEY", *args[1:]], False) if needs_survey(args) else []
+    parts = yield [b"SHARDIS.FT.RANK", *args[1:], b"".join(surveys)], False
+    ranking = Ranking(payloads(parts))
+    loaded: dict[bytes, bytes] = {}
+    if keys := ranking.unloaded_keys():
+        parts = yield [b"SHARDIS.FT.LOAD", *args[1:], msgpack.packb(keys)], False
+        for packed in payloads(parts):
+            loaded |= msgpack.unpackb(packed)
+    return ranking.reply(loaded)
+
+
+def load_page(ctx: Context, args: list[bytes], resp: int, keys: list[bytes]) -> dict[bytes, bytes]:
+    """The fields of this shard's documents on a page. Partial results lift its timeout."""
+    from shards.modules.search.query.search import contents
+
+    unlimited = [] if SEARCH.on_timeout == "FAIL" else [b"TIMEOUT", b"0"]
+    return contents(open_query(ctx, args), [*args, *unlimited], resp, keys)
 
 
 def shard_part(
@@ -71,7 +99,8 @@ def shard_part(
     view = open_query(ctx, args)
     try:
         started = _search_type()(view, args, resp)
-        return started.part([started.survey()] if is_only else surveys)
+        is_late = (is_only or surveys is not None) and loads_late(args)
+        return started.part([started.survey()] if is_only else surveys, b"", is_late)
     except QueryTimeoutError:
         if SEARCH.on_timeout == "FAIL":
             raise
@@ -86,14 +115,17 @@ def shard_part(
         merge_search,
         Request.DEFAULT,
         partial="SHARDIS.FT.SEARCH",
+        rounds=Rounds(loads_late, page_rounds),
         survey=Survey(needs_survey, "SHARDIS.FT.SURVEY", "SHARDIS.FT.RANK"),
     ),
 )
 def search(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the documents that match a query. O(M) for M matches of the most selective clause."""
-    from shards.modules.search.query.merge import merge
+    from shards.modules.search.query.merge import Ranking
 
-    reply.raw(merge([shard_part(ctx, args, reply.resp, is_only=True)]))
+    ranking = Ranking([shard_part(ctx, args, reply.resp, is_only=True)])
+    keys = ranking.unloaded_keys()
+    reply.raw(ranking.reply(load_page(ctx, args, reply.resp, keys) if keys else {}))
 
 
 @command("SHARDIS.FT.SEARCH", arity=-3, flags=PARTIAL, place=Place.FANOUT)
@@ -123,3 +155,9 @@ def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     known = [msgpack.unpackb(packed) for packed in payloads(split_replies(args[-1]))]
     reply.bulk(shard_part(ctx, args[:-1], reply.resp, known))
+
+
+@command("SHARDIS.FT.LOAD", arity=-4, flags=PARTIAL, place=Place.FANOUT)
+def loaded_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the fields of this shard's keys among those in the last argument."""
+    reply.bulk(msgpack.packb(load_page(ctx, args[:-1], reply.resp, msgpack.unpackb(args[-1]))))

@@ -45,8 +45,8 @@ def test_a_default_acts_like_the_option(client, option, value, text):
 @pytest.mark.parametrize("name", ["SEARCH", "AGGREGATE"])
 def test_the_result_limit(client, name):
     ask(client, "FT.CONFIG", "SET", f"MAX{name}RESULTS", 2)
-    ask(client, f"FT.{name}", "i", "*", "LIMIT", 1, 1)
-    assert b"exceeds maximum of 2" in client.call(f"FT.{name}", "i", "*", "LIMIT", 1, 2)
+    ask(client, f"FT.{name}", "i", "*", "LIMIT", 1, 2)  # Redis limits the count, not the end
+    assert b"exceeds maximum of 2" in client.call(f"FT.{name}", "i", "*", "LIMIT", 0, 3)
 
 
 def test_the_cursor_limit(client):

@@ -123,7 +123,7 @@ def clock_reads(monkeypatch):
 
 @pytest.mark.parametrize("clause", ["@t:%s", "@u:{%s}"])
 def test_the_deadline_is_checked_within_a_long_word(shard, clock_reads, clause):
-    shard.ask("JSON.SET long $", json.dumps({"u": "a" * 20_000}))
+    shard.ask("JSON.SET long $", json.dumps({"u": "b" + "a" * 20_000}))
     assert search(shard, clause % f"w'*{'a?' * 200}b'") == set()
     assert len(clock_reads) > 200
 

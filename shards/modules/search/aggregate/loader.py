@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from shards.modules.json.path import compile_path
@@ -16,7 +17,7 @@ from shards.modules.search.expressions.budget import Budget
 from shards.modules.search.expressions.nodes import apply
 from shards.modules.search.fields.ordering import sort_column
 from shards.modules.search.index.documents import find_json
-from shards.modules.search.index.keys import hash_column
+from shards.modules.search.index.keys import hash_column, hash_items
 from shards.modules.search.query import content, limits
 
 if TYPE_CHECKING:
@@ -50,6 +51,10 @@ class Loader:
         self.budget.check()
         view, plan, ids = self.view, self.plan, table.columns[KEYS].codes
         if isinstance(name, str):
+            if not view.index.definition.on_json:
+                return self.budget.collect(
+                    map(partial(hash_items, view.ctx.keyspace), to_list(table[KEYS]))
+                )
             dialect = plan.options.dialect
             return self.budget.collect(content.all_fields(view, one, dialect) for one in ids)
         as_text = isinstance(name, tuple)

@@ -238,9 +238,8 @@ class Plan:
 
     @staticmethod
     def _cut(step: Arrange, count: int) -> None:
+        limits.check_page(step.start, count, SEARCH.max_aggregate_results)
         step.end = step.start + count
-        if step.end > SEARCH.max_aggregate_results:
-            raise CommandError(b"ERR LIMIT exceeds maximum of %d" % SEARCH.max_aggregate_results)
 
     def _take_cursor(self, arguments: Arguments) -> None:
         self.cursor = CursorOptions()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from array import array
 from collections.abc import Generator, Iterable
+from math import isqrt
 from typing import Any, TypeAlias, TypeVar
 
 from shards.modules.search.aggregate.cursors import BLOCK_ROWS, Page
@@ -35,6 +36,7 @@ Steps: TypeAlias = Generator[tuple[Any, ...], list[Any], T]
 CURSOR_OPERATIONS = ("keep", "fetch", "advance")
 """Only the first shard runs these."""
 DEEP_PAGE_ROWS = 256
+SHARE_DEVIATIONS = 3
 SKIPPED_PAGES_MAX = 16
 """After skipping this many pages of deleted documents, a read returns an empty page and unlocks."""
 KNN = re.compile(rb"=>\s*+\[")
@@ -67,18 +69,23 @@ def aggregate(args: list[bytes], resp: int) -> Steps[bytes]:
         result, _ = yield from _query(plan, Request(loads_late=is_deep(plan)))
         return (yield from _reply(args, result, resp))
     count = min(plan.cursor.count, limits.RESULTS_MAX)
-    result, is_page = yield from _query(plan, Request(loads_late=True, page_rows=count + 1))
+    result, parts = yield from _query(plan, Request(loads_late=True, page_rows=count + 1))
     page = _slice(result.table, 0, count)
     reply = yield from _reply(args, result._replace(table=page), resp)
     cursor_id = 0
     if result.table.length > count:
-        after = _last_key(page) if is_page else None
-        cursor_id = yield from keep(args, plan.cursor, result, count, after)
+        after = _last_key(page) if parts[0].is_page else None
+        cursor_id = yield from keep(args, plan.cursor, result, count, after, len(parts))
     return _with_cursor(reply, cursor_id)
 
 
 def keep(
-    args: list[bytes], options: CursorOptions, result: Result, start: int, after: bytes | None
+    args: list[bytes],
+    options: CursorOptions,
+    result: Result,
+    start: int,
+    after: bytes | None,
+    shards: int = 1,
 ) -> Steps[int]:
     """Open a cursor that resumes the query after a key, or else holds the rows from `start`."""
     total, table, outputs, _ = result
@@ -89,7 +96,7 @@ def keep(
         for at in range(start, table.length, BLOCK_ROWS):
             block = {name: column[at : at + BLOCK_ROWS] for name, column in columns.items()}
             blocks.append(pack((min(BLOCK_ROWS, table.length - at), block)))
-    query, is_grouped = pack((args, total, outputs)), KEYS not in names
+    query, is_grouped = pack((args, total, outputs, shards)), KEYS not in names
     state = query, options.count, options.idle_ms, is_grouped, after, length, blocks
     (cursor_id,) = yield "keep", args[1], state
     return int(cursor_id)
@@ -102,7 +109,7 @@ def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
         attempts += 1
         (fetched,) = yield "fetch", index, cursor_id, count
         page = Page(*fetched)
-        (command, _, *rest), total, outputs = unpack(page.query)
+        (command, _, *rest), total, outputs, shards = unpack(page.query)
         args, after = [command, index, *rest], None
         if page.after is None:
             budget = budget_until(limits.Deadline(0))
@@ -112,15 +119,31 @@ def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
             if KEYS in table.columns:
                 table = yield from load(args, table, outputs.values())
         else:
-            request = Request(loads_late=True, page_rows=page.rows + 1, after=page.after)
-            result, _ = yield from _query(parse_plan(args), request)
-            table, is_last = _slice(result.table, 0, page.rows), result.table.length <= page.rows
+            rows = yield from _rows_after(parse_plan(args), page.after, page.rows + 1, shards)
+            table, is_last = _slice(rows, 0, page.rows), rows.length <= page.rows
             after = None if is_last else _last_key(table)
         reply = yield from _reply(args, Result(total, table, outputs), resp)
         (is_ours,) = yield "advance", index, cursor_id, page.position, page.rows, after, is_last
         # Retry if another reader took this page, or if all its documents are gone.
         if is_ours and (table.length or is_last or attempts > SKIPPED_PAGES_MAX):
             return _with_cursor(reply, 0 if is_last else cursor_id)
+
+
+def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Table]:
+    """A table that starts with the next `count` rows by key, or has all that are left.
+
+    Each shard first loads only its likely share. That is enough unless the keys are uneven.
+    """
+    share = count // shards + SHARE_DEVIATIONS * isqrt(count // shards + 1)
+    if share < count or shards == 1:
+        share = min(share, count)
+        result, parts = yield from _query(plan, Request(page_rows=share, after=after))
+        ends = [max(part.columns[KEYS]) for part in parts if part.length >= share]
+        keys = to_list(result.table[KEYS])
+        if not ends or (len(keys) >= count and keys[count - 1] <= min(ends)):
+            return result.table
+    result, _ = yield from _query(plan, Request(loads_late=True, page_rows=count, after=after))
+    return result.table
 
 
 def load(args: list[bytes], table: Table, names: Iterable[Name]) -> Steps[Table]:
@@ -136,12 +159,12 @@ def load(args: list[bytes], table: Table, names: Iterable[Name]) -> Steps[Table]
     return table
 
 
-def _query(plan: Plan, request: Request) -> Steps[tuple[Result, bool]]:
+def _query(plan: Plan, request: Request) -> Steps[tuple[Result, list[Part]]]:
     if needs_survey(plan):
         statistics = yield "survey", plan.args
         request = request._replace(statistics=None if None in statistics else statistics)
     parts = yield "part", plan.args, 0, *request
-    return finish(plan, parts, may_be_partial=plan.may_be_partial()), Part(*parts[0]).is_page
+    return finish(plan, parts, may_be_partial=plan.may_be_partial()), [Part(*one) for one in parts]
 
 
 def _reply(args: list[bytes], result: Result, resp: int) -> Steps[bytes]:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pyroaring import BitMap
 
 from protocol.knobs import knob
+from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.loader import Loader
 from shards.modules.search.aggregate.merge import Part, Request
 from shards.modules.search.aggregate.plan import SCORE, Plan
@@ -36,6 +37,7 @@ LOADED_CHUNK_ROWS = 4096
 """If the steps read the documents, whose values may be large."""
 EAGER_PAGE_ROWS = 128
 """Up to this size, loading a whole page on every shard is cheaper than another round."""
+CACHED_QUERY_BYTES_MAX = 64 << 10
 T = TypeVar("T")
 
 
@@ -52,10 +54,25 @@ def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
     return _Source(view, plan, Request(*request)).part(resp)
 
 
+def _matches(view: View, plan: Plan, request: Request) -> Matches:
+    """A cursor's later pages evaluate the query only among the documents that have changed."""
+    if request.after is None or plan.adds_scores or _is_large(plan.args):
+        return Matches(view, plan.query, plan.options)
+    known = view.index.match_cache.get((SEARCH.version, *plan.args[2:]))
+    untested = view.visible - known.tested
+    found = Matches(replace(view, visible=untested), plan.query if untested else b"", plan.options)
+    found.ids = known.update(view.visible, found.ids)
+    return found
+
+
+def _is_large(args: list[bytes]) -> bool:
+    return sum(map(len, args)) > CACHED_QUERY_BYTES_MAX
+
+
 class _Source:
     def __init__(self, view: View, plan: Plan, request: Request) -> None:
         self.index, self.plan, self.request = view.index, plan, request
-        self.found = found = Matches(view, plan.query, plan.options)
+        self.found = found = _matches(view, plan, request)
         self.layout = plan.resolve(found.distances, view.index.definition)
         self.budget = budget_until(found.deadline)
         self.loader = Loader(view, plan, found.distances, self.budget)
@@ -84,7 +101,7 @@ class _Source:
             self.budget.require(size(columns))
         else:
             table = self._page() if is_page else self._rows(step)
-            is_eager = request.page_rows <= EAGER_PAGE_ROWS if is_page else not request.loads_late
+            is_eager = not request.loads_late or (is_page and request.page_rows <= EAGER_PAGE_ROWS)
             length, columns = table.length, table.export(self._sent(is_eager), compacted)
         return Part(
             resp,

@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 import msgpack
 
 from protocol.checkpoints import checkpoint
+from protocol.search_settings import SEARCH
 from shards.modules.search.arrays.columns import (
     MISSING,
     Coded,
@@ -138,8 +139,8 @@ def joined(tables: list[Table]) -> Table:
 
 def require_rows(count: int) -> None:
     """Raise CommandError if a step may not hold this many rows or groups."""
-    if count > limits.RESULTS_MAX:
-        raise limits.exceeded("rows", limits.RESULTS_MAX)
+    if count > (maximum := max(limits.RESULTS_MAX, SEARCH.max_aggregate_results)):
+        raise limits.exceeded("rows", maximum)
 
 
 def budget_until(deadline: limits.Deadline) -> Budget:

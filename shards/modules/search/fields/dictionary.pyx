@@ -9,13 +9,14 @@ from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport compare_bytes, prefetch
 from shards.memory.allocation cimport pool_alloc, pool_free, pool_zeroed
 from shards.modules.search.fields.patterns cimport (
-    ANY_BYTES, ANY_CHARACTER, Text, count_work, matches_pattern, may_become, signature_of,
-    within_distance,
+    ANY_BYTES, ANY_CHARACTER, Text, character_bit, count_work, matches_pattern, may_become,
+    pair_bit, signature_of, within_distance,
 )
 
 cdef enum:
     PAGE_TERMS_MAX = 124
     PREFETCH_DISTANCE = 8
+    SORT_COST = 16              # of one match, relative to visiting one term in order
     SIGNATURES_PER_STEP = 1024
     WARMED_TERMS_MAX = 512
 
@@ -197,6 +198,42 @@ cdef void screen(const uint64_t *signatures, size_t count, uint64_t wanted, int 
             passes[at] = may_become(wanted, signatures[at], distance)
 
 
+cdef uint64_t required_bits(list segments) except? 0:
+    """The bits that the signature of every match has. Only ASCII is sure to be whole characters."""
+    cdef uint64_t bits = 0
+    cdef bytes literal
+    cdef Py_ssize_t at
+    cdef const uint8_t *text
+    for segment in segments:
+        for literal in segment:
+            text = literal
+            for at in range(len(literal)):
+                if text[at] < 0x80:
+                    bits |= character_bit(text[at])
+                    if at and text[at - 1] < 0x80:
+                        bits |= pair_bit(text[at - 1], text[at])
+    return bits
+
+
+cdef list screened(Dictionary self, array pattern, uint64_t bits, check):
+    """All matches in order, or None if they are many. It reads mainly the signatures."""
+    cdef const uint64_t *signatures = <uint64_t *>self.signatures.data
+    cdef size_t number, work = 0, size = len(pattern)
+    cdef const Entry *entry
+    cdef list found = []
+    for number in range(self.signatures.used // sizeof(uint64_t)):
+        if signatures[number] & bits == bits:
+            entry = entry_of(self, number)
+            count_work(&work, entry.length, check)
+            if entry.length and matches_pattern(
+                    pattern.data.as_ushorts, size, text_of(entry), &work, check):
+                found.append((self.text(number), entry.variant, number))
+                if len(found) > self.count // SORT_COST:
+                    return None
+    found.sort()
+    return [term[2] for term in found]
+
+
 cdef uint32_t append_entry(Dictionary self) noexcept:
     cdef uint64_t signature = 0
     memset(buffer_reserve(&self.entries, sizeof(Entry)), 0, sizeof(Entry))
@@ -297,6 +334,10 @@ cdef class Dictionary:
         cdef array pattern = compiled(segments)
         cdef const uint16_t *elements = pattern.data.as_ushorts
         cdef bytes prefix = segments[0][0]
+        cdef uint64_t bits = 0 if prefix else required_bits(segments)
+        cdef list few = screened(self, pattern, bits, check) if bits else None
+        if few is not None:
+            return few[:limit]
         cdef Place place = locate(self, as_text(prefix), 0)
         cdef size_t at, work = 0, size = len(pattern), known = len(prefix)
         cdef const Page *page

@@ -86,14 +86,22 @@ cdef inline bint within_distance(Text one, Text other, int limit) noexcept:
     return rest.start == rest.end
 
 
+cdef inline uint64_t character_bit(uint32_t character) noexcept:
+    return 1ULL << (character & 31)
+
+
+cdef inline uint64_t pair_bit(uint32_t previous, uint32_t character) noexcept:
+    cdef uint32_t pair = (previous * 0x01000193U + character) * 0x9e3779b1U
+    return 1ULL << (32 + (pair >> 27))
+
+
 cdef inline uint64_t signature_of(Text text) noexcept:
     """Two 32-bit Bloom filters: of the characters, and above it, of the adjacent pairs."""
     cdef uint64_t signature = 0
-    cdef uint32_t pair, character, previous = 0
+    cdef uint32_t character, previous = 0
     while text.start < text.end:
         character = take_character(&text)
-        pair = (previous * 0x01000193U + character) * 0x9e3779b1U
-        signature |= 1ULL << (character & 31) | 1ULL << (32 + (pair >> 27))
+        signature |= character_bit(character) | pair_bit(previous, character)
         previous = character
     return signature
 

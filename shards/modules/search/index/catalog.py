@@ -235,6 +235,7 @@ class Catalog:
     def _changed(self, indexes: Collection[Index]) -> None:
         for index in indexes:
             self.idle_times.add(index)
+            index.match_cache.queries.clear()  # its synonyms may have changed
         self._count_memory(indexes)
         self.on_work()
 

@@ -202,6 +202,7 @@ class Follower:
                 self._scan_slots(self._indexes, NO_SLOTS, list(self.imported))
             else:
                 self._changed.keys.update(self.imported)
+                self._changed.retimed.clear()
             self.imported.clear()
         self._hide_foreign(after)
 
@@ -431,10 +432,33 @@ class Follower:
             self.builds_version += 1
 
     def _refresh_changed(self) -> None:
-        changed = self._changed.keys
-        self._refresh(changed.pop())
+        changed, retimed = self._changed.keys, self._changed.retimed
+        key = changed.pop()
+        if key not in retimed or not self._retime(key):
+            self._refresh(key)
+        retimed.discard(key)
         if not changed:
             changed.clear()  # shrinks the table, which `pop` would have to search
+
+    def _retime(self, key: bytes) -> bool:
+        """Update a document's deadline without reading it. False if it needs a `_refresh`."""
+        keyspace = self._keyspace
+        expiry = key_expiry(keyspace, key)
+        if next_expiry(keyspace, key) != expiry or key in self._expiries.by_key:
+            return False
+        if key in self._hidden_at or has_expired_data(keyspace, key):
+            return False
+        for length in self._prefix_lengths:
+            for index in self._by_prefix.get(key[:length], ()):
+                doc_id = index.ids.get(key)
+                if doc_id is None or doc_id in index.masked or index.is_partial:
+                    return False
+                index.deadlines.set(doc_id, expiry or NEVER)
+                index.was_used = True
+                self.touched.add(index)
+                if expiry and (expiry < self._sweep_after_ms or index not in self._expiring):
+                    self._sweep_later(index, expiry)
+        return True
 
     def _is_followed(self, key: bytes) -> bool:
         slots, slot = self._ctx.own_slots, key_slot(key)

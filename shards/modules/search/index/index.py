@@ -16,6 +16,7 @@ from protocol.slots import key_slot
 from shards.modules.search.fields.string_order import StringOrder
 from shards.modules.search.index.deadlines import NEVER, Deadlines
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
+from shards.modules.search.index.match_cache import MatchCache
 from shards.modules.search.index.subsets import Subsets
 from shards.modules.search.index.synonyms import Synonyms
 from shards.modules.search.schema.definition import LANGUAGES
@@ -84,6 +85,7 @@ class Index:
         """Adopt a definition that has further fields. They stay empty until the next `put`."""
         self.definition = definition
         self._creation: tuple[bytes, ...] = ()
+        self.match_cache = MatchCache()
         for field in definition.fields[len(self.fields) :]:
             created = self.fields[field.name] = create_field_index(field, definition)
             present = self.present[field.name] = BitMap()
@@ -134,6 +136,8 @@ class Index:
             self._doomed.add(doc_id)
         self.deadlines.set(doc_id, deadline_ms)
         self.was_used = True
+        if self.match_cache.queries:
+            self.match_cache.changed(doc_id)
         for field, present, fingerprints, new, prepared in changes:
             fingerprints[doc_id] = new
             if doc_id in present:

@@ -5,6 +5,7 @@ from shards.keyspace.keyspace import Keyspace
 
 @final
 class ChangedKeys:
+    retimed: set[bytes]  # those of `keys` of which only the TTL has changed
     is_armed: bool  # the next key calls `on_change`, and clears this
     @property
     def keys(self) -> set[bytes]: ...

@@ -15,7 +15,7 @@ from shards.keyspace.store cimport (
     LISTEN_CHANGED, LISTEN_REMOVED, Database, Key, RemoveReason, Store, store_find,
 )
 from shards.lane.effects cimport Consumer, effects_attach, effects_detach
-from shards.lane.events cimport EVENT_KEY_MISS, EVENT_NEW, Event
+from shards.lane.events cimport EVENT_EXPIRE, EVENT_KEY_MISS, EVENT_NEW, EVENT_PERSIST, Event
 from shards.types.field_ttls cimport earliest_deadline
 from shards.types.hash cimport (
     Hash, HashItem, HashIterator, hash_deadline, hash_get, hash_has, hash_length, hash_next,
@@ -35,13 +35,13 @@ cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
     # A rollback announces a key before it restores it.
     cdef Entry *entry = store_find(store, key)
     if entry == NULL or may_be_document(entry):
-        note(owner, key)
+        note(owner, key, event == EVENT_EXPIRE or event == EVENT_PERSIST)
 
 
 cdef void on_removed(void *owner, Store *store, const Key *key, Entry *entry,
                      RemoveReason reason) noexcept nogil:
     if key.database == store.physical[0] and may_be_document(entry):
-        note(owner, key)
+        note(owner, key, False)
 
 
 cdef void on_emptied(void *owner, Store *store, uint32_t database) noexcept with gil:
@@ -54,10 +54,15 @@ cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second)
         (<ChangedKeys>owner).invalidate()
 
 
-cdef void note(void *owner, const Key *key) noexcept with gil:
+cdef void note(void *owner, const Key *key, bint only_ttl) noexcept with gil:
     cdef ChangedKeys changed = <ChangedKeys>owner
     if not changed.invalidated and changed.matches(key.data, key.length):
-        changed.keys.add(key.data[:key.length])
+        name = key.data[:key.length]
+        if only_ttl and name not in changed.keys:
+            changed.retimed.add(name)
+        elif changed.retimed and not only_ttl:
+            changed.retimed.discard(name)
+        changed.keys.add(name)
         changed.wake()
 
 
@@ -73,13 +78,14 @@ cdef class ChangedKeys:
     cdef bint invalidated
     cdef object on_change
     cdef readonly set keys
+    cdef readonly set retimed   # those of them of which only the TTL has changed
     cdef public bint is_armed
 
     def __cinit__(self, Keyspace keyspace not None, on_change):
         self.keyspace = keyspace
         self.on_change = on_change
         self.prefixes = []
-        self.keys = set()
+        self.keys, self.retimed = set(), set()
         self.consumer.owner = <void *>self
         self.consumer.wants = LISTEN_CHANGED | LISTEN_REMOVED
         self.consumer.changed = on_changed
@@ -127,6 +133,7 @@ cdef class ChangedKeys:
         self.database = store.databases[store.physical[0]]
         self.invalidated = False
         self.keys.clear()
+        self.retimed.clear()
 
     cpdef invalidate(self):
         """Treat the database as replaced."""

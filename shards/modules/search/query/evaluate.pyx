@@ -5,9 +5,7 @@ from pyroaring import BitMap
 from protocol.errors import CommandError
 from protocol.search_settings import SEARCH
 from shards.modules.search.fields.words import fold, stem
-from shards.modules.search.query.limits import (
-    EXPANSIONS_CUT, EXPANSIONS_MAX, SCORED_FILTERS_MAX, exceeded,
-)
+from shards.modules.search.query.limits import EXPANSIONS_CUT, SCORED_FILTERS_MAX
 from shards.modules.search.query.nodes import (
     Everything, Fuzzy, Intersection, Missing, Negation, Optional, Pattern, Radius, Range, Tags,
     Term, Union, VectorRange,
@@ -15,12 +13,13 @@ from shards.modules.search.query.nodes import (
 from shards.modules.search.query.scanner import shown
 
 cimport cython
-from libc.stdint cimport int64_t
+from libc.stdint cimport UINT32_MAX, int64_t
 
 from shards.modules.search.fields.vocabulary cimport Vocabulary, term_of
 from shards.modules.search.query.positions cimport close_together
 
 cdef enum:
+    ESTIMATE_DEPTH_MAX = 4  # every level estimates those below, which would take quadratic time
     TERM_ESTIMATE = 64      # after a filter with fewer matches, a common word copies no bitmap
 
 cdef bytes NEEDS_INDEX_EMPTY = (
@@ -173,7 +172,7 @@ cdef class Evaluator:
     cdef list expansions(self, Vocabulary field, pattern):
         """The words or tags that match a Pattern, in order, or a Fuzzy."""
         cdef list found, segments
-        cdef Py_ssize_t limit = min(SEARCH.max_prefix_expansions, EXPANSIONS_MAX)
+        cdef Py_ssize_t limit = min(SEARCH.max_prefix_expansions, UINT32_MAX)
         self.check()
         if type(pattern) is Fuzzy:
             found = field.similar(fold(pattern.word), pattern.distance, limit + 1, self.check)
@@ -185,8 +184,6 @@ cdef class Evaluator:
             if not field.field.case_sensitive:
                 segments = [[fold(literal) for literal in segment] for segment in segments]
             found = field.matching(segments, limit + 1, self.check)
-        if len(found) > EXPANSIONS_MAX:
-            raise exceeded("expansions of a pattern", EXPANSIONS_MAX)
         if len(found) > limit:
             del found[limit:]
             self.deadline.warning = EXPANSIONS_CUT
@@ -246,7 +243,7 @@ cdef tagged(Evaluator self, node, among):
     return found
 
 
-cdef int64_t estimate(Evaluator self, node) except -1:
+cdef int64_t estimate(Evaluator self, node, int depth) except -1:
     """Orders an intersection's children: by size if that is cheap to know, else by cost."""
     cdef int64_t count = 0
     kind = type(node)
@@ -258,10 +255,10 @@ cdef int64_t estimate(Evaluator self, node) except -1:
         return count
     if kind is Range:
         return self.field_index(node.field, "NUMERIC").pairs.estimate(node.low, node.high)
-    if kind is Union:
-        return sum([estimate(self, child) for child in node.children])
-    if kind is Intersection:
-        count = min([estimate(self, child) for child in node.children])
+    if kind is Union and depth < ESTIMATE_DEPTH_MAX:
+        return sum([estimate(self, child, depth + 1) for child in node.children])
+    if kind is Intersection and depth < ESTIMATE_DEPTH_MAX:
+        count = min([estimate(self, child, depth + 1) for child in node.children])
         # Positions are read document by document, so a phrase follows the filters.
         return len(self.index.live) if node.phrase else count
     return len(self.index.live) * (2 if kind is VectorRange else 1)
@@ -282,7 +279,7 @@ cdef Match match_any(Evaluator self, node, among):
 cdef Match match_all(Evaluator self, node, among):
     cdef list parts, clauses = node.children, children = [None] * len(clauses)
     cdef Match found
-    for _, at in sorted([(estimate(self, clause), at) for at, clause in enumerate(clauses)]):
+    for _, at in sorted([(estimate(self, one, 0), at) for at, one in enumerate(clauses)]):
         children[at] = found = self.evaluate(clauses[at], among)
         if found is not None:
             among = take_ids(found)

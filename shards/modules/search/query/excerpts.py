@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from protocol.errors import CommandError
-from shards.modules.search.fields.words import WORD, fold, unescape
-from shards.modules.search.query.limits import RESULT_BYTES_MAX, exceeded
+from shards.modules.search.query.limits import ITEMS_PER_CHECK, RESULT_BYTES_MAX, exceeded
+from shards.modules.search.query.tokens import WordFinder
 
 if TYPE_CHECKING:
     from shards.modules.search.query.options import SearchOptions, Summarize
     from shards.modules.search.query.run import Matches
 
-Tokens = Iterable[re.Match[bytes]]
+Checked = Callable[[Iterable[int]], Iterator[int]]
 
 
 def fragments(count: int, hits: Iterable[int], settings: Summarize) -> list[range]:
@@ -51,20 +51,20 @@ class Excerpts:
                 found.evaluator.declared(name, "TEXT")
         self.deadline = found.deadline
         matched = found.root.all_words()
-        self.fields: dict[bytes, tuple[bytes, set[bytes]]] = {}
+        self.fields: dict[bytes, tuple[bytes, WordFinder]] = {}
         for text_field in found.evaluator.text_fields:
             name = text_field.field.name
-            words = set(map(text_field.text, matched.get(text_field, ())))
+            words = WordFinder(set(map(text_field.text, matched.get(text_field, ()))))
             self.fields[text_field.field.identifier] = self.fields[name] = name, words
 
     def rewrite(self, source: bytes, text: bytes) -> bytes:
         """The value of an attribute, a hash field or a JSON path. O(length)"""
         if source not in self.fields:
             return text
-        checked = self.deadline.checked
         name, words = self.fields[source]
-        tokens = list(checked(WORD.finditer(text)))
-        hits = [at for at, token in enumerate(checked(tokens)) if fold(unescape(token[0])) in words]
+        bounds, hits = words.scan(text, self.deadline.check)
+        count = len(bounds) // 2
+        checked: Checked = self.deadline.checked if len(hits) > ITEMS_PER_CHECK else iter
         tags = (b"", b"")
         if self.highlight and name in (self.highlight.fields or [name]):
             tags = self.highlight.tags
@@ -72,26 +72,27 @@ class Excerpts:
         added = len(tags[0]) + len(tags[1]) + (len(summarize.separator) if summarize else 0)
         if added * len(hits) > RESULT_BYTES_MAX:
             raise exceeded("bytes in a result", RESULT_BYTES_MAX)
-        if not (tokens and summarize and name in (summarize.fields or [name])):
-            return b"".join(
-                marked(text, range(len(text)), checked(tokens[at] for at in hits), tags)
-            )
+        if not (count and summarize and name in (summarize.fields or [name])):
+            return b"".join(marked(text, range(len(text)), bounds, checked(hits), tags))
         if not hits:
-            last = min(max(summarize.length * summarize.fragments, 1), len(tokens)) - 1
-            return text[: tokens[last].end()]
+            shown = min(max(summarize.length * summarize.fragments, 1), count)
+            return text[: bounds[2 * shown - 1]]
         pieces: list[bytes] = []
-        is_hit = set(hits)
-        for run in fragments(len(tokens), checked(hits), summarize):
-            span = range(tokens[run[0]].start(), tokens[run[-1]].end())
-            pieces += marked(text, span, (tokens[at] for at in checked(run) if at in is_hit), tags)
+        for run in fragments(count, checked(hits), summarize):
+            span = range(bounds[2 * run.start], bounds[2 * run.stop - 1])
+            inside = hits[bisect_left(hits, run.start) : bisect_left(hits, run.stop)]
+            pieces += marked(text, span, bounds, checked(inside), tags)
             pieces.append(summarize.separator)
         return b"".join(pieces)
 
 
-def marked(text: bytes, span: range, hits: Tokens, tags: tuple[bytes, bytes]) -> Iterator[bytes]:
+def marked(
+    text: bytes, span: range, bounds: Sequence[int], hits: Iterable[int], tags: tuple[bytes, bytes]
+) -> Iterator[bytes]:
     """The pieces of a span of the text, with tags around the hits."""
     at = span.start
     for hit in hits:
-        yield from (text[at : hit.start()], tags[0], hit[0], tags[1])
-        at = hit.end()
+        start, end = bounds[2 * hit], bounds[2 * hit + 1]
+        yield from (text[at:start], tags[0], text[start:end], tags[1])
+        at = end
     yield text[at : span.stop]

@@ -59,7 +59,10 @@ def scope(node: nodes.Node) -> bytes:
         return scope(node.child)
     if isinstance(node, nodes.Intersection | nodes.Union):
         first = scope(node.children[0])
-        return first if all(scope(child) == first for child in node.children[1:]) else b""
+        for child in node.children[1:]:
+            if not first or scope(child) != first:
+                return b""
+        return first
     return b""
 
 

@@ -14,7 +14,8 @@ from shards.modules.search.expressions.literals import exceeded as exceeded
 QUERY_BYTES_MAX = 1 << 20
 SUBSTITUTED_BYTES_MAX = 16 << 20
 """The size limit for substituted parameter values, counting each use in the query."""
-QUERY_DEPTH_MAX = 64
+QUERY_DEPTH_MAX = 256
+"""Redis's parser has a stack of this size. Ours takes three Python frames for each level."""
 QUERY_TERMS_MAX = 32_768
 """Clauses, words and tags together."""
 TEXT_TERMS_MAX = 1024
@@ -22,10 +23,8 @@ TEXT_TERMS_MAX = 1024
 SCORED_FILTERS_MAX = 1024
 """Further filters add nothing to a score, because each scored one keeps a bitmap."""
 PATTERN_BYTES_MAX = 512
-EXPANSIONS_MAX = 100_000
-"""Words or tags that one pattern matches in one field of one shard."""
 RESULTS_MAX = 1_000_000
-"""The maximum of LIMIT's offset plus count, and of KNN's count."""
+"""The limit on rows, groups and neighbours, unless a search-max-*-results directive is higher."""
 RETURNED_FIELDS_MAX = 4096
 RESULT_BYTES_MAX = 256 << 20
 """The size limit for the content that one shard returns for one query."""
@@ -38,6 +37,13 @@ EXPANSIONS_CUT = b"Max prefix expansions limit was reached"
 
 class QueryTimeoutError(CommandError):
     """A query has passed its deadline."""
+
+
+def check_page(offset: int, count: int, maximum: int) -> None:
+    """Raise CommandError for a LIMIT that a directive forbids."""
+    if max(offset, count) > maximum:
+        name = b"LIMIT" if count > maximum else b"OFFSET"
+        raise CommandError(b"ERR %b exceeds maximum of %d" % (name, maximum))
 
 
 def closing_entries(total: int, warnings: Iterable[bytes]) -> bytes:

@@ -219,7 +219,7 @@ cdef int measure_boosts(Measures self) except -1:
 
 
 cdef int measure_norms(Measures self) except -1:
-    cdef bint by_frequency = self.scorer == "TFIDF"
+    cdef bint by_frequency = self.scorer == "TFIDF", is_divisor = self.scorer.startswith("TFIDF")
     cdef const Document *document
     cdef Features *features
     cdef Vocabulary field
@@ -238,6 +238,8 @@ cdef int measure_norms(Measures self) except -1:
         features = self.features + row
         if features.boost == 0 or features.hit_count == 0:
             features[0] = Features(0, 0, features.hits, 0)
+        elif features.norm == 0 and is_divisor:
+            features.norm = 1   # as the scorer takes it, so that such documents tie
     return 0
 
 

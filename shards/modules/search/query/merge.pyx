@@ -5,6 +5,7 @@ from operator import itemgetter
 
 from shards.modules.search.query.limits import closing_entries
 
+cimport cython
 from libc.stdint cimport int64_t
 from libc.string cimport memcpy, strlen
 
@@ -22,6 +23,34 @@ def payloads(list replies not None):
 
 def merge(list packed not None):
     """The reply. O(R log R) for R candidates"""
+    return Ranking(packed).reply({})
+
+
+@cython.final
+cdef class Ranking:
+    """The rows of a page, which may still lack their contents."""
+
+    cdef Page page
+    cdef int64_t total
+    cdef list rows
+    cdef Scorer scorer
+    cdef list warnings
+
+    def __cinit__(self, list packed not None):
+        rank(self, packed)
+
+    def unloaded_keys(self):
+        return [row[KEY] for row in self.rows if row[CONTENT] is None]
+
+    def reply(self, dict contents not None):
+        """A key that `contents` lacks is shown without fields."""
+        empty = b"%0\r\n" if self.page.resp == 3 else b"*0\r\n"
+        rows = [row if (<tuple>row)[CONTENT] is not None
+                else (*row[:CONTENT], contents.get(row[KEY], empty)) for row in self.rows]
+        return encoded(&self.page, self.total, rows, self.scorer, self.warnings)
+
+
+cdef int rank(Ranking self, list packed) except -1:
     cdef list rows = [], statistics = [], warnings = []
     cdef bytes header = None
     cdef int64_t total = 0
@@ -45,7 +74,9 @@ def merge(list packed not None):
     elif page.by_score:
         ranked = sorted([(-scorer.rank((<tuple>row)[FEATURES]), row) for row in rows])
         rows = [row for _, row in ranked[:page.end]]
-    return encoded(&page, total, rows[page.start:page.end], scorer, warnings)
+    self.page, self.total, self.scorer, self.warnings = page, total, scorer, warnings
+    self.rows = rows[page.start:page.end]
+    return 0
 
 
 cdef list by_value(list rows, bint descending):

@@ -236,11 +236,9 @@ class SearchOptions(QueryOptions):
                 self.sort_by = cursor.value().removeprefix(b"@")
                 self.descending = not cursor.take(b"ASC") and cursor.take(b"DESC")
             case b"LIMIT":
-                self.offset, self.count = cursor.count(), cursor.count()
-                if self.offset + self.count > SEARCH.max_search_results:
-                    raise CommandError(
-                        b"ERR LIMIT exceeds maximum of %d" % SEARCH.max_search_results
-                    )
+                self.offset, count = cursor.count(), cursor.count()
+                limits.check_page(self.offset, count, SEARCH.max_search_results)
+                self.count = min(count, SEARCH.max_search_results - self.offset)
             case b"HIGHLIGHT":
                 self.highlight = Highlight(cursor.values() if cursor.take(b"FIELDS") else [])
                 if cursor.take(b"TAGS"):

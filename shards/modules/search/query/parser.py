@@ -1,7 +1,8 @@
 """A recursive-descent parser for the query language.
 
 In dialect 2, `-`, `~` and `@field:` bind tightest, then intersection, then `|`. In dialect 1 a run
-of plain words is one operand, and `|` binds tighter than intersection.
+of plain words is one operand, and `|` binds tighter than intersection. There, `-` covers all
+operands up to the next `-`, `~` or quote, and `~` all up to the next `~`.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ ATTRIBUTES = re.compile(rb"=>\s*+\{")
 TEXT_ALTERNATIVE = re.compile(rb"\|(?![\s(~-]*+@)")
 ENDS_OF_TERMS = (b"*", b"'", b'"')
 OPERAND_ENDS = (b"", b")", b"|", b"=")
+SCOPE_ENDS = {b"-": (*OPERAND_ENDS, b"-", b"~", b'"'), b"~": (*OPERAND_ENDS, b"~")}
 
 
 def parse(text: bytes, params: dict[bytes, bytes], dialect: int) -> nodes.Node:
@@ -97,6 +99,15 @@ class Parser(Scanner):
             choices.append(self.with_attributes(self.clause(fields)))
         return union(choices)
 
+    def scope(self, operator: bytes, fields: Fields) -> nodes.Node:
+        """The operands that `-` or `~` applies to in dialect 1."""
+        operands = [self.operand(fields)]
+        while self.skip_separators() not in SCOPE_ENDS[operator] or NEGATIVE_NUMBER.match(
+            self.text, self.at
+        ):
+            operands.append(self.operand(fields))
+        return intersection(operands)
+
     def with_attributes(self, node: nodes.Node) -> nodes.Node:
         """Apply `=>{...}` if it comes next."""
         if not self.match(ATTRIBUTES, b"="):
@@ -125,7 +136,11 @@ class Parser(Scanner):
             node = self.term(found[0], fields)
         elif first in (b"-", b"~"):
             self.at += 1
-            child = self.with_attributes(self.clause(fields))
+            child = (
+                self.scope(first, fields)
+                if self.dialect == 1
+                else self.with_attributes(self.clause(fields))
+            )
             node = nodes.Negation(child) if first == b"-" else nodes.Optional(child)
         elif self.match(IS_MISSING, b"iI"):
             self.needs_dialect_2("ismissing")

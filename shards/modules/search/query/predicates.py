@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 
 from protocol.errors import CommandError
+from protocol.search_settings import SEARCH
 from shards.modules.search.fields.words import unescape
 from shards.modules.search.query import nodes
 from shards.modules.search.query.limits import RESULTS_MAX, exceeded
@@ -123,8 +124,8 @@ def nearest(scanner: Scanner, condition: nodes.Node) -> nodes.Nearest:
     count = scanner.value("the number of neighbours")
     if not COUNT.fullmatch(count):
         raise scanner.error("the number of neighbours must be a non-negative integer")
-    if int(count) > RESULTS_MAX:
-        raise exceeded("neighbours", RESULTS_MAX)
+    if int(count) > (maximum := max(RESULTS_MAX, SEARCH.max_search_results)):
+        raise exceeded("neighbours", maximum)
     scanner.expect(b"@")
     field = scanner.word("a field name")
     node = nodes.Nearest(field, scanner.vector(), {}, count=int(count), filter=condition)

@@ -24,6 +24,10 @@ cdef document_frequency(ScoredTerm term, among, check):
     cdef Vocabulary field
     if term.words is None:
         return None
+    if len(term.words) == 1:
+        for field, numbers in term.words.items():
+            if among is None and len(<list>numbers) == 1:
+                return term_of(field, (<list>numbers)[0]).postings.count
     cdef list fields = [field for field, numbers in term.words.items() if numbers]
     if among is None and len(fields) == 1 and len(term.words[fields[0]]) == 1:
         return term_of(fields[0], term.words[fields[0]][0]).postings.count
@@ -105,6 +109,20 @@ cdef class Relevance:
                     frequencies = [((<ScoredTerm>self.terms.terms[hit.term]).key, hit.frequency)
                                    for hit in features.hits[:features.hit_count]]
                 found[measures.ids[row]] = features.boost, features.norm, frequencies
+        return found
+
+    def ranks(self, among, Scorer scorer not None):
+        """Like `features`, but each document's rank is final. O(documents * terms)"""
+        cdef dict found = {}
+        cdef size_t row
+        if self.uniform_score is not None or not among:
+            return self.features(among)
+        cdef array weights = self.weights(scorer)
+        cdef Measures measures = Measures(self.terms, self.root, among)
+        while measures.next_chunk():
+            for row in range(measures.count):
+                rank = self.rank(measures.features + row, scorer, weights)
+                found[measures.ids[row]] = rank, 0.0, None
         return found
 
     def scores(self, among, Scorer scorer not None):

@@ -18,7 +18,7 @@ from shards.modules.search.query.evaluate cimport Evaluator, Match, new_match
 cdef class Matches:
     """The documents of this shard that match a query. The stub describes the attributes."""
 
-    cdef readonly object ids
+    cdef public object ids
     cdef readonly dict distances
     cdef readonly tuple knn
     cdef readonly object deadline

@@ -36,6 +36,15 @@ def survey(view, list args not None):
     return Matches(view, args[2], options).statistics()
 
 
+def contents(view, list args not None, int resp, list keys not None):
+    """The encoded fields of those keys that this shard has. The query runs only among them."""
+    options = copy(search_options(args))
+    options.in_keys = keys
+    found = Matches(view, args[2], options)
+    loader, names = ResultLoader(view, found, options, resp), view.index.keys
+    return {names[doc_id]: loader.load(doc_id, names[doc_id]) for doc_id in found.ids}
+
+
 @cython.final
 cdef class Search:
     """Runs one FT.SEARCH on a shard."""
@@ -83,20 +92,33 @@ cdef class Search:
         return leaders(self.sort_field, self.view.index.keys, self.found.ids, self.page.end,
                        self.page.descending)
 
-    def part(self, list surveys=None, bytes warning=b""):
-        """The input of the merge. It is smaller given the `surveys` of all shards."""
+    def part(self, list surveys=None, bytes warning=b"", bint loads_late=False):
+        """The input of the merge. It is smaller given the `surveys` of all shards.
+        With `loads_late`, rows that may not be on the page have None for their content.
+        """
         found, keys = self.found, self.view.index.keys
         cdef list rows = []
         cdef dict features = {}, distances = self.distances[found.knn[1]] if found.knn else {}
         statistics = None
+        if surveys and None in surveys:
+            surveys = None
         if self.page.end:
-            ids = self.candidates(surveys if surveys and None not in surveys else None)
-            if self.page.by_score or self.page.with_scores:
+            scorer = None
+            if surveys and self.page.by_score:
+                scorer = Scorer(self.options.scorer, surveys)
+            ids = self.candidates(surveys, scorer)
+            loads_late &= not (surveys and self.page.by_value)      # those are exactly the page
+            if scorer is not None and self.options.scorer != "BM25STD.NORM":
+                # Ranks need no statistics, which are large for a pattern.
+                features, statistics = found.relevance.ranks(ids, scorer), (0, [], [], [])
+            elif self.page.by_score or self.page.with_scores:
                 features, statistics = found.features(ids), found.statistics()
             load = self.loader.load
             for doc_id in ids:
                 key = keys[doc_id]
-                content = load(doc_id, key) if self.page.with_content else b""
+                content = b""
+                if self.page.with_content:
+                    content = None if loads_late else load(doc_id, key)
                 rows.append((<double>distances.get(doc_id, 0.0), key, self.sort_value(doc_id),
                              features.get(doc_id), content))
                 if len(rows) % ROWS_PER_CHECK == 0:
@@ -118,7 +140,7 @@ cdef class Search:
             value = next(iter(field_value(self.view, doc_id, self.sort_by)), None)
         return value if value is None or type(value) is bytes else float(value)
 
-    cdef candidates(self, list surveys):
+    cdef candidates(self, list surveys, scorer):
         found, index, count = self.found, self.view.index, self.page.end
         if found.knn:
             if self.page.by_score or self.page.by_value and (
@@ -132,7 +154,6 @@ cdef class Search:
         if len(found.ids) <= count:
             return found.ids
         if self.page.by_score:
-            scorer = Scorer(self.options.scorer, surveys) if surveys else None
             return found.relevance.contenders(found.ids, count, scorer)
         if self.sort_field is not None:
             return BitMap(first_by_field(

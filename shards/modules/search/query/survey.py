@@ -1,7 +1,7 @@
-"""Decides in the worker whether an FT.SEARCH should take two rounds.
+"""Decides in the worker whether an FT.SEARCH should take several rounds.
 
 Without the corpus statistics, a shard returns every match that could rank highest: tens for one
-term, but thousands for a union of ten. Without the others' sort values, it loads all earlier pages.
+term, but thousands for a union of ten. For a deep page, it would load all earlier ones.
 """
 
 from __future__ import annotations
@@ -17,6 +17,16 @@ SURVEYED_OFFSET_MIN = 100
 SURVEYED_TERMS_MIN = 4
 ALTERNATIVES = re.compile(rb"[|~]|[^\s(:]\*|\*[^\s)=]|w'")
 """Rules out most queries without parsing them."""
+
+
+def loads_late(args: list[bytes]) -> bool:
+    """Whether to rank first, and load only the page in a further round."""
+    try:
+        options = search_options(args)
+    except CommandError:  # the shards report it
+        return False
+    is_costly = options.offset >= SURVEYED_OFFSET_MIN or options.highlight or options.summarize
+    return bool(is_costly and options.count and not options.no_content)
 
 
 def needs_survey(args: list[bytes]) -> bool:

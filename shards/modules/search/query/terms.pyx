@@ -16,6 +16,7 @@ cdef class Clause:
 
 
 @cython.final
+@cython.no_gc
 cdef class ScoredTerm:
     """One addend of a score."""
 
@@ -130,7 +131,8 @@ cdef int add_tags(ScoredTerms self, Clause clause, double weight) except -1:
         if type(tag) is Pattern:
             self.patterns += 1
             self.width += 1
+            start = b"%d:" % at
             for number in self.evaluator.expansions(tags, tag):
-                name = b"%d:%b" % (at, tags.text(number))
+                name = start + tags.text(number)
                 add(self.filters, clause, name, weight, {tags: [number]}).pattern = self.patterns
     return 0

@@ -14,6 +14,7 @@ from shards.modules.search.vectors.space import Distances, Integers, Space
 WIDTH_MIN = 64  # a narrower search loses recall and saves little of a query's total time
 WIDTH_MAX = 4096  # a traversal cannot be interrupted, so wider searches scan instead
 WIDTH_COST = 16  # one more candidate costs about as much as scanning this many rows
+LOOKUPS_PER_REUSE = 3
 NODE_OVERHEAD_BYTES = 88
 
 METRICS = {"L2": MetricKind.L2sq, "IP": MetricKind.IP, "COSINE": MetricKind.Cos}
@@ -36,7 +37,7 @@ class Graph:
 
     Reusing a node cuts the paths through it, which would strand the vectors that never change.
     Each reuse therefore advances a clock hand, which relinks the rows that were not rewritten since
-    it last passed them.
+    it last passed them. A faster hand looks each row up, and relinks those that it cannot find.
     """
 
     def __init__(self, space: Space) -> None:
@@ -44,7 +45,8 @@ class Graph:
         self.rows = Rows(space)
         self.unlinked = BitMap()
         self.repairs_due = 0
-        self._hand = 0
+        self.lookups_due = 0
+        self._hand = self._lookup_hand = 0
         self._rewritten = BitMap()
         self._scalar = SCALARS[params.type]
         self._node_bytes = NODE_OVERHEAD_BYTES + 8 * params.m
@@ -72,6 +74,7 @@ class Graph:
             if row < count:
                 self._rewritten.add(row)
                 self.repairs_due = min(self.repairs_due + 1, count)
+                self.lookups_due = min(self.lookups_due + LOOKUPS_PER_REUSE, 2 * count)
 
     def remove(self, document: int) -> None:
         """Amortized O(its rows)."""
@@ -95,6 +98,20 @@ class Graph:
         if row in self._rewritten:
             self._rewritten.remove(row)
         elif self._index.remove_one(row, False, 1):
+            self.unlinked.add(row)
+
+    def look_up_next(self) -> None:
+        """Search for one row, and leave it unlinked unless that finds it. O(log rows)."""
+        self.lookups_due -= 1
+        row = self._lookup_hand = (self._lookup_hand + 1) % self.rows.count
+        if not self._index.contains_one(row):
+            return
+        self._index.expansion_search = WIDTH_MIN
+        keys, _, counts, *_ = self._index.search_many(
+            self.rows.view(row, row + 1), WIDTH_MIN, threads=1, dtype=self._scalar
+        )
+        if row not in keys[0, : counts[0]].tolist():
+            self._index.remove_one(row, False, 1)
             self.unlinked.add(row)
 
     def unlink(self) -> None:

@@ -57,7 +57,10 @@ class Hnsw:
             self._retire_if_sparse()
         elif self._current.repairs_due:
             self._current.repair_next()
-        return bool(self.backlog or self._retired or self._current.repairs_due)
+        elif self._current.lookups_due:
+            self._current.look_up_next()
+        graph = self._current
+        return bool(self.backlog or self._retired or graph.repairs_due or graph.lookups_due)
 
     def search(self, probe: Probe) -> dict[int, float]:
         """About O(log rows + backlog). A query also shortens a long backlog."""

@@ -29,7 +29,9 @@ def test_module_arguments_set_the_directives_that_the_file_does_not():
     assert {"search-no-gc", "search-gc-scan-size", "ts-num-threads"} < {*config.accepted}
     assert config["ts-duplicate-policy"] == "last"
     settings.update(config.values)
-    expected = SearchSettings(timeout=7, default_dialect=3, default_scorer="TFIDF")
+    expected = SearchSettings(
+        timeout=7, default_dialect=3, default_scorer="TFIDF", max_search_results=1 << 31
+    )
     assert replace(settings, version=0) == expected
 
 

@@ -1,0 +1,51 @@
+"""Remembers the matches of recent cursors, so that a page tests only the changed documents."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from typing import Final
+
+from pyroaring import BitMap
+
+QUERIES_MAX: Final = 16
+IDLE_WRITES_MAX: Final = 100_000
+"""After this many writes without a read, the cache is emptied, so that writes stop updating it."""
+
+
+@dataclass(slots=True)
+class Known:
+    """The documents that a query has tested since they last changed, and those that matched."""
+
+    tested: BitMap = field(default_factory=BitMap)
+    matches: BitMap = field(default_factory=BitMap)
+
+    def update(self, visible: BitMap, new_matches: BitMap) -> BitMap:
+        """Add the matches among the untested visible documents, and return all visible ones."""
+        self.matches = (self.matches & self.tested & visible) | new_matches
+        self.tested = visible.copy()
+        return self.matches
+
+
+class MatchCache:
+    """It holds two bitmaps for each query."""
+
+    def __init__(self) -> None:
+        self.queries: dict[Hashable, Known] = {}
+        self._writes = 0
+
+    def get(self, query: Hashable) -> Known:
+        """The entry of a query, which may displace the least recently used one. O(1)"""
+        known = self.queries[query] = self.queries.pop(query, Known())
+        if len(self.queries) > QUERIES_MAX:
+            del self.queries[next(iter(self.queries))]
+        self._writes = 0
+        return known
+
+    def changed(self, doc_id: int) -> None:
+        """A document has been added or has changed. O(queries)"""
+        for known in self.queries.values():
+            known.tested.discard(doc_id)
+        self._writes += 1
+        if self._writes > IDLE_WRITES_MAX:
+            self.queries.clear()
