@@ -112,6 +112,7 @@ class Status:
     backup_ms: int = 0  # Unix time up to which a follower has stored all writes
     replicas: list[ReplicaStatus] = field(default_factory=list)
     relays: list[str] = field(default_factory=list)  # relay IDs of the replicas that are alive
+    heard_at: float = 0.0  # the last input from a primary, on links that have been stopped
     link: LinkStatus = field(default_factory=LinkStatus)
     stats: SyncStats = field(default_factory=SyncStats)
 

@@ -7,7 +7,7 @@ them has lost data, and the one with the highest position has every such write.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, fields
 from enum import IntEnum
 from typing import Any, Final, TypeVar
@@ -47,6 +47,8 @@ class Ballot:
     has_keys: bool = False
     is_damaged: bool = False
     is_chosen: bool = False  # by the operator, who accepts a loss
+    lease_ms: int = 0  # how long a primary serves reads after this member last heard from it
+    silent_ms: int = 0  # since it last did; only in the reply to a leader
 
     def __str__(self) -> str:
         return ",".join(f"{name}={int(getattr(self, name))}" for name in NAMES)
@@ -96,6 +98,13 @@ def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K
     if chosen := [key for key, one in ballots.items() if one.is_chosen]:
         return max(chosen, key=order)
     return _recover(ballots, named) if len(ballots) >= members else None
+
+
+def may_still_serve(ballots: Collection[Ballot]) -> bool:
+    """Whether the last primary is not among these stopped members, and so may have a lease."""
+    epoch = max(one.epoch for one in ballots)
+    has_stopped = any(one.has_led and one.epoch == epoch for one in ballots)
+    return not has_stopped and len(ballots) < max(one.members for one in ballots)
 
 
 def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:

@@ -100,7 +100,7 @@ class Replicator(Worker):
         self._version = before.version
         self._reported: object = None
         self._ticks = 0
-        self._asleep_until = 0.0
+        self._asleep_until = self._heard_at = 0.0
         self._pinged_at = self._used_at = self._needed_at = time.monotonic()
         self.loop.call_later(TICK_SECONDS, self._tick)
 
@@ -310,7 +310,10 @@ class Replicator(Worker):
     async def _stop_link(self) -> None:
         if self.link is not None:
             await self.link.stop()
-            self.replicas.stats.input_bytes += self.link.status.input_bytes
+            status = self.link.status
+            heard_at = status.last_io if status.state == "connected" else status.down_since
+            self._heard_at = heard_at or self._heard_at
+            self.replicas.stats.input_bytes += status.input_bytes
             self.link = self._primary = None
             self._link_changed()
 
@@ -475,6 +478,7 @@ class Replicator(Worker):
             follower_offset=replicas.follower_offset,
             follower_seen_ms=replicas.follower_seen_ms,
             backup_ms=replicas.backup_ms,
+            heard_at=self._heard_at,
             link=link,
             stats=replace(replicas.stats, input_bytes=self.traffic()[0]),
         )

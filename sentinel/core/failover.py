@@ -146,12 +146,13 @@ def _fence(state: State, group: Group, failover: Failover) -> None:
         if not state.is_tilted:
             advance(state, group)
 
+    patience = fencing.FLUSH_MS_MAX + group.policy.failover_timeout
     failover.chosen = fencing.collect(state, group, failover, on_ballot)
     if failover.chosen is not None:
         failover.stage, failover.stage_since = Stage.PROMOTION, state.now
         notify(state, group, "+selected-slave", failover.chosen)
         notify(state, group, "+failover-state-send-slaveof-noone", failover.chosen)
-    elif state.now - failover.stage_since > fencing.FLUSH_MS_MAX + group.policy.failover_timeout:
+    elif state.now - max(failover.stage_since, failover.leased_until) > patience:
         _abort(state, group, "no-good-slave")
 
 

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from replication.election.ballot import Ballot, Mode, choose
+from replication.election.ballot import Ballot, Mode, choose, may_still_serve
 from sentinel.core.environment import ErrorReply, Value
 from sentinel.core.model import Failover, Group, Server
 from sentinel.core.state import State
 
 ELECT: Final = "SHARDIS", "ELECT"
+DENIALS: Final = "NOPERM", "ERR unknown"
 BALLOT_AGE_MS_MAX: Final = 3000
 """Members are polled every second."""
 STUCK_MS_MAX: Final = 1500
@@ -58,13 +59,13 @@ def is_stuck(state: State, group: Group) -> bool:
 
 
 def check_permission(state: State, group: Group, server: Server) -> None:
-    """Find out early if an ACL rule would make the election fail."""
+    """Find out early if an ACL rule or rename-command would make the election fail."""
     is_due = server.refusal or state.now - server.checked_at >= state.timings.info_period
     if server.ballot is None or not is_due or not server.link.ready:
         return
 
     def on_reply(reply: Value) -> None:
-        is_denied = isinstance(reply, ErrorReply) and reply.text.startswith("NOPERM")
+        is_denied = isinstance(reply, ErrorReply) and reply.text.startswith(DENIALS)
         server.refusal = "may not run SHARDIS ELECT" if is_denied else ""
 
     server.checked_at = state.now
@@ -76,7 +77,8 @@ def collect(
 ) -> Server | None:
     """Ask the members for their promise, and return the winner once there is one.
 
-    A healthy primary is asked first, so that its replicas can get its last writes.
+    A healthy primary is asked first, so that its replicas can get its last writes. One that does
+    not answer may serve reads until its lease ends, so its successor waits for that.
     """
     ballots, primary = failover.ballots, group.primary
     is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
@@ -90,7 +92,12 @@ def collect(
     if winner is not None and failover.decided_at is None:
         failover.decided_at = state.now
     is_final = not missing or state.now - (failover.decided_at or state.now) >= STRAGGLER_MS_MAX
-    return winner if is_final else None
+    if winner is None or not is_final:
+        return None
+    is_leased = state.now < failover.leased_until and may_still_serve(
+        _distinct(group, ballots).values()
+    )
+    return None if is_leased else winner
 
 
 def promote(
@@ -121,6 +128,10 @@ def _ask(
         failover.retry_at[server] = state.now + RETRY_MS
         if isinstance(reply, str) and (ballot := Ballot.parse(reply)) and not failover.chosen:
             failover.ballots[server] = ballot
+            # The limit keeps a long lease from delaying the failover after a crash.
+            lease_ms = min(ballot.lease_ms, group.policy.down_after_milliseconds)
+            ends_at = state.now + lease_ms - ballot.silent_ms
+            failover.leased_until = max(failover.leased_until, ends_at)
             on_ballot()
 
     verb = "FLUSH" if failover.flushes and server is group.primary else "PROMISE"
@@ -148,7 +159,10 @@ def _shown(state: State, group: Group) -> dict[Server, Ballot]:
 
 
 def _winner(group: Group, ballots: Mapping[Server, Ballot], *, planned: bool) -> Server | None:
+    return choose(_distinct(group, ballots), group.primary, planned=planned)
+
+
+def _distinct(group: Group, ballots: Mapping[Server, Ballot]) -> dict[Server, Ballot]:
     """A member that is known under two addresses counts once."""
     by_process = {one.endpoint.run_id: one for one in reversed(group.servers) if one in ballots}
-    distinct = {one: ballots[one] for one in by_process.values()}
-    return choose(distinct, group.primary, planned=planned)
+    return {one: ballots[one] for one in by_process.values()}

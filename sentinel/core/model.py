@@ -147,6 +147,7 @@ class Failover:
     retry_at: dict[Server, int] = field(default_factory=dict)
     ballots: dict[Server, Ballot] = field(default_factory=dict)
     decided_at: int | None = None
+    leased_until: int = NEVER
 
 
 @dataclass(slots=True, eq=False)

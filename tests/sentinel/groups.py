@@ -16,7 +16,7 @@ TIMEOUTS = "sentinel down-after-milliseconds main 1500", "sentinel failover-time
 class Group:
     """`addresses` are those of the servers, then the sentinel's. `lines`: for each server.
 
-    `first` is a running server to form the group around.
+    `first` is a running server to form the group around, and `sentinel` a kind of `Process`.
     """
 
     def __init__(

@@ -15,7 +15,7 @@ from tests.sentinel.network import Network
 from tests.sentinel.world import Redis, Sentinel, World
 from tests.support.soak import scaled
 
-TICK_MS = 100
+TICK_MS, LEASE_MS = 100, 3000
 UNKNOWN = 9999
 
 
@@ -24,6 +24,7 @@ class Member(Redis):
 
     def __init__(self, world, port):
         self.node, self.kept, self.yields = Node(world.ledger), 0, False
+        self.heard_at = 0
         super().__init__(world, port, UNKNOWN)
         world.later(world.rng.randrange(TICK_MS), self._tick)
 
@@ -61,7 +62,8 @@ class Member(Redis):
                 if not (ballot := self.is_informed and self.node.promise(int(epoch), leader)):
                     return ErrorReply("STALE")
                 self.upstream = UNKNOWN
-                return str(ballot)
+                silent_ms = self.world.now - self.heard_at
+                return str(replace(ballot, lease_ms=LEASE_MS, silent_ms=silent_ms))
             case ["SHARDIS", "ELECT", "LEAD", epoch, _, *flags]:
                 if not self.node.lead(int(epoch)):
                     return ErrorReply("STALE")
@@ -92,6 +94,7 @@ class Member(Redis):
         elif node.is_linked:
             if self.reaches(world.hosts[self.upstream]):
                 node.receive(world.rng.choice([0, 1, 2, 50]))
+                self.heard_at = world.now
             else:
                 node.source = None
         elif len(groups := [one.group for one in world.sentinels if self.reaches(one)]) > 1:
@@ -168,6 +171,15 @@ def test_a_crash_pauses_writes_for_little_more_than_its_detection():
     world = Deployment()
     world.servers[0].crash()
     assert world.await_write() < 7000
+
+
+def test_a_primary_that_only_the_sentinels_miss_is_replaced_after_its_lease():
+    world = Deployment()
+    a, b, c = world.servers
+    world.cuts |= {pair for one in world.sentinels for pair in ((a, one), (one, a))}
+    world.until(lambda: b.node.is_primary or c.node.is_primary)
+    assert a.node.is_primary
+    assert world.now - max(b.heard_at, c.heard_at) >= LEASE_MS
 
 
 def test_a_primary_that_restarts_at_once_is_replaced():

@@ -9,9 +9,10 @@ import pytest
 
 from replication.election.ballot import FIELD, Ballot
 from tests.sentinel.fleet import Fleet
-from tests.sentinel.groups import Group, wipe
+from tests.sentinel.groups import SERVER, Group, wipe
 from tests.support import processes
 from tests.support.replicas import info
+from tests.support.servers import free_ports
 
 pytestmark = pytest.mark.distributed
 ON = ("min-sync-replicas 1",)
@@ -153,3 +154,32 @@ def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
     group.until(lambda: group.sentinel.primary_port() != a.port)
     second = next(one for one in group.servers if one.port == group.sentinel.primary_port())
     increment(group, second, 2)
+
+
+def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fleet):
+    """Like 0.3.0, Redis announces no capability and shows no member ID."""
+    first = free_ports(4)
+    ports = range(first, first + 3)
+    member = *SERVER, *ON, "sentinel-group main", f"sentinel-addresses 127.0.0.1:{first + 3}"
+    member += ("sentinel-servers " + " ".join(f"127.0.0.1:{port}" for port in ports),)
+
+    def start(kind, port, *lines):
+        process = fleet.add(kind, f"port {port}", *lines)
+        process.port = port
+        return process
+
+    olds = [start("redis", port, f"replicaof 127.0.0.1 {first}") for port in ports[1:]]
+    primary = start("shardis", first, *member)
+    start("ours", first + 3, f"sentinel monitor main 127.0.0.1 {first} 1")
+    fleet.until(lambda: info(primary)["sentinel_state"] == "asking")
+    await_reason(fleet, primary, "is an older version")
+    assert primary.ask("REPLICAOF NO ONE") == "OK"
+    increment(fleet, primary, 1)
+
+    for count, old in enumerate(olds, 2):
+        old.crash()
+        new = start("shardis", old.port, *member)
+        increment(fleet, primary, count)
+        fleet.until(lambda new=new: info(new)["sentinel_state"] == "ready")
+    fleet.until(lambda: info(primary)["sync_guarantee"] == "active")
+    assert "Stopping for the election" not in primary.log(1000)

@@ -121,6 +121,7 @@ class Elections:
             has_keys=not replication.is_blank,
             is_damaged=replication.damaged,
             is_chosen=self._is_chosen,
+            lease_ms=config["sync-replicas-timeout"],
         )
         ballot = self._elector.ballot(stored, self._point(status))
         # No replica may confirm a write before the epoch is in force and on disk.
@@ -321,7 +322,8 @@ class Elections:
                 raise Refused(SUPERSEDED)
             if (replication.is_asking and replication.is_settled) or Rule.FENCE in SKIPPED:
                 elector.report(epoch, self._point(status))
-                return self._ballot(status)
+                silent_ms = int(1000 * (time.monotonic() - status.heard_at))
+                return replace(self._ballot(status), silent_ms=silent_ms)
         raise Refused("TRYAGAIN This server has not stopped yet")
 
     def _fence(self, epoch: int, flush: bool) -> None:
