@@ -43,7 +43,7 @@ class Ballot:
     priority: int = 100
     confirmed: int = 0  # the part of the offset that its primary had stored too
     has_led: bool = False  # it was the primary of `epoch`
-    fsyncs: bool = False  # appendfsync always
+    is_durable: bool = False  # its files have every write that it answered as the primary
     has_keys: bool = False
     is_damaged: bool = False
     is_chosen: bool = False  # by the operator, who accepts a loss
@@ -124,14 +124,14 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
     """The last primary had every write, so it wins unless another member shows that it lost some.
 
-    Unless it fsyncs every write, a member that kept running is trusted over its files.
+    Unless it is durable, a member that kept running is trusted over its files.
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]
     for key, last in ballots.items():
         if last.has_led and last in rivals:
             proven = max(
-                one.offset if one.is_current and not last.fsyncs else one.confirmed
+                one.offset if one.is_current and not last.is_durable else one.confirmed
                 for one in rivals
             )
             if proven <= last.offset:

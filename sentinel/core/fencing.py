@@ -145,12 +145,15 @@ def _is_unasked(failover: Failover, server: Server) -> bool:
 
 
 def _answering(state: State, group: Group) -> list[Server]:
-    """A member without a role answers PING with an error, so being down says nothing here."""
+    """A member without a role answers PING with an error, so being down says nothing here.
+
+    What it reported on an earlier connection may be from before a restart.
+    """
     return [
         one
         for one in group.servers
         if one.asks_sentinels and one.link.is_open
-        if state.now - one.reported_at <= BALLOT_AGE_MS_MAX
+        if one.reported_at >= max(state.now - BALLOT_AGE_MS_MAX, one.link.dialed_at)
     ]
 
 

@@ -36,7 +36,7 @@ class Ledger:
 class Node:
     def __init__(self, ledger, members=3):
         self.ledger, self.members = ledger, members
-        self.log, self.priority, self.fsyncs = (), 100, False
+        self.log, self.priority, self.is_durable = (), 100, False
         self.elector, self.led, self.stored_epoch = Elector(), NONE, NONE
         self.restart(0, 0)
 
@@ -65,7 +65,7 @@ class Node:
             offset=len(self.log),
             priority=self.priority,
             has_led=self.led == self.stored_epoch,
-            fsyncs=self.fsyncs,
+            is_durable=self.is_durable,
             has_keys=bool(self.log),
         )
         return self.elector.ballot(stored, self.at)

@@ -149,7 +149,7 @@ EMPTY, RESTORED = Ballot(3), Ballot(3, has_keys=True)
         (LAST, replace(STORED, offset=150, confirmed=100), STORED, "a"),
         (LAST, replace(STORED, offset=150, confirmed=101), STORED, "b"),  # a rolled-back volume
         (LAST, replace(CURRENT, offset=150), STORED, "b"),
-        (replace(LAST, fsyncs=True), replace(CURRENT, offset=150), STORED, "a"),
+        (replace(LAST, is_durable=True), replace(CURRENT, offset=150), STORED, "a"),
         (replace(LAST, offset=900), STORED, replace(LAST, epoch=6, offset=0), "c"),
         (EMPTY, STORED, replace(STORED, offset=101), "c"),
         (replace(EMPTY, is_damaged=True), EMPTY, EMPTY, None),

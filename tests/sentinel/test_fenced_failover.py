@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from replication.election.ballot import FIELD, Mode
-from sentinel.core import failover
+from sentinel.core import failover, fencing
 from sentinel.core.environment import ErrorReply
 from sentinel.core.model import Stage
 from tests.sentinel.electors import Ledger, Node
@@ -245,8 +245,22 @@ def test_one_current_member_is_not_fenced_or_promoted():
     votes = [one.group.vote for one in world.sentinels]
     world.run(60_000)
     assert [one.group.vote for one in world.sentinels] == votes
-    a.node.fsyncs = True
+    a.node.is_durable = True
     assert world.settle() is a
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_ballot_from_before_a_restart_starts_no_election(seed):
+    world = Deployment(seed)
+    a, b, _ = world.servers
+    sentinel = world.sentinels[0]
+    a.crash()
+    b.crash()
+    b.start()
+    world.run(100)
+    for _ in range(2000):
+        assert not fencing.can_succeed(sentinel.state, sentinel.group)
+        world.run(1)
 
 
 def test_after_three_crashes_all_three_are_awaited():

@@ -8,6 +8,7 @@ import signal
 import pytest
 
 from replication.election.ballot import FIELD, Ballot
+from replication.election.rules import VARIABLE
 from tests.sentinel.fleet import Fleet
 from tests.sentinel.groups import SERVER, Group, wipe
 from tests.support import processes
@@ -183,3 +184,28 @@ def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fl
         fleet.until(lambda new=new: info(new)["sentinel_state"] == "ready")
     fleet.until(lambda: info(primary)["sync_guarantee"] == "active")
     assert "Stopping for the election" not in primary.log(1000)
+
+
+@pytest.mark.parametrize("skipped", ["", "abstain"])
+def test_the_only_replica_with_a_write_is_awaited_unless_a_test_skips_that_rule(
+    fleet, monkeypatch, skipped
+):
+    monkeypatch.setenv(VARIABLE, skipped)
+    group = Group(fleet, lines=[ON] * 3)
+    a, b, c = await_active(group)
+    assert c.ask("CONFIG SET masterauth wrong") == "OK"
+    assert c.ask("CLIENT KILL TYPE master") == "1"
+    increment(group, a, 1)
+    for one in a, b:
+        one.crash()
+    with c.client() as client:
+        client.call("CONFIG", "SET", "masterauth", "")
+    wipe(b)
+    b.start(wait=False)
+    if skipped:
+        group.until(lambda: c.ask("INCR n") == "1")
+    else:
+        group.until(lambda: ",mode=2," in info(b)[FIELD])
+        assert group.sentinel.ask("SENTINEL FAILOVER main").startswith("NOGOODSLAVE")
+        a.start(wait=False)
+        increment(group, a, 2)

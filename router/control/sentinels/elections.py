@@ -108,7 +108,6 @@ class Elections:
     def _ballot(self, status: Status) -> Ballot:
         config, replication, position = self._config, self._replication, self._tracker.position
         is_fit = not (replication.is_failing or self._supervisor.plan.health.fault)
-        always = config["appendfsync"] == "always" and not config["no-appendfsync-on-rewrite"]
         stored = Ballot(
             members=len(config["sentinel-servers"].split()),
             mode=self._mode or Mode.DECIDING,
@@ -117,7 +116,7 @@ class Elections:
             confirmed=position.confirmed if position else 0,
             has_led=position is not None and position.epoch == self._tracker.led,
             priority=config["replica-priority"] if is_fit else 0,
-            fsyncs=bool(config["appendonly"] and always),
+            is_durable=self._tracker.has_all_answered,
             has_keys=not replication.is_blank,
             is_damaged=replication.damaged,
             is_chosen=self._is_chosen,

@@ -64,6 +64,7 @@ class Record:
     files: Sizes = field(default_factory=dict)  # at the checkpoint
     monitors: Sequence[str] = ()  # the group's name at each of its sentinels
     led: int = 0  # the last epoch in which it was the primary
+    boot: str = ""  # the kernel's boot ID at that time
 
     def encode(self) -> str:
         return json.dumps({**asdict(self), "checkpoint": str(self.checkpoint or "")}) + "\n"
@@ -80,11 +81,11 @@ class Record:
                 "monitors": list(monitors),
                 **rest,
             }:
-                led = rest.get("led", 0)
+                led, boot = rest.get("led", 0), str(rest.get("boot", ""))
                 are_numbers = all(isinstance(x, int) for x in (*epochs.values(), *files.values()))
                 if id.isalnum() and are_numbers and isinstance(led, int):
                     names = tuple(map(str, monitors))
-                    return cls(id, epochs, Position.parse(at), files, names, led)
+                    return cls(id, epochs, Position.parse(at), files, names, led, boot)
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:

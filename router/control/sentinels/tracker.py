@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
+from persistence.aof.annotations import boot_id
 from persistence.aof.backup import files_of_logs
 from persistence.files import durable
 from persistence.files.layout import MEMBER_FILE
@@ -58,6 +59,7 @@ class Tracker:
         self._next_checkpoint = 0.0
         self._ticks_behind = 0
         self._error = ""
+        self._boot = boot_id().decode()
         self._storing: asyncio.Task[None] | None = None
         self.elected_epoch: Callable[[], int | None] = lambda: None  # while it is the primary
 
@@ -69,6 +71,17 @@ class Tracker:
     @property
     def led(self) -> int:
         return self._record.led
+
+    @property
+    def has_all_answered(self) -> bool:
+        """Whether the AOF of a former primary has every write that it answered.
+
+        Unless each one was fsynced, that takes a machine that has kept running.
+        """
+        config = self._config
+        fsyncs = config["appendfsync"] == "always" and not config["no-appendfsync-on-rewrite"]
+        is_same_boot = self._boot != "unknown" and self._boot == self._record.boot
+        return bool(config["appendonly"] and (fsyncs or is_same_boot))
 
     @property
     def position(self) -> Position | None:
@@ -141,7 +154,7 @@ class Tracker:
         if position is None:
             return self._record
         record = self._record.with_epoch(position.replid, position.epoch)
-        return replace(record, led=position.epoch) if has_led else record
+        return replace(record, led=position.epoch, boot=self._boot) if has_led else record
 
     @property
     def _is_live(self) -> bool:

@@ -66,3 +66,18 @@ def test_a_full_disk_leaves_no_position_of_an_earlier_history(
         assert Record.decode((directory / MEMBER_FILE).read_bytes()).id == "member"
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("boot", "appendfsync", "expected"),
+    [("this", "everysec", True), ("earlier", "everysec", False), ("earlier", "always", True)],
+)
+def test_a_reboot_can_cost_a_primary_answered_writes(directory, boot, appendfsync, expected):
+    tracker = asyncio.run(opened(directory))
+    tracker._config |= {"appendonly": True, "no-appendfsync-on-rewrite": False}
+    tracker._config["appendfsync"] = appendfsync
+    tracker._boot = boot
+    tracker._record = Record.decode(tracker._record_with(STORED, has_led=True).encode().encode())
+    tracker._boot = "this"
+    tracker._record = tracker._record_with(STORED, has_led=False)
+    assert (tracker.led, tracker.has_all_answered) == (STORED.epoch, expected)
