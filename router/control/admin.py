@@ -177,6 +177,7 @@ class Admin:
             lambda: self.restarts.turn.locked() or shutdown.begun.is_set() or saver.is_ending,
         )
         self.growth = growth  # shard resizing
+        growth.before_exit = self._keep_stats_of
         self.cron_paused = False  # DEBUG PAUSE-CRON
         self.started = time.time()
         self.node_rates: list[Rates] = []  # per-shard rates, for INFO on shard ports
@@ -221,6 +222,24 @@ class Admin:
         children = list(filter(None, [self.supervisor.replicator]))
         asked = self.samples.collect("stats", children, needed)
         return await self.replicator_ledgers.stats.complete(children, asked)
+
+    async def _keep_stats_of(self, shard: Child) -> None:
+        """A removed shard's counters and slow commands outlive it."""
+        shards, ledgers = list(self.supervisor.shards), self.shard_ledgers
+        kept = {
+            "stats": ledgers.stats,
+            "histograms": ledgers.histograms,
+            "histogram": ledgers.times,
+        }
+        for op, ledger in kept.items():
+            await ledger.complete(shards, self._ask(shards, {"op": op}))
+        (answer,) = await self._ask([shard], {"op": "slowlog"})
+        entries = sorted(
+            [*self.monitor.entries, *(answer["entries"] if answer else ())],
+            key=lambda entry: entry[0],
+        )
+        self.monitor.entries.clear()
+        self.monitor.entries.extend(entries)
 
     async def replica_output(self) -> dict[int, int]:
         """The bytes that wait in the replicator's backlog, by the replica's client ID."""

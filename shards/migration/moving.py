@@ -720,17 +720,24 @@ class Moving:
             return
         before, now = (slots or ALL_SLOTS for slots in (self.owned, owned))
         self.owned = owned
-        sealed = mask_of(self._sealed)  # their watches and tracking were released at the seal
+        lost, won = without(before, now), without(now, before)
+        # Clients are still paused, so keep what the cutover has done instead of doing it again.
+        gone = self._sealed
+        was_sealed = lost == mask_of(gone)
+        has_arrived = won == mask_of(self._coming if self._arrived else ())
+        if was_sealed and self._leaving is not None:
+            self._leaving.sealed = False
+        self._arrived &= not has_arrived
         self._stay()
         self._local_ttls.clear()
         self._exchanges = -1
-        lost, won = without(before, now), without(now, before)
-        gone = named(lost)
-        self._show(named(won))
-        self._hide(gone)
+        if not has_arrived:
+            self._show(named(won))
+        if not was_sealed:
+            self._hide(gone := named(lost))
         self._tell_runner()
         if gone:
-            if lost != sealed:
+            if not was_sealed:  # or else their watches and tracking were released at the seal
                 self._let_go(lost)
             self._executor.serving.leave_slots(lost, self._moved)
             self._forget(gone)

@@ -106,6 +106,11 @@ class Loader:
             self.appendonly.begin()
         return True
 
+    async def has_definitions(self) -> bool:
+        """Whether no function or index has changed since `join`."""
+        definitions = await self.router.ask({"op": "libraries"})
+        return definitions is None or definitions == current_definitions(self.runner.context)
+
     async def _publish_memory(self) -> None:
         """Publish memory use during the load, so that other shards count it towards maxmemory."""
         while True:

@@ -361,6 +361,8 @@ class ShardProcess:
                 self.recording.stop()
             case "join":
                 return self.loader.join()
+            case "has-definitions":
+                return self.loader.has_definitions()
             case "open-slots":
                 return self._open_slots(message["slots"], message["closing"])
             case operation if self.node is not None and operation in node.OPERATIONS:

@@ -31,7 +31,7 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final, ParamSpec
 
@@ -192,6 +192,12 @@ class Rewriter:
 
         Return the epochs of the shards that took part. Raises SaveError.
         """
+        return await (await self._prepare_cut(directory, base=base))()
+
+    async def _prepare_cut(
+        self, directory: Path, *, base: bool
+    ) -> Callable[[], Awaitable[list[int]]]:
+        """The part of `_cut` that pauses nothing. Returns the rest."""
         epochs, switched = self._barrier.epochs, self._switched
         await self._barrier.ask_all(
             {
@@ -215,11 +221,14 @@ class Rewriter:
                 "save": new_save_id(),
             }
 
-        # Fsync first: later writes must never be on disk without the earlier ones. Even a read-only
-        # transaction logs parts, which must all be on one side of the cut.
-        alone = len(self._supervisor.shards) > 1
-        await self._barrier.at_one_moment({"op": "settle-log"}, cut, alone=alone, epochs=epochs)
-        return epochs
+        async def switch() -> list[int]:
+            # Fsync first: later writes must never be on disk without the earlier ones. Even a
+            # read-only transaction logs parts, which must all be on one side of the cut.
+            alone = len(self._supervisor.shards) > 1
+            await self._barrier.at_one_moment({"op": "settle-log"}, cut, alone=alone, epochs=epochs)
+            return epochs
+
+        return switch
 
     def _require_unswitched(self, switched: int) -> None:
         if switched != self._switched:
@@ -247,11 +256,21 @@ class Rewriter:
                 message = {"op": "log-renamed", "old": str(before), "new": str(self._directory)}
                 self._supervisor.notify(self._supervisor.shards, message)
 
-    async def begin_era(self) -> None:
-        """Start a new AOF generation, if the AOF is on. Needs `busy`. Raises SaveError."""
-        if self._config["appendonly"]:
-            await self._cut(self._directory, base=False)
-            await self._barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
+    async def prepare_era(self) -> Callable[[], Awaitable[None]]:
+        """Create the files of a new AOF generation, if the AOF is on, and return what starts it.
+
+        Both steps need `busy`, and raise SaveError. Only the second pauses clients.
+        """
+        switch = await self._prepare_cut(self._directory, base=False) if self.is_on else None
+
+        async def begin() -> None:
+            if switch is not None:
+                await switch()
+                await self._barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
+            elif self.is_on:
+                raise SaveError("appendonly was changed meanwhile")
+
+        return begin
 
     @contextlib.asynccontextmanager
     async def when_complete(self) -> AsyncIterator[None]:

@@ -35,9 +35,9 @@ from router.config import Config
 from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
+from router.control.durability.script_cache import collect_scripts, restore_scripts
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.runtime_state import RuntimeState
-from router.control.lifecycle.script_cache import collect_scripts, restore_scripts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.succession import (
     DATA,

@@ -634,7 +634,7 @@ class Supervisor:
                 self.settlement.shard_ready(child.index)
             child.changed.set()
             self.broadcast_topology()
-            if child.epoch > 1:
+            if child.epoch > 1 and child.joined:
                 _log.info("%s is ready again (pid %d)", child.name, child.pid)
         return None
 

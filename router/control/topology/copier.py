@@ -137,7 +137,9 @@ class Copier:
 
     async def _ask_in_time(self, shard: Child, message: Message) -> Any:
         """Like `ask`, with a deadline because commands are paused. Raises Lost on a timeout."""
-        until = asyncio.get_running_loop().time() + self._holds.timeout(HELD_SECONDS_MAX)
+        if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
+            raise Again("the pause has lasted too long")  # nothing is in transit, so the copy stays
+        until = asyncio.get_running_loop().time() + seconds
         try:
             async with asyncio.timeout_at(until + LATE_SECONDS):
                 answer = await ask(shard, {**message, "until": until})

@@ -101,14 +101,11 @@ class Cutover:
         try:
             if left > PAUSE_BYTES_MAX and not job.is_optional:
                 await self._seal_after_writes(job, giver, taker, slots)
+                await self._commit(change, processes, logged=logged)
             else:
-                await self._seal(job, giver, taker, slots)
-            with change.proposed():
-                if logged:
-                    await self._ownership.sync_logs()
-                if processes != self._incarnations():
-                    raise Again("a worker or shard exited")
-                await self._ownership.apply(change)
+                with self._holds.budgeted(job.budget):
+                    await self._seal(job, giver, taker, slots)
+                    await self._commit(change, processes, logged=logged)
         except BaseException:
             await self._unseal(giver, taker)  # before commands resume
             raise
@@ -120,6 +117,14 @@ class Cutover:
             await self._holds.release()
             job.pauses.append(time.monotonic() - began)
         await self._supervisor.informed((giver, taker))
+
+    async def _commit(self, change: Change, processes: object, *, logged: bool) -> None:
+        with change.proposed():
+            if logged:
+                await self._ownership.sync_logs()
+            if processes != self._incarnations():
+                raise Again("a worker or shard exited")
+            await self._ownership.apply(change)
 
     def _incarnations(self) -> list[tuple[int, bool]]:
         everyone = [*self._supervisor.coordinators, *self._supervisor.shards]

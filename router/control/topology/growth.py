@@ -23,8 +23,9 @@ import asyncio
 import contextlib
 import logging
 import shutil
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from actors.system.disk_queue import DATA_DISK
 from cluster.balance import make_plan, mixed_loads
@@ -37,18 +38,23 @@ from router.control.durability.errors import SaveError
 from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
+from router.control.durability.script_cache import pass_on_scripts
 from router.control.supervisor.child import Child
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
+from router.control.topology.holds import PauseBudget
 from router.control.topology.job import Job
 from router.control.topology.members import Members
 from router.control.topology.moves import Moves
+from router.control.topology.ownership import Step
 from router.control.topology.retry import Again, MoveError
 
 LOOK_SECONDS: Final = 0.05
 """How often to check whether the slot moves have finished."""
 RETRY_SECONDS: Final = 5.0
 """The delay before retrying, if the slots of a departing shard could not be moved."""
+
+T = TypeVar("T")
 
 _log = logging.getLogger("shardis")
 
@@ -88,6 +94,8 @@ class Growth:
         self._chosen: list[int] = []  # shards chosen for removal, instead of the last
         self._wanted = 0
         self._error = ""
+        self._budget: PauseBudget | None = None  # only an automatic resize has one
+        self.before_exit: Callable[[Child], Awaitable[None]] | None = None  # of a removed shard
 
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Validate a CONFIG SET of `shards`. Raises SetError.
@@ -173,16 +181,26 @@ class Growth:
         del self._chosen[: max(0, len(self._chosen) - max(0, len(shards) - count))]
         for shard in shards:
             shard.leaving = shard.index >= count
-        await self.start_shards(count, is_automatic=is_automatic)
+        self._budget = PauseBudget() if is_automatic else None
+        await self._add_shards(count)
+        if count < len(
+            shards
+        ):  # SCHED_BATCH lengthens the pauses, so it starts last and ends first
+            follow_process_count(self._config, self._supervisor)
         self._ended.clear()
-        self._task = asyncio.get_running_loop().create_task(self._deal_out(count, is_automatic))
+        self._task = asyncio.get_running_loop().create_task(self._deal_out(count))
 
-    async def start_shards(self, count: int, *, is_automatic: bool = False) -> None:
+    async def start_shards(self, count: int) -> None:
         """Add shards without slots until there are `count`. Raises GrowthError."""
+        self._budget = None
+        await self._add_shards(count)
+        follow_process_count(self._config, self._supervisor)
+
+    async def _add_shards(self, count: int) -> None:
         shards = self._supervisor.shards
         try:
             while len(shards) < count:
-                await self._add(is_automatic)
+                await self._add()
         except (ListenError, MoveError, OSError, SaveError, StartError) as error:
             self._set_count(len(shards))
             is_port = isinstance(error, ListenError)
@@ -197,7 +215,6 @@ class Growth:
     def _set_count(self, count: int) -> None:
         self._wanted = count
         note_shards(self._config, count)
-        follow_process_count(self._config, self._supervisor)
 
     async def wait(self, seconds: float) -> bool:
         """Wait at most this long for the resize to end, and return whether it has."""
@@ -215,7 +232,7 @@ class Growth:
 
     # Adding a shard
 
-    async def _add(self, is_automatic: bool) -> None:
+    async def _add(self) -> None:
         """Start a shard and add it to the slot map.
 
         Raises ListenError, MoveError, OSError, SaveError, StartError.
@@ -223,7 +240,7 @@ class Growth:
         supervisor = self._supervisor
         async with self.adding, self._saver.busy:
             if self._config["appendonly"]:
-                await self._rewriter.nest(is_required=is_automatic)
+                await self._rewriter.nest(is_required=self._budget is not None)
             number = len(supervisor.shards)
             await self._members.add(self._config, supervisor.plan)
             try:
@@ -233,7 +250,9 @@ class Growth:
                 raise
             try:
                 join = partial(supervisor.join, shard)
-                await self._moves.ownership.resize(number + 1, partial(self._prepare, shard), join)
+                await self._moves.ownership.resize(
+                    number + 1, partial(self._prepare, shard), join, self._budget
+                )
             finally:
                 if shard.joined:
                     self._recovery.shards = number + 1
@@ -242,33 +261,53 @@ class Growth:
                     await self._members.remove(supervisor.plan)
         _log.info("Started %s (pid %d)", shard.name, shard.pid)
 
-    async def _prepare(self, shard: Child) -> None:
-        """Make a new shard join, while cross-shard commands are paused.
+    async def _prepare(self, shard: Child) -> Step:
+        """Have a new shard create its files, and return the step that makes it join.
 
-        Raises Again, StartError.
+        Both raise Again, StartError.
         """
-        begins = await self._supervisor.ask([shard], {"op": "join"}) == [True]
-        if begins:
-            await self._begin_era()
+
+        async def start_log() -> Step:
+            await self._ask_new(shard, "join")
+            return await self._prepare_era()
+
+        begin_era = await start_log()
+
+        async def join() -> None:
+            is_current = await self._ask_new(shard, "has-definitions")
+            await (begin_era if is_current else await start_log())()
+            self._require_ready(shard)
+
+        return join
+
+    async def _ask_new(self, shard: Child, operation: str) -> bool:
+        (answer,) = await self._supervisor.ask([shard], {"op": operation})
+        self._require_ready(shard)
+        if answer is None:
+            raise Again(f"{shard.name} failed to join")
+        return bool(answer)
+
+    def _require_ready(self, shard: Child) -> None:
         if not shard.ready:  # a shard is not restarted until it has joined
             raise StartError(f"{shard.name} exited during startup")
-        if not begins:
-            raise Again(f"{shard.name} failed to join")
 
-    async def _begin_era(self) -> None:
-        try:
-            await self._rewriter.begin_era()
-        except SaveError as error:
-            raise Again(str(error)) from None
+    async def _prepare_era(self) -> Step:
+        async def retriable(step: Callable[[], Awaitable[T]]) -> T:
+            try:
+                return await step()
+            except SaveError as error:
+                raise Again(str(error)) from None
+
+        return partial(retriable, await retriable(self._rewriter.prepare_era))
 
     # Rebalancing and removing shards
 
-    async def _deal_out(self, count: int, is_automatic: bool) -> None:
+    async def _deal_out(self, count: int) -> None:
         """Spread the slots over the first `count` shards, and remove the others."""
         shards = self._supervisor.shards
         try:
             while not await self._move(count):
-                if is_automatic:
+                if self._budget is not None:
                     raise MoveError(self.error or "slots were moved to a departing shard")
                 await self._rest(RETRY_SECONDS)
             while len(shards) > count:
@@ -284,6 +323,7 @@ class Growth:
         for shard in shards:
             shard.leaving = False
         self._set_count(len(shards))
+        follow_process_count(self._config, self._supervisor)
 
     async def _rest(self, seconds: float) -> None:
         """Sleep, and raise GivenUp if the resize is stopped."""
@@ -305,6 +345,8 @@ class Growth:
             self._moves.owners, loads, weights, striped=is_cluster_node(self._config.values)
         )
         self._jobs = [self._moves.begin(slots, to) for slots, _, to in plan.moves]
+        for job in self._jobs:
+            job.budget = self._budget
         while any(job.is_under_way for job in self._jobs):
             await self._rest(LOOK_SECONDS)
         if any(job.state == "cancelled" for job in self._jobs):
@@ -313,6 +355,18 @@ class Growth:
             if job.too_large:
                 raise MoveError(job.error)
         return all(owner < count for owner in self._moves.owners)
+
+    async def _prepare_exit(self, shard: Child) -> Step:
+        """Return the step that makes a shard without slots dispensable. Both raise Again."""
+        begin_era, supervisor = await self._prepare_era(), self._supervisor
+
+        async def leave() -> None:
+            message = {"op": "handover", "step": "leave", "shard": shard.index}
+            await self._moves.holds.settle(message)
+            await pass_on_scripts(supervisor, shard)
+            await begin_era()
+
+        return leave
 
     async def _remove(self) -> None:
         """Remove the last shard, which has no slots. Raises MoveError, OSError."""
@@ -324,12 +378,17 @@ class Growth:
             await self._members.let_go(supervisor.plan, chosen)
             try:
                 await self._moves.ownership.resize(
-                    number, self._begin_era, partial(supervisor.join, shard, joined=False)
+                    number,
+                    partial(self._prepare_exit, shard),
+                    partial(supervisor.join, shard, joined=False),
+                    self._budget,
                 )
             except BaseException:
                 await self._members.let_go(supervisor.plan, None)
                 raise
             self._recovery.shards = number
+            if self.before_exit is not None:
+                await self.before_exit(shard)
             self._saver.unsaved.forget(shard)
             await supervisor.end_shard()
             await self._members.remove(supervisor.plan)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from actors.ipc.control import Message
@@ -33,6 +34,25 @@ KEYS_PER_CLIENT: Final = 64
 SHORT_HANDOVER_KEYS_MAX: Final = 32_768
 
 
+class PauseBudget:
+    """When an automatic resize abandons a pause, to try again rather than keep clients waiting.
+
+    It adapts, so that slow commands, a slow disk or a busy machine cannot prevent the resize.
+    """
+
+    SECONDS_MIN: Final = 0.05
+    SECONDS_MAX: Final = 10.0
+
+    def __init__(self) -> None:
+        self.seconds = self.SECONDS_MIN
+
+    def missed(self) -> None:
+        self.seconds = min(self.seconds * 1.3, self.SECONDS_MAX)
+
+    def met(self) -> None:
+        self.seconds = max(self.seconds * 0.9, self.SECONDS_MIN)
+
+
 class Holds:
     """The paused slots. Callers take `Ownership.lock`, so there is one pause at a time."""
 
@@ -50,6 +70,23 @@ class Holds:
     def limit_pause(self, seconds: float) -> None:
         """Limit the total time of all steps until the next `release`."""
         self.deadline = asyncio.get_running_loop().time() + seconds
+
+    @contextlib.contextmanager
+    def budgeted(self, budget: PauseBudget | None) -> Iterator[None]:
+        """Limit the steps of a pause that can be abandoned. They raise Again or Lost."""
+        if budget is None:
+            yield
+            return
+        self.limit_pause(budget.seconds)
+        try:
+            yield
+        except (Again, Lost):
+            budget.missed()
+            raise
+        else:
+            budget.met()
+        finally:
+            self.deadline = math.inf
 
     def timeout(self, seconds_max: float) -> float:
         """Return the timeout for one step of the pause, capped by its deadline."""

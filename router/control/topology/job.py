@@ -7,6 +7,8 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
+from router.control.topology.holds import PauseBudget
+
 
 @dataclass(slots=True)
 class Job:
@@ -22,6 +24,7 @@ class Job:
     keys_at_once: int = 0  # approximate keys per step; 0: as many as fit
     bytes_max: int = 0  # the job is cancelled once it has copied more; 0: no limit
     is_optional: bool = False  # automatic, so it fails rather than delay clients
+    budget: PauseBudget | None = None  # of an automatic resize
     too_large: set[int] = field(default_factory=set)  # slots too large to copy in memory
     copied_until: float = 0.0  # loop time until which the rate limit is used up
     keys: int = 0  # copied

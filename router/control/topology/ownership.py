@@ -25,7 +25,7 @@ from router.config import Config
 from router.control.durability.log_place import LogPlace
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.holds import HELD_SECONDS_MAX, Holds
+from router.control.topology.holds import HELD_SECONDS_MAX, Holds, PauseBudget
 from router.control.topology.retry import (
     Again,
     MoveError,
@@ -37,6 +37,8 @@ from sessions.core.dispatcher import SHARD_AWAY
 
 SYNC_SECONDS_MAX: Final = 2.0
 """The timeout for the second, short fsync of the AOFs, while commands are paused."""
+
+Step = Callable[[], Awaitable[None]]
 
 _log = logging.getLogger("shardis")
 
@@ -98,15 +100,17 @@ class Ownership:
     async def resize(
         self,
         count: int,
-        prepare: Callable[[], Awaitable[None]],
-        tell: Callable[[], Awaitable[None]],
+        prepare: Callable[[], Awaitable[Step]],
+        tell: Step,
+        budget: PauseBudget | None = None,
     ) -> None:
         """Commit a slot map with `count` shards. Shards that are added or removed own no slots.
 
-        Cross-shard commands are paused while `prepare` runs before the commit, and while `tell`
-        notifies all processes after it. `prepare` may be retried. Raises MoveError.
+        Cross-shard commands are paused while the step that `prepare` returns runs before the
+        commit, and while `tell` notifies all processes after it. Both may be retried. Raises
+        MoveError.
         """
-        await self._change(partial(self._try_to_resize, count, prepare, tell))
+        await self._change(partial(self._try_to_resize, count, prepare, tell, budget))
 
     @contextlib.asynccontextmanager
     async def shard_held(self, shard: Child) -> AsyncIterator[None]:
@@ -183,8 +187,9 @@ class Ownership:
     async def _try_to_resize(
         self,
         count: int,
-        prepare: Callable[[], Awaitable[None]],
-        tell: Callable[[], Awaitable[None]],
+        prepare: Callable[[], Awaitable[Step]],
+        tell: Step,
+        budget: PauseBudget | None = None,
     ) -> None:
         if any(owner >= count for owner in self.owners):
             raise MoveError(f"more than {count} shards own slots")
@@ -193,9 +198,11 @@ class Ownership:
             raise Again("a slot is being migrated manually")
         change = self.change_of((), 0, count)
         await change.prepare()
+        switch = await prepare()
         try:
-            await self._holds.hold(())
-            await prepare()
+            with self._holds.budgeted(budget):
+                await self._holds.hold(())
+            await switch()
             await change.commit()
             await tell()
         finally:

@@ -7,6 +7,7 @@
     requeue   after the cutover: put displaced waits back in line, by the time at which they began
               to wait. They are paused there. -> whether there are any
     resume    once all workers have requeued, and before the paused commands continue
+    leave     before a shard is removed: forget the watches that it has kept since the cutover
 
 If the slots are released without the last two steps, the worker takes them by itself.
 """
@@ -26,7 +27,7 @@ from router.worker.blocking.waits import REROUTE, BlockedClients, Wait
 from router.worker.transactions.async_transaction import Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.shard_client import ShardLost
-from router.worker.transactions.watches import follow_moved_keys, watch_in_target
+from router.worker.transactions.watches import follow_moved_keys, leave_shard, watch_in_target
 from sessions.host.clients import sessions_of
 
 
@@ -53,6 +54,8 @@ class Handover:
             case "requeue":
                 follow_moved_keys(shards)
                 return self._collect(message["shards"])
+            case "leave":
+                return leave_shard(shards, message["shard"])
             case "resume":
                 self._blocked.held = None
                 return self._resume()

@@ -53,3 +53,21 @@ def follow_moved_keys(shards: ShardClient) -> None:
             owner = shards.shard_of(key)
             if database >= 0 and owner != source and (COPY - owner, key) in session.watched:
                 session.note_watched({(database, key): owner, (COPY - source, key): source})
+
+
+async def leave_shard(shards: ShardClient, shard: int) -> None:
+    """Stop asking a shard that has lost its slots and will be removed. Raises ShardLost.
+
+    A client for which it saw a change keeps it, so that the removal fails its EXEC.
+    """
+    sessions = [
+        session
+        for session in sessions_of(shards.dispatcher)
+        if session.watched and shard in session.watched.values()
+    ]
+    questions = ([b"SHARDIS.UNCHANGED", b"%d" % session.id] for session in sessions)
+    answers = await asyncio.gather(*(shards.call(shard, question) for question in questions))
+    for session, answer in zip(sessions, answers, strict=True):
+        if session.watched and answer.startswith(b":") and int(answer[1:]):
+            for name in [name for name in session.watched if name[0] == COPY - shard]:
+                del session.watched[name]

@@ -29,6 +29,10 @@ def make_directory(path: object) -> None:
     Path(str(path)).mkdir(parents=True)
 
 
+async def begin_era(rewriter: Rewriter) -> None:
+    await (await rewriter.prepare_era())()
+
+
 def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) -> None:
     """CLUSTER SETSLOT did not wait: the backup's map had an owner whose log lacks the keys."""
 
@@ -111,7 +115,7 @@ def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> No
     shards = Shards()
     shards.dies_at, shards.is_back = at, is_back
     with pytest.raises(SaveError):
-        asyncio.run(shards.rewriter.begin_era())
+        asyncio.run(begin_era(shards.rewriter))
     assert shards.recovery.generation is None
     assert not [told for told in shards.told if told[1] == "rewrite-cut"]
 
@@ -146,7 +150,7 @@ def test_a_scheduled_rewrite_runs_between_back_to_back_saves(monkeypatch) -> Non
 
 def test_a_cut_begins_an_era() -> None:
     shards = Shards()
-    asyncio.run(shards.rewriter.begin_era())
+    asyncio.run(begin_era(shards.rewriter))
     assert shards.recovery.generation.checkpoint == ((7, 10), (7, 11))
     assert [told for told in shards.told if told[1] == "rewrite-cut"] == [
         (0, "rewrite-cut"),

@@ -24,8 +24,10 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
     async def begin_era() -> None:
         shard.ready = False
 
-    async def resize(_: int, prepare: Callable[[], Awaitable[None]], join: Any) -> None:
-        await prepare()
+    async def resize(
+        _: int, prepare: Callable[[], Awaitable[Any]], join: Any, _budget: Any
+    ) -> None:
+        await (await prepare())()
         await join()
 
     shards: list[Any] = [Mock(index=0), Mock(index=1)]
@@ -46,7 +48,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         Config(values={"sched-batch": "no"}),
         supervisor,
         Mock(busy=asyncio.Lock()),
-        AsyncMock(begin_era=begin_era),
+        AsyncMock(prepare_era=AsyncMock(return_value=begin_era)),
         Mock(),
         Mock(ownership=Mock(resize=resize)),
         members,

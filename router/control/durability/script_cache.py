@@ -1,4 +1,4 @@
-"""Carry the cached Lua scripts through an upgrade. No data file holds them."""
+"""Carry the cached Lua scripts through an upgrade or a merge. No data file holds them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 import msgpack
 
 from router.common.log import logger
+from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
 SCRIPT_BYTES_MAX: Final = 48 << 20
@@ -36,3 +37,12 @@ async def restore_scripts(supervisor: Supervisor, encoded: bytes) -> None:
         request = {"op": "cache-scripts", "scripts": scripts}
         if not all(await supervisor.ask(supervisor.shards, request, ASK_SECONDS_MAX)):
             logger.warning("Some cached scripts were not restored; clients will get NOSCRIPT")
+
+
+async def pass_on_scripts(supervisor: Supervisor, shard: Child) -> None:
+    """Before a shard is removed. EVAL caches a script only where it ran, and others fetch it."""
+    request = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
+    (scripts,) = await supervisor.ask([shard], request, ASK_SECONDS_MAX)
+    if scripts:
+        request = {"op": "cache-scripts", "scripts": scripts}
+        await supervisor.ask(supervisor.shards[:1], request, ASK_SECONDS_MAX)
