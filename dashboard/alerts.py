@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dashboard.figures import SKEW_MIN, Look, skews
+from dashboard.figures import SKEW_MIN, Look, is_resizing, skews
 from shardctl.common.escaping import printable
 from shardctl.common.render import link_summary
 from shardctl.common.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
@@ -81,6 +81,8 @@ def worst_shard(figure: str) -> Callable[[Facts], float]:
 
 
 def skew(facts: Facts) -> float:
+    if is_resizing(facts.now.status):
+        return 0.0
     return max((one["ratio"] for one in skews(facts.frame["shards"]).values()), default=0.0)
 
 

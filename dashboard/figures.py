@@ -132,6 +132,11 @@ def skews(shards: Sequence[dict[str, Any]]) -> dict[str, dict[str, Any]]:
     return found
 
 
+def is_resizing(status: Status) -> bool:
+    """While `shards auto` moves slots, an uneven load is nothing to report."""
+    return bool(status.shape.get("resizing"))
+
+
 def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -> dict[str, Any]:
     """Build the frame that the page receives for a sample.
 
@@ -188,7 +193,8 @@ def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -
             "log": look.info.get("aof_enabled") == "1",
         },
         "shards": shards,
-        "skew": skews(shards),
+        "shape": status.shape,
+        "skew": {} if is_resizing(status) else skews(shards),
         "workers": [
             {**_process(worker), "clients": worker["connections"]} for worker in status.workers
         ],

@@ -27,6 +27,7 @@ from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from dashboard.figures import Look, percentiles_of
 from dashboard.replication_metrics import replication_metrics
 from dashboard.search_metrics import search_metrics
+from dashboard.shape_metrics import shape_metrics
 from shardctl.common.client import ProtocolError
 from shardctl.common.escaping import printable
 from shardctl.common.figures import SERVING, Process, parse_fields, parse_info, process_name
@@ -261,6 +262,7 @@ class Scrape(Collector):
                 int(guarantee != "active"),
             )
         yield from search_metrics(look.info)
+        yield from shape_metrics(look)
         yield from self._databases()
         yield from self._commands()
         yield self._command_durations()
@@ -519,7 +521,7 @@ async def scrape(target: Target, credentials: Credentials | None) -> bytes:
     try:
         connection = await Connection.open(target, credentials or Credentials())
         try:
-            text = await connection.call("INFO", "everything", "shardlatency")
+            text = await connection.call("INFO", "everything", "shardlatency", "batching")
             look = Look.of(text.decode("utf-8", "backslashreplace"))
             extras = await _extras(connection, in_cluster=look.info.get("cluster_enabled") == "1")
         finally:

@@ -12,7 +12,9 @@ const slotCount = (slots) => (slots ? `${count(slots)} ${slots === 1 ? "slot" : 
 export const isUnderWay = (job) => job.state === "moving" || job.state === "waiting";
 
 let heard = () => {};
-let shards = 0;
+let shards = 0; // that a move may name, including those that it would start
+let isAuto = false;
+const caution = () => (isAuto ? " Placing slots by hand turns 'shards auto' off." : "");
 let timer = 0;
 
 /** Look how far moves are, and go on looking: more often while there are some. */
@@ -86,7 +88,7 @@ function rebalance() {
   });
   confirm({
     title: "Rebalance shards", yes: "Apply plan", content: [choice, place], ready: false,
-    text: "Migrates slots and their keys between shards. The server keeps serving clients.",
+    text: `Migrates slots and their keys between shards. The server keeps serving clients.${caution()}`,
     action: () => begin(plan.moves),
   });
   look("keys");
@@ -97,7 +99,7 @@ function move(slots) {
   const options = Array.from({ length: shards }, (_, shard) => ({ value: shard, text: `Shard ${shard}` }));
   confirm({
     title: "Move slots to another shard", yes: "Move",
-    text: "Migrates the slots and their keys. The server keeps serving clients.",
+    text: `Migrates the slots and their keys. The server keeps serving clients.${caution()}`,
     content: [
       field("Slots (e.g. 0-99,200)", slots, { required: "", pattern: "\\d{1,5}(-\\d{1,5})?(,\\d{1,5}(-\\d{1,5})?)*" }),
       field("Target shard", 0, { options }),
@@ -117,7 +119,11 @@ export function stayButton(job) {
   }, "Stop");
 }
 
-export const update = (frame) => (shards = frame.shards.length);
+export function update({ shape, shards: running }) {
+  isAuto = shape.mode === "auto";
+  shards = Math.max(running.length, shape.mode === "fixed" ? 0 : shape.max ?? 0);
+  if (shape.resizing && session.rights.move && find("#moving").hidden) refresh().catch(() => {});
+}
 
 /** Follow the moves if this user may; `callback` hears of them. */
 export function start(callback) {

@@ -75,6 +75,7 @@ export function update(frame) {
   const called = Object.entries(skew).map(([figure, one]) =>
     `shard ${one.shard} has ${one.ratio.toFixed(1)}× the average ${SKEW_LABELS[figure]}`);
   say(find("#skew"), called.length ? `Skew: ${called.join(", ")}` : "");
+  explainShape(frame);
   fill(find("#commands table"), COMMANDS, frame.commands, (row) => row.command);
   find("#commands .nothing").hidden = frame.commands.length > 0;
   find("#commands table").hidden = !frame.commands.length;
@@ -83,6 +84,14 @@ export function update(frame) {
     saving.in_background ? "Snapshot in progress." : lastSnapshot(),
     `AOF is ${saving.log ? "on" : "off"}.`,
   ].join(" "));
+}
+
+/** The shard count, why the server has it, and what would change it. */
+function explainShape({ shape, shards }) {
+  find("#shape").hidden = !shape.mode;
+  if (!shape.mode) return;
+  say(find("#shape strong"), `${shards.length} ${shards.length === 1 ? "shard" : "shards"} (${shape.mode}):`);
+  say(find("#shape span"), `${shape.reason}. ${shape.outlook.replace(/\.$/, "")}.`);
 }
 
 function warn({ alerts, server }) {

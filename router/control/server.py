@@ -63,6 +63,7 @@ from router.control.sentinels.standing import StandingQuery
 from router.control.sentinels.stepping_down import StepDown
 from router.control.settings import RouterSettings
 from router.control.shape.driver import Driver
+from router.control.shape.following import Following
 from router.control.shape.meter import Meter
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
@@ -458,6 +459,9 @@ async def _run_until(
             admin.endpoint.certificates.run(admin.reload_certificates),
             Rebalancing(config, supervisor, admin.moves).run(),
             admin.reshaper.run(),
+            Following(
+                config, supervisor, admin.replication, admin.reshaper, admin.regrouping
+            ).run(),
             Driver(config, Meter(supervisor, admin.table), admin.reshaper, admin.regrouping).run(),
         )
         tasks = [showing, *map(asyncio.ensure_future, upkeep)]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 from protocol.commands import F, Place, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
+from protocol.slots import active_groups
 from protocol.words import text_of
 
 if TYPE_CHECKING:
@@ -82,6 +83,11 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 if not RELAY_ID.fullmatch(value):
                     raise CommandError(SYNTAX)
                 handshake.relay_id = value.decode()
+            case b"shape":  # router/control/shape/following
+                reply.array(2)
+                reply.integer(cast("int", session.settings.get("shards", 1)))
+                reply.bulk(active_groups().encode().encode())
+                return
             case b"rdb-only":
                 if _integer(value) not in (0, 1):
                     raise CommandError(NOT_A_FLAG)

@@ -44,6 +44,7 @@ class Status:
     slots: list[dict[str, int]]  # ranges: first, last, shard
     replication: Replication = field(default_factory=Replication)
     replicator: Process | None = None  # started on first use
+    shape: dict[str, Any] = field(default_factory=dict)  # INFO's shape_* fields; 0.3.0 has none
     commands: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
     taken: float = field(default_factory=time.monotonic, repr=False)
 
@@ -143,6 +144,11 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
             slots=_slots(info),
             replication=replication_from(info),
             replicator=_replicator(info),
+            shape={
+                name.removeprefix("shape_"): _number(value)
+                for name, value in info.items()
+                if name.startswith("shape_")
+            },
             commands={
                 name.removeprefix("cmdstat_"): parse_fields(value)
                 for name, value in info.items()

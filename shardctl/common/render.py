@@ -222,6 +222,13 @@ def replication_section(replication: Replication) -> list[RenderableType]:
     return parts
 
 
+def shape_summary(status: Status) -> str:
+    """The shard count, why the server has it, and what would change it."""
+    shape, count = status.shape, len(status.shards)
+    text = f"{count} shard{'s' * (count != 1)} ({shape['mode']}): {shape['reason']}."
+    return f"{text} {shape['outlook'].rstrip('.')}."
+
+
 def screen(
     target: Target, status: Status, commands: Sequence[dict[str, Any]] = ()
 ) -> RenderableType:
@@ -230,6 +237,8 @@ def screen(
     from rich.text import Text
 
     parts: list[RenderableType] = [Text(title(target, status)), "", process_table(status)]
+    if status.shape:
+        parts += ["", Text(wrapped(shape_summary(status), 0))]
     if links := replication_section(status.replication):
         parts += ["", *links]
     if commands:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +22,7 @@ from shardctl.common.client import Client, ProtocolError, ServerError, Target
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.options import refuse
 from shardctl.lifecycle.demo_balancer import Balancer
+from shardctl.lifecycle.demo_split import show_splits
 
 HOST: Final = "127.0.0.1"
 GROUP: Final = "mymaster"
@@ -102,6 +103,7 @@ class Demo:
         self.members: list[Member] = []
         self.supervised: list[Member] = []
         self.balancer: Balancer | None = None
+        self.script: Iterator[None] = iter(())  # takes one step at each check of the processes
 
     def start(self, roles: Iterable[str], *lines: str) -> list[Member]:
         """Start a process for each role, with these config lines, and wait until all are ready."""
@@ -165,6 +167,18 @@ def _replicated(demo: Demo, count: int) -> list[Member]:
     for replica in replicas:
         demo.wait_for(replica, ("INFO", "replication"), "master_link_status:up")
     return [primary, *replicas]
+
+
+def start_split(demo: Demo) -> list[str]:
+    dashboard = demo.first_port + 1
+    lines = "io-workers 1", 'save ""', "enable-debug-command local", f"dashboard-port {dashboard}"
+    (server,) = demo.start(["primary"], *lines)
+    demo.script = show_splits(Target(HOST, server.port))
+    return [
+        f"shardctl top -p {server.port}    # or open http://{HOST}:{dashboard}",
+        f"redis-cli -p {server.port} info shards",
+        f"redis-benchmark -p {server.port} -t set,get -r 200000 -l    # sees no error either",
+    ]
 
 
 def start_replica(demo: Demo) -> list[str]:
@@ -274,6 +288,7 @@ def start_cluster(demo: Demo) -> list[str]:
 
 
 TOPOLOGIES: Final[dict[str, Callable[[Demo], list[str]]]] = {
+    "split": start_split,
     "replica": start_replica,
     "sentinel": start_sentinel,
     "ha": start_ha,
@@ -299,7 +314,7 @@ TOPOLOGIES: Final[dict[str, Callable[[Demo], list[str]]]] = {
     help="With 1, a failover of the ha setup loses no acknowledged write.",
 )
 def demo(topology: str, port: int, min_sync_replicas: int) -> None:
-    """Run a replica, Sentinel, one-address (ha) or cluster setup on this machine.
+    """Run a live split, or a replica, Sentinel, one-address (ha) or cluster setup.
 
     Everything listens on 127.0.0.1. Ctrl-C stops all processes and deletes their data.
     """
@@ -319,4 +334,6 @@ def demo(topology: str, port: int, min_sync_replicas: int) -> None:
         click.echo("\nPress Ctrl-C to stop.")
         while any(member.pid for member in running.members):
             running.supervise()
+            with contextlib.suppress(OSError, ProtocolError):  # the user may kill the server
+                next(running.script, None)
             time.sleep(POLL_SECONDS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import sys
@@ -13,7 +14,7 @@ import click
 
 from shardctl.common import render
 from shardctl.common.admin import call_admin
-from shardctl.common.client import Client, Target
+from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.options import EXIT_NO, Command, print_json, server_command
@@ -26,6 +27,9 @@ UNITS: Final = {
     **{"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30},
 }
 UNFINISHED: Final = ("waiting", "moving")
+AUTO_IS_OFF: Final = (
+    "'shards auto' is now off, because {}. To turn it on again: shardctl config set shards auto"
+)
 
 Job = dict[str, Any]
 """A slot migration job, as reported by SHARDIS MOVES."""
@@ -127,11 +131,24 @@ def jobs(client: Client) -> list[Job]:
     return found
 
 
+def is_auto(client: Client) -> bool:
+    """Whether the server chooses its own shape."""
+    with contextlib.suppress(ServerError):  # an ACL may allow only the moves
+        return bool(json.loads(call_admin(client, "SHARDS")).get("shape", {}).get("mode") == "auto")
+    return False
+
+
 def run(
     client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str], *, quiet: bool
 ) -> list[Job]:
     """Start a migration for each (slots, shard) pair, and return the jobs once they finish."""
-    numbers = [call_admin(client, "MOVE", str(shard), slots, *options) for slots, shard in wanted]
+    was_auto = is_auto(client)
+    numbers = [  # a move that starts a shard waits for a save
+        call_admin(client, "MOVE", str(shard), slots, *options, patiently=was_auto)
+        for slots, shard in wanted
+    ]
+    if was_auto:
+        click.echo(AUTO_IS_OFF.format("slots were placed by hand"), err=True)
     return watch(client, lambda: (numbers, True), quiet=quiet)
 
 

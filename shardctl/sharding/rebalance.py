@@ -15,7 +15,7 @@ from cluster.balance import Plan, make_plan
 from shardctl.common import render
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, Target
-from shardctl.common.figures import parse_fields, parse_info, take_status
+from shardctl.common.figures import Status, parse_fields, parse_info, take_status
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import is_node
 from shardctl.common.options import print_json, refuse, server_command
@@ -84,10 +84,20 @@ def take_plan(
     status = take_status(client)
     owners = owners_of([(one["first"], one["last"], one["shard"]) for one in status.slots])
     loads = take_loads(client, by)
-    shares = parse_weights(weights, len(status.shards))
+    shares = parse_weights(weights, _planned_shards(status, weights))
     plan = make_plan(owners, loads, shares, striped=is_node(client))
     _apply_threshold(plan, shares, threshold)
     return plan
+
+
+def _planned_shards(status: Status, weights: Sequence[str]) -> int:
+    """Unless its count is fixed, a server starts the shards that a move names."""
+    count, shape = len(status.shards), status.shape
+    if shape.get("mode", "fixed") == "fixed":
+        return count
+    named = [int(word) + 1 for text in weights if (word := text.partition("=")[0]).isdecimal()]
+    wanted = max(shape["max"] if count == 1 else count, *named, 1)
+    return int(min(wanted, shape["on_demand"]))
 
 
 def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:

@@ -13,7 +13,7 @@ from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, Target
 from shardctl.common.figures import take_status
 from shardctl.common.options import EXIT_NO, print_json, server_command
-from shardctl.sharding.move import Job, watch
+from shardctl.sharding.move import AUTO_IS_OFF, Job, is_auto, watch
 
 
 @click.command()
@@ -34,6 +34,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             _show(client, as_json)
             return
         wanted: int = _figures(client)["wanted"]
+        was_auto = is_auto(client)
         if action == "add" and number == 0:
             raise click.UsageError("add at least one shard")
         if action == "add":
@@ -42,6 +43,8 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
         else:
             wanted -= 1
             call_admin(client, "REMOVE-SHARD", str(wanted if number is None else number))
+        if was_auto:
+            click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
         moved = watch(client, lambda: _moves(client), quiet=as_json)
         found = _figures(client)
     if as_json:
@@ -94,3 +97,5 @@ def _show(client: Client, as_json: bool) -> None:
             for shard in status.shards
         ]
         render.show(render.table(columns, rows))
+        if status.shape:
+            click.echo("\n" + render.wrapped(render.shape_summary(status), 0))

@@ -1,14 +1,20 @@
 """`shards auto`: which servers have it, what turns it off, and that both survive a restart."""
 
 import os
+import signal
 
 import pytest
 
 from actors.system.container import processors
+from tests.support import processes
+from tests.support.browsing import Browser
 from tests.support.moving import Load
 from tests.support.patience import until
+from tests.support.replicas import await_info, await_sync, follow, full_syncs, info
+from tests.support.resp_client import encode
+from tests.support.servers import free_port
 from tests.support.shapes import reshape, restart, shape_of, summary
-from tests.support.shardctl import as_json
+from tests.support.shardctl import as_json, shardctl
 
 OK = b"+OK\r\n"
 AOF, RDB = ("--appendonly", "yes"), ("--save", "3600 1")
@@ -84,3 +90,99 @@ def test_a_move_starts_its_shard_and_turns_the_policy_off(own_server, directive)
     assert call(server, "CONFIG", "SET", "shards", "auto") == OK
     restart(server)
     until(lambda: summary(server)[0] == "auto")
+
+
+@pytest.mark.skipif(processors() < 2, reason="one CPU never had a second shard")
+def test_rebalance_starts_shards_and_says_that_the_policy_is_off(own_server):
+    server = own_server(shards=0, workers=1)
+    call(server, "DEBUG", "POPULATE", 2000)
+    assert "1 shard (auto): " in shardctl(server, "status", "--sample", 0).stdout
+    done = shardctl(server, "rebalance", "--yes")
+    assert (done.returncode, "shardctl config set shards auto" in done.stderr) == (0, True), done
+    status = as_json(server, "status", "--sample", 0)
+    assert status["shape"]["mode"] == "manual"
+    assert len(status["shards"]) == status["shape"]["max"]
+    assert all(shard["keys"] for shard in status["shards"])
+
+
+def test_config_rewrite_and_an_upgrade_keep_the_mode(own_server, tmp_path):
+    (path := tmp_path / "a.conf").write_text("shards 2\n")
+    server = own_server(shards=1, workers=1, extra=AOF)
+    words = server.command()
+    del words[words.index("--shards") : words.index("--shards") + 2]
+    words.insert(words.index("router.main") + 1, str(path))
+    server.command = lambda: words
+    restart(server)
+    assert call(server, "CONFIG", "SET", "shards", "auto") == OK
+    reshape(server, 3)
+    as_json(server, "upgrade")
+    try:
+        assert summary(server) == ("auto", 3)
+        assert call(server, "CONFIG", "REWRITE") == OK
+        assert path.read_text().startswith("shards auto\n")
+    finally:
+        os.kill(int(info(server, "server")["process_id"]), signal.SIGKILL)
+
+
+@pytest.mark.parametrize("count", [3, 1], ids=["split", "merge"])
+def test_a_resize_that_a_crash_interrupts_is_finished(own_server, count):
+    server = own_server(shards=0, workers=1, extra=AOF)
+    reshape(server, 2)
+    call(server, "EVAL", "for i=1,30000 do redis.call('SET', 'k'..i, i) end", 0)
+    digest = call(server, "DEBUG", "DIGEST")
+    jobs = shape_of(server)["moves"]
+    with server.client() as client:
+        client.send(encode("DEBUG", "RESHAPE", count))
+        until(lambda: shape_of(server)["moves"] not in (jobs, []))
+        pids = server.pids()
+        server.process.kill()
+    server.process.wait()
+    assert not processes.wait_gone(pids, 30)
+    server.start()
+    until(lambda: (found := shape_of(server))["shards"] == count and not found["obstacle"])
+    assert call(server, "DEBUG", "DIGEST") == digest
+    assert all(shard["keys"] for shard in as_json(server, "shards"))
+
+
+def test_a_replica_takes_the_shape_and_the_key_groups_of_its_primary(own_server):
+    options = {"shards": 0, "workers": 1, "extra": ("--repl-diskless-sync-delay", "0")}
+    primary, replica = own_server(**options), own_server(**options)
+    call(primary, "DEBUG", "POPULATE", 2000, "jobs:a")
+    assert call(primary, "SHARDIS", "REGROUP", "jobs:", 2) == OK
+    follow(replica, primary)
+    for count in (3, 1):
+        with Load(primary, seed=count):
+            reshape(primary, count)
+            until(lambda n=count: (one := shape_of(replica))["shards"] == n and not one["resizing"])
+        await_sync(primary, replica)
+        assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
+    assert b"jobs: 2" in call(replica, "CONFIG", "GET", "key-group")
+    assert shape_of(replica)["reason"] == "its primary has 1 shard"
+    assert full_syncs(primary) == 1
+
+
+def test_a_restart_after_a_split_needs_no_full_sync(own_server):
+    primary = own_server(shards=0, workers=1, extra=(*AOF, "--repl-diskless-sync-delay", "0"))
+    replica = own_server(shards=1, workers=1)
+    follow(replica, primary)
+    reshape(primary, 2)
+    call(primary, "MSET", "a", 1, "b", 2)
+    await_sync(primary, replica)
+    restart(primary)
+    await_info(primary, "stats", sync_partial_ok=1, sync_full=0)
+
+
+def test_metrics_count_the_decisions(own_server):
+    port = free_port()
+    server = own_server(shards=0, workers=1, extra=("--dashboard-port", str(port)))
+    (browser := Browser(port)).wait()
+    reshape(server, 2)
+    call(server, "MSET", "a", 1, "b", 2)
+    call(server, "RENAME", "a", "b")
+    lines = browser.request("/metrics").body.decode().splitlines()
+    assert {
+        "shardis_shards 2.0",
+        'shardis_shape_mode{mode="auto"} 1.0',
+        'shardis_shape_decisions_total{decision="splits"} 1.0',
+        "shardis_cross_shard_commands_total 2.0",
+    } <= set(lines)

@@ -81,6 +81,10 @@ class Queries:
             return info_fields(str(text))
         return None
 
+    async def ask_server(self, server: Address, *command: str) -> Any:
+        """Run a command with the credentials of replication. Raises QueryError."""
+        return (await self._call(server, "masteruser", "masterauth", [command]))[0]
+
     async def identify(self, address: Address) -> tuple[bool | None, Fields | None]:
         """Whether the address leads to this server, and the INFO from there.
 

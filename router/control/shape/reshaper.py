@@ -78,9 +78,9 @@ class Reshaper:
     def shards(self) -> int:
         return len(self._supervisor.shards)
 
-    def obstacle(self) -> str | None:
+    def obstacle(self, *, is_following: bool = False) -> str | None:
         """Why the policy may change nothing now, or None. Does no I/O."""
-        if self.active and self._obstacles.replication.primary is not None:
+        if self.active and self._obstacles.replication.primary is not None and not is_following:
             return "a replica takes its primary's shape"
         if self.active and time.monotonic() < self._forced_until:
             return "DEBUG RESHAPE has set the count"
@@ -157,6 +157,7 @@ class Reshaper:
                 await growth.stop()
         self.changed_at = time.monotonic()
         if problem := problem or growth.error:
+            await self._announce(self.shards)
             return problem
         if self._target == count:
             await self._mode.change(ModeRecord(Mode.AUTO, 0, reason))
@@ -197,8 +198,12 @@ class Reshaper:
     async def run(self) -> None:
         """Finish interrupted resizes, for the lifetime of the server."""
         logger.info("%s (%s): %s. %s", _shards(self.shards), self._mode.current, *self.texts())
+        was_replica = False
         while True:
             await asyncio.sleep(CHECK_SECONDS)
+            if was_replica != (self._obstacles.replication.primary is not None):
+                was_replica = not was_replica
+                self.explain("", "")
             record = self._mode.record
             is_due = record and record.target and time.monotonic() >= self._retry_at
             if record and is_due and not self.hindrance():
@@ -273,12 +278,13 @@ class Reshaper:
         )
         reason = self._reason or record.reason or first
         if record.target:
-            waits = "" if self._is_resizing else f", once possible ({self.obstacle()})"
+            obstacle = self.obstacle(is_following=True)
+            waits = "" if self._is_resizing else f", once possible ({obstacle})"
             return reason, f"It is changing to {_shards(record.target)}{waits}"
-        if self._obstacles.replication.primary is not None:
-            return reason, "A replica takes its primary's shape"
         if self._outlook:
             return reason, self._outlook
+        if self._obstacles.replication.primary is not None:
+            return reason, "A replica takes the shape of a shardis primary, or keeps its own"
         if self.shards > 1:
             return reason, "It merges if cross-shard work costs more than the shards bring"
         if self.shards_max == 1:
@@ -293,6 +299,7 @@ class Reshaper:
             "max": self.shards_max,
             "on_demand": self.shards_on_demand,
             "target": self._target or self._growth.wanted,
+            "resizing": int(self._is_resizing),
             "reason": _as_field(reason),
             "outlook": _as_field(outlook),
             "stuck": int(self.active and self.is_stuck),

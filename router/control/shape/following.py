@@ -1,0 +1,105 @@
+"""A replica with `shards auto` takes its primary's shape, because it may get that server's load.
+
+It asks over a connection of its own, so the stream, which Redis replicas share, stays as it is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final
+
+from actors.system.container import processors
+from protocol.key_groups import KeyGroups
+from protocol.slots import active_groups
+from router.config import Config
+from router.control.replication.role import Replication
+from router.control.sentinels.queries import Queries, QueryError
+from router.control.shape.reshaper import Reshaper
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.regrouping import RegroupError, Regrouping
+
+POLL_SECONDS: Final = 2.0
+SHARDS_PER_CPU_MAX: Final = 2
+"""A replica on a smaller machine stops at this many shards."""
+REGROUP_BYTES_MAX: Final = 256 << 20
+"""Up to this size, a replica merges its shards for a moment to change its key groups."""
+
+
+class Following:
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        replication: Replication,
+        reshaper: Reshaper,
+        regrouping: Regrouping,
+    ) -> None:
+        self._supervisor = supervisor
+        self._replication = replication
+        self._reshaper = reshaper
+        self._regrouping = regrouping
+        self._queries = Queries(config, "", _numeric)
+        self._refused_on = ""  # our end of the link to a primary that has no shape to tell
+        self._failed_groups: KeyGroups | None = None
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            if self._may_act() and (shape := await self._ask()) and self._may_act():
+                await self._take(*shape)
+
+    def _may_act(self) -> bool:
+        is_linked = self._replication.primary is not None and self._replication.is_link_up
+        return is_linked and self._reshaper.obstacle(is_following=True) is None
+
+    async def _ask(self) -> tuple[int, KeyGroups] | None:
+        link = self._replication.replicator.status.link
+        connection = link.local_address
+        if connection == self._refused_on:
+            return None
+        host, _, port = link.address.rpartition(":")
+        try:
+            address = host.strip("[]"), int(port)
+            count, groups = await self._queries.ask_server(address, "REPLCONF", "shape", "?")
+            return max(int(count), 1), KeyGroups.decode(str(groups))
+        except QueryError as error:
+            if str(error).startswith(("ERR Unrecognized", "NOPERM")):
+                self._refused_on = connection
+        except (TypeError, ValueError):
+            self._refused_on = connection
+        return None
+
+    async def _take(self, theirs: int, rules: KeyGroups) -> None:
+        reshaper = self._reshaper
+        if (groups := self._other_groups(rules)) is not None:
+            if reshaper.shards > 1:
+                await reshaper.resize(1, "its primary has other key groups")
+            if reshaper.shards > 1 or not self._may_act():
+                return
+            try:
+                await self._regrouping.regroup(groups)
+                reshaper.decisions["regroupings"] += 1
+            except RegroupError:
+                self._failed_groups = groups
+        count = min(theirs, SHARDS_PER_CPU_MAX * processors())
+        reason = f"its primary has {theirs} shard{'s' * (theirs != 1)}"
+        if count == reshaper.shards:
+            reshaper.explain(reason, "A replica takes its primary's shape")
+        elif self._may_act():
+            await reshaper.resize(count, reason)
+
+    def _other_groups(self, rules: KeyGroups) -> KeyGroups | None:
+        """Our key groups with the primary's rules, if they differ and can be changed."""
+        is_small = self._supervisor.plan.page.total("used_memory") <= REGROUP_BYTES_MAX
+        if self._regrouping.may_learn and (is_small or self._reshaper.shards == 1):
+            with contextlib.suppress(ValueError):  # too many rules
+                groups = active_groups().with_learned(rules.rules)
+                if groups not in (active_groups(), self._failed_groups):
+                    return groups
+        return None
+
+
+async def _numeric(host: str) -> str:
+    """The link's address is already resolved."""
+    return host
