@@ -59,14 +59,14 @@ def _rename(group: Group, node: Node, random: Random) -> None:
 
 
 def _move_slots(group: Group, node: Node, random: Random) -> None:
-    number = node.insist("SHARDIS", "MOVE", random.randrange(node.settings["shards"]), "0-12000")
+    number = node.insist("SHARDIS", "MOVE", node.some_shard(random), "0-12000")
     job = await_job(node, "MOVES", number)
     assert job["state"] == "done" or "memory" in str(job), job
 
 
 def _resize(group: Group, node: Node, random: Random) -> None:
     """The server may give up for lack of memory."""
-    node.configure("shards", node.settings["shards"] % 4 + 1)
+    node.configure("shards", node.shard_count % 4 + 1)
     node.await_resize()
     node.settings["shards"] = node.report("SHARDS")["shards"]
 

@@ -103,7 +103,7 @@ def save_points(group: Group, node: Node, random: Random) -> None:
 @feature
 def move_slots(group: Group, node: Node, random: Random) -> None:
     group.await_replication()
-    first, shard = random.randrange(12_000), random.randrange(node.settings["shards"])
+    first, shard = random.randrange(12_000), node.some_shard(random)
     job = await_job(node, "MOVES", node.insist("SHARDIS", "MOVE", shard, f"{first}-{first + 4000}"))
     assert job["state"] == "done", job
 
@@ -111,7 +111,7 @@ def move_slots(group: Group, node: Node, random: Random) -> None:
 @feature
 def resize(group: Group, node: Node, random: Random) -> None:
     group.await_replication()
-    count = random.choice([count for count in range(1, 5) if count != node.settings["shards"]])
+    count = random.choice([count for count in range(1, 5) if count != node.shard_count])
     node.configure("shards", count)
     node.await_resize()
     assert node.report("SHARDS")["shards"] == count, node.report("SHARDS")
@@ -120,7 +120,7 @@ def resize(group: Group, node: Node, random: Random) -> None:
 @feature
 def restart_shard(group: Group, node: Node, random: Random) -> None:
     group.await_replication()
-    shard = f"shard {random.randrange(node.settings['shards'])}"
+    shard = f"shard {node.some_shard(random)}"
     job = await_job(node, "RESTARTS", node.insist("SHARDIS", "RESTART", 1, shard))
     assert job["state"] == "done", job
 

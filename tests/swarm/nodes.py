@@ -10,6 +10,7 @@ import re
 import signal
 import sys
 from collections.abc import Callable, Iterator
+from random import Random
 from typing import Any
 
 from tests.bus.fleet import node_port
@@ -144,6 +145,15 @@ class Node(Server):
 
     def report(self, subcommand: str) -> Any:
         return json.loads(self.insist("SHARDIS", subcommand))
+
+    @property
+    def shard_count(self) -> int:
+        count = self.settings["shards"]
+        return self.report("SHARDS")["shards"] if count == "auto" else count
+
+    def some_shard(self, random: Random) -> int:
+        """With `shards auto`, only the first is certain to remain."""
+        return 0 if self.settings["shards"] == "auto" else random.randrange(self.shard_count)
 
     @property
     def has_aof(self) -> bool:

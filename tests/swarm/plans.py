@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-from tests.swarm import capacity, programs, storage  # noqa: F401 (they register actions)
+from tests.swarm import capacity, programs, reshaping, storage  # noqa: F401 (they register actions)
 from tests.swarm.faults import FAULTS
 from tests.swarm.features import FEATURES
 from tests.swarm.workloads import WORKLOADS
@@ -25,6 +25,9 @@ FIRST_SEEDS = dict.fromkeys(
 )
 FIRST_SEEDS["continuous_backup"] = 5000
 FIRST_SEEDS |= dict.fromkeys(("rate_limits", "locks", "unique_ids", "slow_scripts"), 150_000)
+FIRST_SEEDS |= dict.fromkeys(
+    ("shards_auto", "reshape", "reshape_with_follower", "interrupted_reshape"), 200_000
+)
 REPLACED_STEPS = {1058: (slice(8, 9), ["continuous_backup"]), 2552: (slice(7, 9), [])}
 """Gives CI's seeds a newer feature, in place of steps that come after their bug."""
 SETTINGS: dict[str, tuple[Any, ...]] = {
@@ -60,6 +63,8 @@ class Plan:
         self.seed = seed
         self.topology = "cluster" if self._has(0.4, "cluster") else "standalone"
         self.settings = {name: self.random(name).choice(some) for name, some in SETTINGS.items()}
+        if self.topology == "standalone" and self._has(0.4, "shards_auto"):
+            self.settings["shards"] = "auto"
         self.workloads = [name for name in WORKLOADS if name == "writes" or self._has(0.65, name)]
         self.has_knobs = self._has(0.75, "knobs")
         self.steps: list[Step] = []

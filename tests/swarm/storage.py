@@ -122,7 +122,13 @@ def backup(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def continuous_backup(group: Group, node: Node, random: Random) -> None:
-    """Follow the primary under load, and restore a second in the middle of it."""
+    with restored_from_follower(group, random):
+        pass
+
+
+@contextlib.contextmanager
+def restored_from_follower(group: Group, random: Random) -> Iterator[None]:
+    """Follow the primary under load, and restore a second that comes after the block."""
     group.await_replication()
     with _scratch_server(group, random) as scratch:
         folder = scratch.directory / "archive"
@@ -131,6 +137,7 @@ def continuous_backup(group: Group, node: Node, random: Random) -> None:
         with following(group.primary.port, folder, scratch.directory, snapshot_every=every):
             with group.load.suspended("maintenance"):  # a snapshot waits for background jobs
                 covered_second(folder)
+            yield
             began = time.monotonic()
             second = covered_second(folder)
         with group.load.suspended():

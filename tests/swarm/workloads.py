@@ -233,7 +233,9 @@ def maintenance(client: Client) -> None:
     """Background jobs for the faults to interrupt. The server may decline them."""
     first = client.random.randrange(14_000)
     move = "SHARDIS", "MOVE", client.random.randrange(3), f"{first}-{first + 2000}"
-    client.send(client.random.choice([("BGSAVE",), ("BGREWRITEAOF",), move]))
+    command = client.random.choice([("BGSAVE",), ("BGREWRITEAOF",), move])
+    if command != move or client.group.primary.settings["shards"] != "auto":  # it would end that
+        client.send(command)
 
 
 @workload(clients=8, pause_seconds=0.4)

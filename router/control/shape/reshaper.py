@@ -156,9 +156,9 @@ class Reshaper:
             if problem := self._obstacles.emergency() or "":
                 await growth.stop()
         self.changed_at = time.monotonic()
-        if problem := problem or growth.error:
+        if error := growth.error:
             await self._announce(self.shards)
-            return problem
+            return problem or error
         if self._target == count:
             await self._mode.change(ModeRecord(Mode.AUTO, 0, reason))
         self._setback, self._retry_at, self._retry_seconds = "", 0.0, RETRY_SECONDS
@@ -204,6 +204,7 @@ class Reshaper:
             if was_replica != (self._obstacles.replication.primary is not None):
                 was_replica = not was_replica
                 self.explain("", "")
+                self._forced_until = 0.0
             record = self._mode.record
             is_due = record and record.target and time.monotonic() >= self._retry_at
             if record and is_due and not self.hindrance():
@@ -299,7 +300,7 @@ class Reshaper:
             "max": self.shards_max,
             "on_demand": self.shards_on_demand,
             "target": self._target or self._growth.wanted,
-            "resizing": int(self._is_resizing),
+            "resizing": int(self._is_resizing or bool(self._target)),
             "reason": _as_field(reason),
             "outlook": _as_field(outlook),
             "stuck": int(self.active and self.is_stuck),

@@ -1,0 +1,91 @@
+"""`shards auto`: splits and merges under load, followed by replicas and backups, or interrupted."""
+
+from __future__ import annotations
+
+import time
+from random import Random
+
+from tests.support.resp_client import encode
+from tests.swarm import faults
+from tests.swarm.faults import fault
+from tests.swarm.features import aof, feature, resize
+from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
+from tests.swarm.storage import restored_from_follower
+from tests.swarm.topologies import Group, Standalone
+
+INTERRUPTIONS = (faults.full_disk, faults.full_disk, faults.kill_shard, faults.kill_router)
+
+
+@feature
+def reshape(group: Group, node: Node, random: Random) -> None:
+    if not isinstance(group, Standalone):
+        resize(group, node, random)
+        return
+    count = _prepare(group, random)
+    until("the resize succeeds", lambda: _force(group.primary, count), progress=node.slots_moved)
+    _await_shape(group)
+    assert group.primary.shard_count == count
+
+
+@feature
+def reshape_with_follower(group: Group, node: Node, random: Random) -> None:
+    with restored_from_follower(group, random):
+        for _ in range(2):
+            reshape(group, node, random)
+
+
+@fault
+def interrupted_reshape(group: Group, node: Node, random: Random) -> None:
+    """With the AOF nothing may be lost, and the server finishes the resize by itself."""
+    primary = group.primary
+    if not primary.has_aof:
+        aof(group, primary, random)
+    if isinstance(group, Standalone):
+        count = _prepare(group, random)
+        until("the resize starts", lambda: _begin(primary, count))
+        time.sleep(random.choice([0, 0.05, 0.1, 0.2, 0.4, 0.8]))
+    random.choice(INTERRUPTIONS)(group, primary, random)
+    if isinstance(group, Standalone):
+        _await_shape(group)
+
+
+def _prepare(group: Group, random: Random) -> int:
+    """Turn the policy on everywhere, and choose another count. Two CPUs allow a replica four."""
+    group.await_replication()
+    with group.load.suspended("maintenance"):  # a slot move in flight would turn it off again
+        for member in (group.primary, *group.replicas):
+            member.configure("shards", "auto")
+    _await_shape(group)
+    return random.choice([count for count in range(1, 5) if count != group.primary.shard_count])
+
+
+def _force(node: Node, count: int) -> bool:
+    with node.client(4 * PROGRESS_SECONDS) as client:
+        return client.call("DEBUG", "RESHAPE", count) == b"+OK\r\n"
+
+
+def _begin(node: Node, count: int) -> bool:
+    """The resize goes on without its client."""
+
+    def is_begun() -> bool:
+        return node.report("SHARDS")["shape"]["target"] == count
+
+    with node.client() as client:
+        client.send(encode("DEBUG", "RESHAPE", count))
+        until("it starts or is refused", lambda: is_begun() or not client.is_quiet(0.01))
+    return is_begun()
+
+
+def _await_shape(group: Group) -> None:
+    def is_settled() -> bool:
+        reports = [member.report("SHARDS") for member in (group.primary, *group.replicas)]
+        return all(
+            one["shards"] == one["shape"]["target"] == reports[0]["shards"]
+            and not one["shape"]["resizing"]
+            for one in reports
+        )
+
+    def moved() -> int:
+        return sum(member.slots_moved() for member in (group.primary, *group.replicas))
+
+    until("all servers have one shape", is_settled, progress=moved)
