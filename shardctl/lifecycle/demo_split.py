@@ -17,7 +17,7 @@ from shardctl.common.figures import take_status
 
 KEYS: Final = 200_000
 COUNTS: Final = (4, 1)
-REST_SECONDS: Final = 8
+REST_SECONDS: Final = 5
 PAUSE_SECONDS: Final = 0.001
 
 

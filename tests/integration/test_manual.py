@@ -23,7 +23,7 @@ PAGES = sorted(
     page.name for page in (ROOT / "docs").glob("*.md") if "```console" in page.read_text()
 )
 PROGRAMS = {
-    "shardis-server": f"{sys.executable} -m shardis",
+    "shardis-server": f"{sys.executable} -m shardis --shards 2",  # unless the page gives a count
     "shardctl": f"{sys.executable} -m shardctl",
     "redis-cli": f"{shutil.which('redis-cli')} --no-raw",  # the output on a terminal
 }

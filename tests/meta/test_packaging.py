@@ -36,6 +36,12 @@ LIBRARY_TESTS = (
 APPLICATION_TEST = """
 import socket
 
+import pytest
+
+@pytest.fixture(scope="session")
+def shardis_directives():
+    return {"shards": 2}
+
 def call(server, line):
     with socket.create_connection((server.host, server.port), 30) as connection:
         connection.sendall(line)

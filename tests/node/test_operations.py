@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import shlex
 import signal
@@ -214,6 +215,15 @@ def test_the_ha_demo_serves_its_one_address_and_stops(fleet: Nodes) -> None:
     demo.terminate()
     assert demo.wait(PATIENCE_SECONDS) == 0
     assert not processes.wait_gone(pids, PATIENCE_SECONDS)
+
+
+def test_the_split_demo_splits_under_its_client(fleet: Nodes) -> None:
+    demo, _ = start_demo(fleet, "split", free_ports(2))
+    assert demo.stdout is not None
+    reports = (line for line in demo.stdout if line.startswith(("Keys per", "The client")))
+    before, _, after, client = itertools.islice(reports, 4)
+    assert (before.count("|"), after.count("|")) == (0, 3)
+    assert "with 0 errors" in client
 
 
 @pytest.mark.parametrize("topology", ["replica", "sentinel", "cluster"])

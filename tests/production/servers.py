@@ -1,4 +1,4 @@
-"""Servers as `make serve` starts them, with the patience that gigabytes need."""
+"""Servers with all the shards that the machine allows, and the patience that gigabytes need."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 
+from router.config.sizing import default_shards
 from tests.support import shardctl
 from tests.support.servers import ROOT
 from tests.swarm.nodes import Node
@@ -44,7 +45,7 @@ class Production(Node):
 @contextlib.contextmanager
 def production(name: str, **settings: object) -> Iterator[Production]:
     """A server that is not started yet. DEBUG is enabled for its digests."""
-    node = Production(name, {"enable-debug-command": "yes", **settings})
+    node = Production(name, {"shards": default_shards(), "enable-debug-command": "yes", **settings})
     shutil.copy(ROOT / "configs/shardis.conf", node.directory)
     try:
         yield node
