@@ -89,5 +89,5 @@ class Publisher:
             (resync.is_active, admin.replication.damaged, admin.shutdown.continuity.deadline),
             bus is not None and bus.is_up,
             admin.reshaper.phase,
-            [(shard.epoch, shard.state) for shard in admin.supervisor.shards],
+            [(shard.epoch, shard.state) for shard in admin.supervisor.joined_shards],
         )

@@ -100,10 +100,13 @@ class Loader:
                 self.saving.expired += count
 
     async def join(self) -> bool:
-        """Prepare a new shard before it is announced to the others. Raises LoadError."""
+        """Prepare a new shard before it is announced to the others. False: that has failed."""
         await self._fetch_libraries()
         if self.values["appendonly"]:
-            self.appendonly.begin()
+            try:
+                self.appendonly.begin()
+            except LoadError:  # logged
+                return False
         return True
 
     async def has_definitions(self) -> bool:

@@ -1,5 +1,7 @@
 """Clients notice nothing when `shards auto` splits or merges."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from protocol.replies import elements
@@ -117,6 +119,17 @@ def test_counters_and_the_slow_log_include_removed_shards(server):
         assert found["rdb_changes_since_last_save"] == "20"
         assert b"calls\r\n:50\r\n" in client.call("LATENCY", "HISTOGRAM", "get")
         assert sum(b"APPEND" in one for one in elements(client.call("SLOWLOG", "GET", -1))) == 20
+
+
+def test_health_checks_and_waitaof_see_no_shard_start_or_stop(own_server):
+    server = own_server(shards=0, workers=1, extra=("--appendonly", "yes"))
+    with ThreadPoolExecutor(1) as pool, server.client() as client:
+        resizing = pool.submit(lambda: [reshape(server, count) for count in (4, 1)])
+        while not resizing.done():
+            text = client.call("INFO", "persistence", "shards")
+            assert (b"\nloading:0" in text, b"state=down" in text) == (True, False), text
+            assert client.pipeline([("INCR", "n"), ("WAITAOF", 1, 0, 0)])[1].startswith(b"*2\r\n:1")
+        resizing.result()
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-ttl"])

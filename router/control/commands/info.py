@@ -306,7 +306,7 @@ def memory(figures: Figures) -> Fields:
 
 
 def persistence(figures: Figures) -> Fields:
-    saver, shards = figures.admin.saver, figures.admin.supervisor.shards
+    saver, shards = figures.admin.saver, figures.admin.supervisor.joined_shards
     unloaded = figures.admin.rewriter.place.unloaded
     resync = figures.admin.resync
     loading = resync.is_active or any(not shard.ready for shard in shards)
@@ -648,9 +648,10 @@ def shards(figures: Figures) -> Fields:
     owned: dict[int, int] = {}
     for first, last, shard in supervisor.plan.slots:
         owned[shard] = owned.get(shard, 0) + last - first + 1
-    children = supervisor.shards if figures.node is None else [supervisor.shards[figures.node]]
+    joined = supervisor.joined_shards
+    children = joined if figures.node is None else [supervisor.shards[figures.node]]
     found = list(zip(children, figures.shards, strict=False))  # a resize may be in progress
-    fields: Fields = [("shards", len(found) if figures.node is None else len(supervisor.shards))]
+    fields: Fields = [("shards", len(found) if figures.node is None else len(joined))]
     fields += [(f"shape_{name}", value) for name, value in figures.admin.reshaper.figures().items()]
     for child, answer in found:
         figure = answer or {}

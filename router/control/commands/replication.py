@@ -301,7 +301,6 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
     if caller.get("script"):  # its shard cannot fsync now; Redis does not check either
         local = admin.config["appendonly"] and admin.rewriter.is_whole.is_set()
     elif local:
-        shards = admin.supervisor.shards
         seconds = timeout_ms / 1000 if timeout_ms else None
         local = 0
         if caller.get("exec"):  # never block here: a rewrite may be waiting for this EXEC
@@ -311,7 +310,9 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
                 await admin.rewriter.is_whole.wait()
                 is_passive = not (admin.config["waitaof-forces-fsync"] or caller.get("exec"))
                 local = (is_passive and await _await_regular_fsync(admin)) or all(
-                    await admin.supervisor.ask(shards, {"op": "sync-log"}, seconds)
+                    await admin.supervisor.ask(
+                        admin.supervisor.joined_shards, {"op": "sync-log"}, seconds
+                    )
                 )
         if not admin.config["appendonly"]:
             raise CommandError(NO_LOG)

@@ -214,7 +214,7 @@ class Replication:
 
     @property
     def _shards_respond(self) -> bool:
-        return all(shard.state == "up" for shard in self._supervisor.shards)
+        return all(one.ready and one.health == "up" for one in self._supervisor.joined_shards)
 
     # Start
 

@@ -411,8 +411,13 @@ class Supervisor:
     # Messages
 
     @property
+    def joined_shards(self) -> list[Child]:
+        """Without one that is starting or stopping in a resize, which clients must not notice."""
+        return [child for child in self.shards if child.joined]
+
+    @property
     def topology(self) -> Topology:
-        joined = [child for child in self.shards if child.joined]
+        joined = self.joined_shards
         return Topology(
             version=self.topology_version,
             shards=[(child.index, child.epoch, child.ready) for child in joined],

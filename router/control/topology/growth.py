@@ -268,7 +268,8 @@ class Growth:
         """
 
         async def start_log() -> Step:
-            await self._ask_new(shard, "join")
+            if not await self._ask_new(shard, "join"):
+                raise StartError(f"{shard.name} can't create its AOF. Check server logs")
             return await self._prepare_era()
 
         begin_era = await start_log()
