@@ -25,7 +25,7 @@ from persistence.files.disk import make_directory, replace_file
 from persistence.files.durable import put_in_place, sync_directory
 from persistence.files.layout import shard_folders
 from persistence.files.mode_file import remember_mode
-from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, read_slot_map
+from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP
 
 STATE: Final = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, ENDED, log_layout.BEGINS, log_layout.BEGUN)
 """The files beside an AOF that describe it."""
@@ -86,7 +86,7 @@ def unnest(directory: Path, name: AofName) -> None:
     """At startup, move a settled AOF of one shard back to `directory`. Raises OSError."""
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     source = manifest.path_of(root / name.folder, name.file)
-    if len(read_slot_map(root) or (0,)) != 1 or not source.exists() or is_signpost(source):
+    if log_layout.has_shard_logs(root, name.folder) or not source.exists() or is_signpost(source):
         return
     parts = [path for path in _files_of(root / name.folder, name) if path != source]
     for path in parts:

@@ -1,9 +1,11 @@
 """What a backup job copies is complete before and after `shards auto` splits or merges."""
 
+import itertools
 import shutil
 
 import pytest
 
+from tests.support.faulty_disk import copy_live
 from tests.support.patience import until
 from tests.support.replicas import OK, await_info, call, info
 from tests.support.servers import Configuration, Oracle, Shardis
@@ -110,3 +112,26 @@ def test_backup_and_restore_keep_the_mode_and_the_shape(started, tmp_path):
         assert done.returncode == 0, done
         server.start()
         assert (call(server, "DEBUG", "DIGEST"), summary(server)) == (digest, ("auto", count))
+
+
+def test_an_explicit_count_converts_the_aof_where_it_is(started):
+    server = started(auto(*AOF))
+    reshape(server, 3)
+    digest = write(server, "split")
+    for count in (2, 1, 1):
+        restart(server, shards=count)
+        assert (call(server, "DEBUG", "DIGEST"), summary(server)) == (digest, ("fixed", count))
+    redis = started(Oracle(*AOF), server.directory / "appendonlydir")
+    assert call(redis, "DEBUG", "DIGEST") == digest
+
+
+def test_a_copy_taken_during_writes_loads_after_a_rewind(started):
+    server, copy = started(auto(*AOF, "--appendfsync", "always")), auto(*AOF)
+    reshape(server, 2)
+    write(server, "before")
+    names = itertools.count()
+    source, target = (one.directory / "appendonlydir" for one in (server, copy))
+    copy_live(source, target, lambda _: write(server, next(names)))
+    done = shardctl(None, "recover", copy.directory, "--rewind")
+    assert done.returncode == 0, done
+    assert call(started(copy), "EXISTS", *(f"before:{at}" for at in range(300))) == b":300\r\n"

@@ -255,7 +255,9 @@ class Upgrade:
         self._shutdown.begun.set()
 
     def _settings(self) -> object:
-        return self._config.snapshot(), self._acl.definitions()
+        """Not the values that the server derives, which an automatic resize changes."""
+        config = self._config
+        return {name: config.requested(name) for name in config.values}, self._acl.definitions()
 
     def _fail(self, reason: str) -> None:
         self.state, self.error = "failed", reason

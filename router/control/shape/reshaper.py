@@ -156,9 +156,9 @@ class Reshaper:
             if problem := self._obstacles.emergency() or "":
                 await growth.stop()
         self.changed_at = time.monotonic()
-        if error := growth.error:
+        if failure := growth.error:
             await self._announce(self.shards)
-            return problem or error
+            return problem or failure
         if self._target == count:
             await self._mode.change(ModeRecord(Mode.AUTO, 0, reason))
         self._setback, self._retry_at, self._retry_seconds = "", 0.0, RETRY_SECONDS

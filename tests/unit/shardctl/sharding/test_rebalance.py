@@ -81,7 +81,9 @@ def test_a_rate_has_the_units_of_redis_conf(text: str, size: int) -> None:
 
 
 def test_ops_are_operations(monkeypatch: pytest.MonkeyPatch) -> None:
-    status = SimpleNamespace(slots=[{"first": 0, "last": SLOTS - 1, "shard": 0}], shards=[{}])
+    status = SimpleNamespace(
+        shape={}, slots=[{"first": 0, "last": SLOTS - 1, "shard": 0}], shards=[{}]
+    )
     monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
     monkeypatch.setattr(rebalance, "take_status", lambda client: status)
     monkeypatch.setattr(rebalance, "is_node", lambda client: False)
@@ -158,7 +160,7 @@ def test_the_plan_is_reported(
     monkeypatch: pytest.MonkeyPatch, keys: int, options: list[str], shown: str
 ) -> None:
     halves = [{"first": at * 8192, "last": at * 8192 + 8191, "shard": at} for at in (0, 1)]
-    status = SimpleNamespace(slots=halves, shards=[{}, {}])
+    status = SimpleNamespace(shape={}, slots=halves, shards=[{}, {}])
     loads = [float(slot < keys) for slot in range(SLOTS)]
     monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
     monkeypatch.setattr(rebalance, "take_status", lambda client: status)
