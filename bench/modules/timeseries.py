@@ -1,6 +1,6 @@
 """Time series: CPU time per command and memory per sample.
 
-    python -m bench.modules.timeseries [--quick] [--redistimeseries PATH/redistimeseries.so]
+    python -m bench.modules.timeseries [--quick] [--shards N] [--redistimeseries PATH]
 
 With RedisTimeSeries's module, the same rows run on Redis 7.2 for comparison.
 """
@@ -85,9 +85,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Benchmark time series.")
     parser.add_argument("--quick", action="store_true", help="short series")
     parser.add_argument("--redistimeseries", metavar="PATH", help="the module to compare with")
+    parser.add_argument("--shards", type=int, default=0, help="default: automatic")
     options = parser.parse_args()
     length = 1000 if options.quick else 10_000
-    with with_reference("RedisTimeSeries", "redis72", options.redistimeseries) as servers:
+    module = options.redistimeseries
+    with with_reference("RedisTimeSeries", "redis72", module, options.shards) as servers:
         sys.stdout.write(f"{'':<28}{''.join(f'{name[:11]:>12}' for name in servers)}\n")
         for name, lines in workloads(length):
             results = [cost(server, lines) for server in servers.values()]

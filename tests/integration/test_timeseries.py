@@ -146,6 +146,16 @@ def test_rules_and_labels_stay_in_their_database(client):
     assert len(ask(client, "TS.QUERYINDEX", "kind=sum")) == 2
 
 
+def test_labels_are_listed_once_and_empty_series_can_be_left_out(client):
+    link(client)
+    run(client, f"TS.ADD {SOURCE} 1 1; TS.CREATE other LABELS room hall")
+    assert run(client, "TS.QUERYLABELS LABELS") == [b"kind", b"room"]
+    assert run(client, "TS.QUERYLABELS VALUES kind") == [b"raw", b"sum"]
+    assert run(client, "TS.QUERYLABELS VALUES kind FILTER kind=(sum,x)") == [b"sum"]
+    found = run(client, "TS.MRANGE - + EXCLUDEEMPTY FILTER kind=(raw,sum)")
+    assert [series[0] for series in found] == [SOURCE.encode()]
+
+
 def test_deleting_the_open_bucket_reopens_the_previous_one(client):
     link(client, "avg")
     run(client, f"TS.MADD {SOURCE} 1 1 {SOURCE} 11 11; TS.DEL {SOURCE} 10 13")

@@ -96,7 +96,8 @@ async def _needs_order(shards: Shards, keys: set[bytes]) -> bool:
 
 async def _run_together(shards: Shards, calls: list[Args]) -> list[bytes]:
     steps = [(shards.of(args[1]), [WRITE, args[1], b"0", *args]) for args in calls]
-    replies, outputs = [], []
+    replies: list[bytes] = []
+    outputs: list[Args] = []
     for answer in await shards.transaction.write(steps) if steps else ():
         reply, more = _parse(answer)
         replies.append(reply)
@@ -133,10 +134,12 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
     """Replicas run the command itself, so marks keep its place among the writes to its peers."""
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])
-    home, given, others = shards.of(key), [], set()
+    home = shards.of(key)
+    given: Args = []
+    others: set[int] = set()
     is_marked = wrapper == WRITE and _is_replicated(shards)
     while True:
-        steps = [(home, [wrapper, key, b"%d" % (len(given) // 2), *given, *args])]
+        steps: list[Step] = [(home, [wrapper, key, b"%d" % (len(given) // 2), *given, *args])]
         if is_marked:
             shards.sequence += 3
             steps[:0] = _marks([home], shards.sequence - 1)

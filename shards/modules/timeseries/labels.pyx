@@ -127,8 +127,9 @@ cdef list find_tickets(list matchers):
                 size += len(groups[len(groups) - 1])
             if best is None or size < least:
                 best, least, chosen = groups, size, matcher
-    if not best:
-        return []
+    if best is None:
+        chosen = None
+        best = [(found,) if type(found) is Ticket else found for found in postings.values()]
     cdef list tickets = list(best[0] if len(best) == 1 else set().union(*best))
     for matcher in matchers:
         if matcher is not chosen:

@@ -146,7 +146,9 @@ def deliver(ctx: Context, outputs: list[Args]) -> None:
         return
     for args in outputs:
         if is_here(ctx, args[1]):
-            ctx.table[args[0].decode()].handler(ctx, args, Reply(2))
+            handler = ctx.table[args[0].decode()].handler
+            assert handler is not None
+            handler(ctx, args, Reply(2))
 
 
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:

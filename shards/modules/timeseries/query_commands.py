@@ -26,6 +26,7 @@ Part = tuple[int, int, list[Any]]
 """A shard's result: the client's RESP version, COUNT, and what `reads.read_all` returns."""
 
 INTERNAL: Final[dict[str, Any]] = {"flags": F.READONLY | F.INTERNAL, "place": Place.FANOUT}
+LISTINGS: Final = (b"ts.queryindex", b"ts.querylabels")
 NO_ACCESS: Final = (
     b"NOPERM TSDB: current user doesn't have read permission to one or more keys that match the "
     b"specified filter"
@@ -34,7 +35,7 @@ AT_SHARD_PORT: Final = b"ERR TSDB: a filter needs all shards: use the server's m
 
 
 def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes]:
-    """The keys that match. TS.QUERYINDEX skips unreadable ones, and the other commands fail."""
+    """The keys that match. Listings skip unreadable ones, and the other commands fail."""
     from shards.modules.timeseries.reads import matching_keys
 
     if is_at_shard_port(ctx):
@@ -46,9 +47,21 @@ def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes
     may_read = permitted_keys(ctx, READ, (name.upper().decode(),))
     if may_read is ALL_KEYS:
         return keys
-    if name != b"ts.queryindex" and not all(map(may_read, keys)):
+    if name not in LISTINGS and not all(map(may_read, keys)):
         raise CommandError(NO_ACCESS)
     return list(filter(may_read, keys))
+
+
+def _labels_of(ctx: Context, keys: list[bytes], label: bytes | None) -> set[bytes]:
+    """The names of these series' labels, or the values of one."""
+    from shards.modules.timeseries.view import SeriesView
+
+    found: set[bytes] = set()
+    for series in filter(None, (SeriesView.find(ctx, key) for key in keys)):
+        words = series.labels
+        pairs = zip(words[::2], words[1::2], strict=True)
+        found.update(words[::2] if label is None else (v for name, v in pairs if name == label))
+    return found
 
 
 def _query(
@@ -64,7 +77,11 @@ def _query(
     keys = _select(ctx, name, request)
     if name == b"ts.queryindex":
         return resp, count, keys
+    if name == b"ts.querylabels":
+        return resp, count, list(_labels_of(ctx, keys, request.listed_label))
     found = read_all(ctx, keys, request, resp, links_of if request.wants_latest else None)
+    if request.excludes_empty:
+        found = [one for one in found if (one[2] if len(one) == 3 else one[1][-4:] != b"*0\r\n")]
     found.sort()  # so that the worker only merges
     return resp, count, found
 
@@ -109,11 +126,11 @@ def _merge_parts(name: bytes, args: list[bytes], parts: list[Part]) -> bytes:
     """Series are in the order of their keys, so a reply does not depend on the number of shards."""
     resp, count, _ = parts[0]
     found = sorted(chain.from_iterable(part[2] for part in parts))
-    if name == b"ts.queryindex":
-        reply = Reply(resp)
-        reply.set(len(found))
-        for key in found:
-            reply.bulk(key)
+    if name in LISTINGS:
+        reply, words = Reply(resp), dict.fromkeys(found)
+        reply.set(len(words))
+        for word in words:
+            reply.bulk(word)
         return reply.take()
     if found and len(found[0]) == 3:
         return _merge_groups(selection.parse_request(name, args), resp, count, found)
@@ -170,6 +187,7 @@ def _declare(name: str, arity: int, summary: str) -> tuple[Callable[..., None], 
 
 
 queryindex, queryindex_part = _declare("TS.QUERYINDEX", -2, "List series. O(matches)")
+querylabels, querylabels_part = _declare("TS.QUERYLABELS", -2, "List labels. O(matches)")
 mget, mget_part = _declare("TS.MGET", -3, "TS.GET for each series. O(matches)")
 mrange, mrange_part = _declare("TS.MRANGE", -4, "TS.RANGE for each series. O(samples)")
 mrevrange, mrevrange_part = _declare("TS.MREVRANGE", -4, "TS.REVRANGE for each. O(samples)")

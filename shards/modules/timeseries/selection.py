@@ -15,6 +15,7 @@ SELECTED_LABELS_MAX: Final = 50
 NO_REDUCERS: Final = (b"", b"first", b"last", b"twa")
 RANGE_OPTIONS: Final = {b"COUNT", b"AGGREGATION", b"ALIGN", b"FILTER_BY_VALUE", b"FILTER_BY_TS"}
 KEYWORDS: Final = {*RANGE_OPTIONS, b"WITHLABELS", b"FILTER", b"GROUPBY", b"REDUCE", b"LATEST"}
+EXCLUDE_EMPTY: Final = b"EXCLUDEEMPTY"
 
 
 @dataclass(slots=True)
@@ -28,6 +29,9 @@ class Request:
     selected_labels: list[bytes] = field(default_factory=list)
     grouped_by: bytes | None = None
     reducer: int = 0
+    excludes_empty: bool = False
+    listed_label: bytes | None = None
+    """The label whose values TS.QUERYLABELS lists. Without one, it lists names."""
 
 
 def _matcher(text: bytes) -> Matcher:
@@ -79,6 +83,18 @@ def _parse_grouping(request: Request, name: bytes, args: list[bytes]) -> None:
     request.grouped_by, request.reducer = args[1], AGGREGATORS.index(reducer)
 
 
+def _parse_label_query(args: list[bytes]) -> Request:
+    if args[0].upper() not in (b"LABELS", b"VALUES"):
+        raise error(b"unknown subtype, must be one of LABELS|VALUES")
+    at = 1 if args[0].upper() == b"LABELS" else 2
+    if len(args) < at:
+        raise wrong_count(b"ts.querylabels")
+    if len(args) > at and args[at].upper() != b"FILTER":
+        raise error(b"unknown argument, expected FILTER")
+    matchers = parse_filter(args[at + 1 :]) if len(args) > at else []
+    return Request(matchers, listed_label=args[1] if at == 2 else None)
+
+
 def parse_request(name: bytes, args: list[bytes]) -> Request:
     """Parse the arguments after a command's lower-case name, except for the options of its range.
 
@@ -86,8 +102,11 @@ def parse_request(name: bytes, args: list[bytes]) -> Request:
     """
     if name == b"ts.queryindex":
         return Request(parse_filter(args))
-    args, words = list(args), [arg.upper() for arg in args]
-    has_range = name != b"ts.mget"
+    if name == b"ts.querylabels":
+        return _parse_label_query(args)
+    has_range, given = name != b"ts.mget", len(args)
+    args = [arg for arg in args if not has_range or arg.upper() != EXCLUDE_EMPTY]
+    words, excludes_empty = [arg.upper() for arg in args], len(args) < given
     if b"FILTER" not in words:
         raise error(b"missing FILTER argument") if has_range else wrong_count(name)
     selected = _take_selected(args, words)
@@ -97,11 +116,14 @@ def parse_request(name: bytes, args: list[bytes]) -> Request:
     if end == at + 1:
         raise error(b"missing labels for filter argument")
     request = Request(parse_filter(args[at + 1 : end]), selected_labels=selected)
+    request.excludes_empty = excludes_empty
     if end < len(args):
         _parse_grouping(request, name, args[end:])
     options = words[:at] + words[end + 4 :]
     request.shows_labels, request.wants_latest = b"WITHLABELS" in options, b"LATEST" in options
     if has_range:
+        if len(args) < 3:
+            raise wrong_count(name)
         request.range = [*args[: max(at, 2)], *args[end + 4 :]]
         request.is_reversed = name == b"ts.mrevrange"
     return request
