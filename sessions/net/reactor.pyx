@@ -12,7 +12,7 @@ import socket as _socket
 import time
 from functools import partial
 
-from protocol.commands import Place
+from protocol.commands import F, Place
 from sessions.net.admission import TOO_MANY
 from sessions.net.orphans import Orphan
 
@@ -78,6 +78,7 @@ cdef enum:
 cdef Knob LINGER_BYTES_MAX = knob("linger-bytes", 16384, lowest=16)
 
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
+cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef str UNIX = "unix"
 
 ACCEPT_BATCH = 64       # per tick and listener, so that clients are served meanwhile
@@ -102,6 +103,24 @@ cdef bint waits_briefly(Session session) noexcept:
         return True
     return id >= 0 and not session.waits_for_keys and session.reader is None and (
         id == session.rules.exec_id or session.rules.table.specs[id].place == PLACE_SHARD)
+
+
+cdef inline bint is_consumer(Session session) noexcept:
+    return session.pinned < 0 and session.last_command >= 0 and (
+        session.rules.table.specs[session.last_command].flags & FLAG_BLOCKING)
+
+
+cdef list consumers_first(list sessions):
+    """Answer blocking commands before the pushes that woke them, as Redis does.
+
+    Each write takes microseconds, and it is the consumer that a job is waiting for.
+    """
+    cdef Py_ssize_t at
+    for at in range(1, len(sessions)):
+        if is_consumer(<Session>sessions[at]) and not is_consumer(<Session>sessions[at - 1]):
+            return [one for one in sessions if is_consumer(<Session>one)] + [
+                one for one in sessions if not is_consumer(<Session>one)]
+    return sessions
 
 
 cdef inline TlsStream tls_of(Reactor reactor, int fd):
@@ -572,7 +591,7 @@ cdef class Reactor(Poller):
             gathered = self._release()
             if not self.dispatcher.dirty and not self.dispatcher.receive_due:
                 break
-            dirty = self.dispatcher.dirty
+            dirty = consumers_first(self.dispatcher.dirty)
             self.dispatcher.dirty = []
             if unlikely(self.before_output is not None):
                 self.before_output()
