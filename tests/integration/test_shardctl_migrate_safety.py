@@ -166,7 +166,7 @@ def test_indexes_are_built_when_it_is_done(target, mode):
         fill = "for n = 1, 3000 do redis.call('HSET', n, 'text', 'word' .. n) end"
         call(source, "EVAL", fill, 0)
         run(source, "FT.CREATE docs SCHEMA text TEXT")
-        assert "TEMPORARY" in migrate(source, target, mode, "--yes")
+        assert ("TEMPORARY" in migrate(source, target, mode, "--yes")) == (mode == "--mode=scan")
         index = fields(run(target, "FT.INFO docs"))
     assert (int(index[b"indexing"]), int(index[b"num_docs"])) == (0, 3000)
 
