@@ -1,5 +1,8 @@
 from protocol.table import NativeTable
 
+def renew_marks() -> None:
+    """Start without marks, in memory shared only with the processes forked from now on."""
+
 def needs_plan(table: NativeTable, id: int, args: list[bytes]) -> bool:
     """Whether a command may use keys that its own are linked to."""
 

@@ -5,7 +5,7 @@ import mmap
 from protocol.commands import F
 from protocol.requests import encode
 
-from cpython.buffer cimport PyBUF_WRITABLE, PyObject_GetBuffer
+from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport strncasecmp
 from posix.time cimport clock_gettime, timespec
@@ -47,12 +47,18 @@ cdef struct Shared:
 
 cdef uint32_t FLAG_IF_LATEST = F.LINKED_IF_LATEST, FLAG_DENYOOM = F.DENYOOM
 
-# The router imports this before it forks.
-cdef object mapping = mmap.mmap(-1, sizeof(Shared))
-cdef Py_buffer view
-PyObject_GetBuffer(mapping, &view, PyBUF_WRITABLE)
-cdef Shared *shared = <Shared *>view.buf
+cdef object mapping = None
+cdef Shared *shared = NULL
 cdef uint32_t process
+
+
+def renew_marks():
+    global mapping, shared
+    cdef Py_buffer view
+    fresh = mmap.mmap(-1, sizeof(Shared))
+    PyObject_GetBuffer(fresh, &view, PyBUF_WRITABLE)
+    shared, mapping = <Shared *>view.buf, fresh
+    PyBuffer_Release(&view)
 
 
 cdef void note_process() noexcept nogil:
@@ -60,6 +66,7 @@ cdef void note_process() noexcept nogil:
     process = getpid() % SEVERAL
 
 
+renew_marks()
 note_process()
 pthread_atfork(NULL, NULL, note_process)
 

@@ -22,6 +22,7 @@ from persistence.files.identity import use_dataset
 from persistence.files.layout import LayoutError
 from persistence.files.unloaded import RDB
 from protocol.cluster_mode import is_cluster_node
+from protocol.links import renew_marks
 from router.acl.users import Acl
 from router.common.daemon import write_pidfile
 from router.common.directory import PrivateDirectory
@@ -123,6 +124,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     shards, workers = config["shards"], config["io-workers"]
     recovery = Recovery(shards)
     refusals = Refusals()
+    renew_marks()  # the launching process may have started other servers
     supervisor = Supervisor(
         Plan(
             directory=startup.directory,

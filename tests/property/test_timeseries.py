@@ -10,6 +10,7 @@ import pytest
 
 from persistence.rdb.dump import as_restore
 from persistence.snapshot.snapshot import Snapshot
+from protocol.links import renew_marks
 from shards.execution.undo.undo import Undo
 from tests.property.test_bloom import damaged
 from tests.property.test_sketches import replay
@@ -48,6 +49,13 @@ DUMPED = bytes.fromhex(
     "4005555555555555020d020105c31f3007dfdd1202c02e5e55400007f5931c5900b8c5ff6000010300e00a000100"
     "00000b00181533ba267559fc"
 )
+
+
+@pytest.fixture(autouse=True)
+def forget_marks():
+    """Simulated servers in this process would treat these tests' key names as linked."""
+    yield
+    renew_marks()
 
 
 def samples(shard, *words):
