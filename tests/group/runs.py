@@ -113,6 +113,7 @@ class Run:
     def check_backup(self):
         restored = self.group.directory / "restored"
         options = "--dir", restored, "--appendonly", "yes", "--enable-debug-command", "yes"
+        options += "--shards", 2
         log = self.group.directory / "restored.log"
         server = Program([sys.executable, "-m", "shardis", "--bind", "127.0.0.1", *options], log)
         self.group.callback(server.kill)

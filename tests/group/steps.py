@@ -91,6 +91,23 @@ def resize(run):
 
 
 @routine
+def reshape(run):
+    """With `shards auto`, the replicas follow the primary's resize, even through a switch."""
+
+    def counts():
+        found = [machine.info("shards") for machine in run.group.machines]
+        return {one["shards"] if one["shape_resizing"] == "0" else None for one in found}
+
+    for machine in run.group.machines:
+        insist(machine, "CONFIG", "SET", "shards", "auto")
+    count = run.random.choice(sorted({"1", "2", "3"} - {run.primary.info("shards")["shards"]}))
+    insist(run.primary, "DEBUG", "RESHAPE", count)
+    if run.random.random() < 0.5:
+        ROUTINE["switch"](run)
+    until(lambda: len(found := counts()) == 1 and None not in found, SETTLE_SECONDS, counts)
+
+
+@routine
 def move_slots(run):
     machine, first = run.victim(), run.random.randrange(14_000)
     run.group.shardctl("move", f"{first}-{first + 2000}", "--to", 1, on=machine)
