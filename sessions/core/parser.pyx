@@ -25,7 +25,9 @@ from sessions.core.admission cimport (
     refuse_busy,
 )
 from sessions.core.exposure cimport EXPOSED_BY_REPLY, expose
-from sessions.core.late_subscriptions cimport PUBLISHING_FLAGS, may_publish, may_subscribe_to
+from sessions.core.late_subscriptions cimport (
+    PUBLISHING_FLAGS, may_publish, may_subscribe_to, resume_replay, stop_replay, suspend_replay,
+)
 from sessions.core.multi cimport host_command, queue_command
 from sessions.core.session cimport DispatcherBase, Session
 from sessions.core.state cimport (
@@ -89,7 +91,6 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
     cdef int32_t id = session.last_command
     cdef int admission, submitted
     cdef bint gated = dispatcher.gate is not None and session.id != 0
-    session.chunk = data
     session.wanted = 0
     dispatcher.limits.unauthenticated = session.attention & ATTENTION_AUTH
     if unlikely(session.attention & ATTENTION_SCRIPT) and ring_is_empty(&session.ring):
@@ -110,7 +111,6 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
         if unlikely(dispatcher.scan.is_inline):
             raw = dispatcher.scan.inline_.data
             length = dispatcher.scan.inline_.used
-            session.chunk = raw if position == 0 else data      # see `_barrier`
         else:
             raw = data + position
             length = dispatcher.scan.length
@@ -141,9 +141,11 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
                 session._command_ended()
             continue
         spec = &dispatcher.table.specs[id]
-        if unlikely(may_publish(dispatcher, spec)) and session.arrived_ns and may_reach_itself(
-                dispatcher, spec, raw, data + position, n - position):
-            session.arrived_ns = 0
+        if unlikely(may_publish(dispatcher, spec)):
+            suspend_replay(session)
+            if session.arrived_ns and may_reach_itself(
+                    dispatcher, spec, raw, data + position, n - position):
+                stop_replay(session)
         if unlikely(
             not takes(spec, dispatcher.scan.argc)
             or (spec.flags & FLAG_INTERNAL and session.pinned < 0)
@@ -239,6 +241,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
     dispatcher.finish(session)
     if unlikely(session.attention & ATTENTION_FEED):
         dispatcher.feed.retract()       # of the command at which it has stopped
+    resume_replay(session)
     session.last_command = id
     consumed[0] = position
     return 0

@@ -4,6 +4,7 @@ import logging
 from collections import deque
 
 from actors.system.redaction import redacted
+from protocol.commands import Place
 from protocol.errors import INTERNAL_ERROR, CommandError
 from protocol.version import REPORTED
 from sessions.stats.disconnections import DISCONNECTIONS
@@ -26,7 +27,9 @@ from sessions.buffers.input cimport (
 from sessions.buffers.output cimport output_free
 from sessions.buffers.queue cimport CommandQueue
 from sessions.buffers.ring cimport ring_clear_outputs, ring_complete, ring_is_empty
-from sessions.core.late_subscriptions cimport may_publish
+from sessions.core.late_subscriptions cimport (
+    limit_arrival, replay_limit, resume_replay, stop_replay,
+)
 from sessions.core.pushes cimport ClientPushes
 from sessions.core.replies cimport SESSION_BYTES_IN_FLIGHT_MAX
 from sessions.core.rules cimport ClientRules
@@ -44,6 +47,8 @@ cdef enum:
 
 cdef bytes EXEC_REFUSED = b"EXECABORT Transaction discarded because of: %b"
 cdef tuple REDIRECTIONS = (b"MOVED ", b"ASK ", b"CROSSSLOT ", b"CLUSTERDOWN ", b"TRYAGAIN ")
+
+cdef uint8_t PLACE_SHARD = Place.SHARD.value
 
 logger = logging.getLogger("shardis")
 
@@ -118,15 +123,6 @@ cdef inline bint exceeds_query_limit(Session session, size_t end) except -1:
     )
 
 
-cdef bint times_pipelines(Session session) except -1:
-    """Whether the time of arrival also holds for a SUBSCRIBE behind commands that do not publish.
-
-    On a Unix socket it is that of the first byte. With keyspace events, any command may publish.
-    """
-    return session.transport != "unix" and not session.dispatcher.host.settings.get(
-        "notify-keyspace-events")
-
-
 cdef int close_over_query_limit(Session session) except -1:
     """Close the connection without a reply, as redis-server does."""
     begin = PyBytes_FromStringAndSize(
@@ -151,8 +147,7 @@ cdef class Session(ClientPushes):
         """Bytes have arrived. `data` is not kept."""
         cdef size_t consumed = 0
         self.is_active = True
-        if not ring_is_empty(&self.ring):
-            self.arrived_ns = 0     # a command in flight may publish
+        limit_arrival(self)
         if unlikely(self.attention & ATTENTION_SUBSCRIBED):
             self.dispatcher.subscriptions.speaks(self)
         if likely(self.input.buffer.used == 0 and self.state == 0):
@@ -293,6 +288,7 @@ cdef class Session(ClientPushes):
         if self.input.buffer.used == 0 or mine.arrivals is None:
             mine.arrivals = deque()
             mine.arrived_bytes = 0
+        limit_arrival(self)
         mine.arrivals.append((n, self.arrived_ns))
         mine.arrived_bytes += n
         return 0
@@ -427,15 +423,14 @@ cdef class Session(ClientPushes):
         self.dispatcher.finish(self)
         if unlikely(self.state & STATE_CLOSING):
             return HOLD         # a command in front of this one was its last
-        if self.arrived_ns and (raw != self.chunk or not ring_is_empty(&self.ring)) and (
-                not times_pipelines(self)):
-            self.arrived_ns = 0
         if not ring_is_empty(&self.ring):
             self.waits_for_barrier = True
             self.state |= STATE_BARRIER
             return HOLD
         arguments = self._arguments(raw)
         self.state |= STATE_BARRIER
+        if spec.place == PLACE_SHARD:
+            stop_replay(self)   # the host may batch it with scripts that the parser never sees
         self.last_command = spec.id
         self.running_bytes = self.dispatcher.scan.length
         self.asked_ns = self._arrival(raw + self.dispatcher.scan.length)
@@ -451,6 +446,7 @@ cdef class Session(ClientPushes):
     def complete_barrier(self, bytes reply):
         """The reply of the command that run_barrier was given; the session goes on."""
         if self.state & STATE_CLOSED:
+            replay_limit(self)[0] = 0       # for the next session in its slot
             self.dispatcher.remove(self)
             return
         self.reply_here(PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
@@ -461,10 +457,7 @@ cdef class Session(ClientPushes):
             self.release_after_barrier()
         self.running_bytes = 0
         self.argument_bytes = 0
-        if self.arrived_ns and self.last_command not in self.dispatcher.subscriber_ids and (
-                self.last_command < 0 or not times_pipelines(self)
-                or may_publish(self.dispatcher, &self.dispatcher.table.specs[self.last_command])):
-            self.arrived_ns = 0
+        resume_replay(self)
         if self.attention:
             self._command_ended()
         self.mark_dirty()
@@ -506,6 +499,7 @@ cdef class Session(ClientPushes):
     cdef int complete_pending(self, uint32_t sequence) except -1:
         """Mark a ring entry complete, and release the replies that are now in order."""
         if ring_complete(&self.ring, sequence, &self.output):
+            resume_replay(self)
             if not self.is_dirty:
                 self.mark_dirty()
             if unlikely(ring_is_empty(&self.ring) and (
@@ -528,6 +522,7 @@ cdef class Session(ClientPushes):
                 self.forget_input()
             self.unblocked()
         if is_back:                 # the last command, which a shard could not run
+            stop_replay(self)       # as in `_barrier`
             self.dispatcher.run_returned(self)
             return 0
         if self.waits_for_barrier:
@@ -558,6 +553,7 @@ cdef class Session(ClientPushes):
         self.discard()
         if self.subscribed is not None:
             self.dispatcher.subscriptions.leave(self)
+            stop_replay(self)
         self.heed_user()
         self.reply_off = False
         self.run_flags = RUN_REPLY_OFF if self.attention & ATTENTION_SKIP else 0

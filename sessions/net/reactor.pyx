@@ -153,20 +153,20 @@ cdef size_t size_for_one_record(int fd) noexcept:
     return <size_t>TLS_RECORD_BYTES + sizeof(header) + (header[3] << 8 | header[4])
 
 
-cdef inline bint has_more_commands(Session session, char *data, size_t n) noexcept:
-    """Whether input goes on after an initial SUBSCRIBE or its like."""
+cdef inline bint may_be_lone_subscribe(Session session, char *data, size_t n) noexcept:
+    """False if this input has several commands."""
     if 7 < n and data[4] == c"$" and data[6] == c"\r" and data[5] != c"9":
         return False    # the name is too short, which spares most requests a second scan
-    return session.first_subscribe(data, n) < n
+    return session.first_subscribe(data, n) == n and session.dispatcher.scan.length == n
 
 
 cdef int read_unix(Reactor reactor, Session session) except -1:
-    """Read from a Unix socket. Only the arrival time of the first command is known."""
+    """Read from a Unix socket. A pipeline counts from now, as only its first byte has a time."""
     cdef int64_t began_ns = clock_ns(CLOCK_REALTIME)
     cdef ssize_t n = c_recv(session.fd, reactor.buffer, READ_BYTES, 0)
     if n > 0:
         session.arrived_ns = reactor.unread.take_arrival(session.id, began_ns)
-        if session.input.buffer.used or has_more_commands(session, reactor.buffer, n):
+        if session.input.buffer.used or not may_be_lone_subscribe(session, reactor.buffer, n):
             session.arrived_ns = clock_ns(CLOCK_REALTIME)
     return reactor._take(session, reactor.buffer, n, False)
 

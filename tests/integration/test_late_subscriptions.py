@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
 
+from tests.integration.test_one_clock import key_on
 from tests.support.certificates import HAS_OPENSSL
+from tests.support.processes import stopped
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration
 
 pytestmark = pytest.mark.skipif(not HAS_OPENSSL, reason="no openssl command")
 ROUNDS = 8
+A, B, C = (key_on(shard, 3).encode() for shard in range(3))
 
 
 @pytest.fixture
@@ -50,6 +55,12 @@ OWN_MESSAGES = {
     "escapes": ("mine", b'PUBLISH mine x\r\nSUBSCRIBE "\\x6dine"\r\n'),
     "far behind": ("mine", b"PUBLISH mine x\r\n" + b"GET k\r\n" * 100 + b"SUBSCRIBE mine\r\n"),
     "script": ("mine", b"EVAL \"redis.call('PUBLISH', 'mine', 1)\" 2 a b\r\nSUBSCRIBE mine\r\n"),
+    "batched script": (
+        "mine",
+        b"SUNIONSTORE %b %b\r\n" % (A, B)
+        + encode("EVAL", "redis.call('PUBLISH', 'mine', 1)", 2, A, B)
+        + b"SUBSCRIBE mine\r\n",
+    ),
     "event": (EVENTS, b"SET k 1\r\nSUBSCRIBE %b\r\n" % EVENTS.encode()),
 }
 
@@ -64,3 +75,74 @@ def test_a_subscription_gets_nothing_from_earlier_in_its_pipeline(shardis, case)
             assert messages(subscriber, publisher, channel) == []
         finally:
             publisher.call("CONFIG", "SET", "notify-keyspace-events", "")
+
+
+@contextlib.contextmanager
+def all_stopped(pids):
+    with contextlib.ExitStack() as stack:
+        for pid in pids.values():
+            stack.enter_context(stopped(pid))
+        yield
+
+
+@pytest.mark.parametrize("is_tls", [False, True], ids=["tcp", "tls"])
+def test_a_subscription_in_a_later_read_does_not_get_its_own_message(shardis, is_tls):
+    """It has arrived before the PUBLISH is executed, and may be read after its reply."""
+    calls = [("PUBLISH", "mine", "x"), ("CLIENT", "UNBLOCK", 0), *[("ECHO", "x" * 4000)] * 50]
+    workers = shardis.worker_pids()
+    with RespClient(shardis.port) as publisher:
+        for _ in range(ROUNDS):
+            with shardis.client() if is_tls else RespClient(shardis.port) as subscriber:
+                subscriber.pipeline([("SET", A, "x" * 1_000_000)] * 2)  # widens the TCP window
+                with all_stopped(workers):
+                    subscriber.send(b"".join(encode(*call) for call in calls))
+                    subscriber.send(encode("SUBSCRIBE", "mine"))
+                assert messages(subscriber, publisher, "mine") == []
+
+
+@pytest.mark.parametrize("first", [("PUBLISH", "c", "own"), ("EVAL", "return 1", 2, A, B)])
+def test_a_client_that_has_published_before_gets_what_it_missed(shardis, first):
+    workers = shardis.worker_pids()
+    with RespClient(shardis.port) as publisher, RespClient(shardis.port) as subscriber:
+        for _ in range(ROUNDS):
+            subscriber.call(*first)
+            with all_stopped(workers):
+                subscriber.send(encode("HELLO", 2) + encode("SUBSCRIBE", "c"))
+                publisher.send(encode("PUBLISH", "c", "after"))
+            assert publisher.read_reply().startswith(b":")
+            assert messages(subscriber, publisher, "c") == [b"after"]
+            subscriber.call("UNSUBSCRIBE")
+
+
+@pytest.mark.parametrize("events", ["", "KA"])
+@pytest.mark.parametrize("transport", ["tls", "unix"])
+def test_a_subscription_behind_a_slow_read_gets_what_it_missed(server_pool, transport, events):
+    server = server_pool.get(Configuration(shards=3, workers=3, transport=transport))
+    with server.client() as publisher, server.client() as subscriber:
+        publisher.call("CONFIG", "SET", "notify-keyspace-events", events)
+        try:
+            publisher.call("PUBLISH", B, "before")
+            with stopped(server.shard_pids()[0]):
+                subscriber.send(encode("PING") + encode("GET", A) + encode("SUBSCRIBE", B))
+                assert subscriber.read_reply() == b"+PONG\r\n"
+                publisher.call("PUBLISH", B, "after")
+            assert messages(subscriber, publisher, B) == [b"after"]
+        finally:
+            publisher.call("CONFIG", "SET", "notify-keyspace-events", "")
+
+
+@pytest.mark.parametrize("is_tls", [False, True], ids=["tcp", "tls"])
+def test_a_message_from_before_a_reset_is_not_delivered_again(shardis, is_tls):
+    with (
+        RespClient(shardis.port) as publisher,
+        shardis.client() if is_tls else RespClient(shardis.port) as subscriber,
+    ):
+        subscriber.pipeline([("HELLO", 3), ("SUBSCRIBE", B)])
+        with stopped(shardis.shard_pids()[0]):
+            calls = [("GET", A), ("UNSUBSCRIBE", "other"), ("RESET",), ("SUBSCRIBE", B)]
+            subscriber.send(b"".join(encode(*call) for call in calls))
+            assert publisher.call("PUBLISH", B, "once") == b":1\r\n"
+        heard = []
+        while (reply := subscriber.read_reply()) != b"+RESET\r\n":
+            heard.append(reply.split()[-1])
+        assert (heard + messages(subscriber, publisher, B)).count(b"once") == 1

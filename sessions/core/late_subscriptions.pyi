@@ -1,0 +1,1 @@
+"""Limits the replay of missed messages. It has no Python interface."""

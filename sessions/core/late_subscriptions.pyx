@@ -1,0 +1,1 @@
+"""See late_subscriptions.pxd."""
