@@ -196,9 +196,8 @@ cdef int ttl_in(Shard *shard, const Argv *argv, Buffer *out, bint seconds, bint 
     if when == EXPIRE_NONE:
         return reply_count(out, -1)
     if not absolute:
-        when -= wall_ms(shard.store)
-        if when < 0:
-            when = 0
+        # At least 1 until the key expires, as RESTORE takes 0 for no TTL.
+        when = max(when - wall_ms(shard.store), <int64_t>(when > shard.store.now_ms))
     # Unsigned, as redis-server's compiler has it: the greatest time of all does not overflow.
     return reply_count(out, <int64_t>((<uint64_t>when + 500) // 1000) if seconds else when)
 

@@ -494,7 +494,7 @@ cdef int reply_times(Shard *shard, const Argv *argv, Buffer *out, int64_t since_
             reply_integer(out, NO_FIELD)
             continue
         deadline = hash_deadline(&hash, field.data, field.length)
-        left_ms = max(deadline - since_ms, 0)
+        left_ms = max(deadline - since_ms, <int64_t>(deadline > shard.store.now_ms))
         reply_integer(out, (left_ms + unit_ms - 1) // unit_ms if deadline else NO_TTL)
     return NATIVE_DONE
 

@@ -735,7 +735,7 @@ def xinfo_consumers(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.bulk(b"idle")
         reply.integer(max(ctx.now_ms - seen_ms, 0))
         reply.bulk(b"inactive")
-        reply.integer(-1 if active_ms == -1 else ctx.now_ms - active_ms)
+        reply.integer(-1 if active_ms == -1 else max(ctx.now_ms - active_ms, 0))
 
 
 @command(

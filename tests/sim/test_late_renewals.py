@@ -67,11 +67,12 @@ def test_a_delayed_exec_reports_times_that_agree_with_its_ttls(world):  # noqa: 
     assert (int(left.value), int(direct(world, "PEXPIRETIME", A))) == (1500, now_ms + 1500)
 
 
-def test_a_key_whose_deadline_passed_during_the_wait_has_no_time_left(world):  # noqa: F811
+def test_a_key_whose_deadline_passed_during_the_wait_has_a_millisecond_left(world):  # noqa: F811
+    """A client that passed a TTL of 0 to RESTORE would get a key that never expires."""
     field = "FIELDS", 1, "f"
     together(world, ("HSETEX", A, "PX", 500, *field, 1), ("PEXPIRE", A, 500))
     left, (field_left,) = behind_a_pin(world, [("PTTL", A), ("HPTTL", A, *field)])
-    assert (left, field_left.value) == (b"0", b"0")
+    assert (left, field_left.value) == (b"1", b"1")
 
 
 def test_a_delayed_delivery_does_not_start_out_idle(world):  # noqa: F811
@@ -80,6 +81,16 @@ def test_a_delayed_delivery_does_not_start_out_idle(world):  # noqa: F811
     id, _ = behind_a_pin(world, [("XADD", A, "*", "f", 1), read])
     assert int(id.partition(b"-")[0]) >= START_MS + 3000
     assert direct(world, "XCLAIM", A, "g", "theirs", 1000, id) == []
+
+
+def test_a_pinned_read_behind_a_delayed_delivery_reports_no_negative_idle_time(world):  # noqa: F811
+    together(world, ("XGROUP", "CREATE", A, "g", 0, "MKSTREAM"), ("XADD", A, "*", "f", 1))
+    world.shards[0].stop(world.clock.now_us + 3_000_000)
+    Connection(world, 7).send(("XREADGROUP", "GROUP", "g", "mine", "STREAMS", A, ">"), ("GET", C))
+    reader, calls = Connection(world, 8, 1), block(("XINFO", "CONSUMERS", A, "g"), ("GET", B))
+    world.clock.after(10_000, lambda: reader.send(*calls))
+    live(world, [])
+    assert b"$4\r\nidle\r\n:0\r\n$8\r\ninactive\r\n:0\r\n" in reader.replies
 
 
 # Random histories
