@@ -40,6 +40,7 @@ class Driver:
             if self._reshaper.active and self._reshaper.obstacle() is None:
                 try:
                     await self._tick()
+                    self._reshaper.ticks += 1
                 except Exception:  # the server works in any shape, so this must not end it
                     logger.exception("shards auto: the policy failed, and will be retried")
                     await asyncio.sleep(RETRY_SECONDS)

@@ -65,6 +65,7 @@ class Reshaper:
         self.is_stuck = False  # the policy would merge, but the data is too large
         self.shards_max = default_shards()  # the most that this machine should have
         self.decisions: Counter[str] = Counter()  # by the names in DECISIONS
+        self.ticks = 0  # how often the policy has run
         self.changed_at = time.monotonic()  # the start, or the end of the last resize
 
     # For the policy
@@ -304,6 +305,7 @@ class Reshaper:
             "reason": _as_field(reason),
             "outlook": _as_field(outlook),
             "stuck": int(self.active and self.is_stuck),
+            "ticks": self.ticks,
             "obstacle": _as_field(self.obstacle() or "") if self.active else "",
             **{name: self.decisions[name] for name in DECISIONS},
         }
