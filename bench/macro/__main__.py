@@ -5,7 +5,8 @@ python -m bench.macro --publish              the same, and update bench/results 
 python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeline depths
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
 python -m bench.macro --scenario shapes      more workers and shards, in processor time
-python -m bench.macro --scenario scaling     throughput by CPU count, measured or projected
+python -m bench.macro --scenario scaling     throughput by CPU count, measured and emulated
+python -m bench.macro --scenario scaling --cpus 8,32 --clients 256 --cases cache --rounds 1
 python -m bench.macro --scenario snapshots   SAVE and restart with ten million keys
 python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
@@ -124,7 +125,7 @@ RESULTS = machine.ROOT / "build" / "bench"
 SCENARIOS: dict[str, tuple[int, float, str]] = {
     "overview": (6, 0.5, ""),
     "snapshots": (3, 0.0, ""),
-    "scaling": (3, 1.0, ""),
+    "scaling": (3, 0.5, ""),
     "throughput": (7, 1.5, "1,16,50"),
     "keys10m": (7, 1.5, "1,16,50"),
     "shapes": (7, 1.5, "16"),
@@ -155,6 +156,13 @@ TWO_SHARDS = "shardis-1+2"
 THREE_SHARDS = "shardis-2+3"
 
 
+def _counts(text: str) -> tuple[int, ...]:
+    words = text.split(",")
+    if not all(word.isdecimal() and int(word) for word in words):
+        raise argparse.ArgumentTypeError("expected positive numbers, separated by commas")
+    return tuple(sorted(set(map(int, words))))
+
+
 def arguments(args: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.macro", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
@@ -165,6 +173,9 @@ def arguments(args: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--depths", help="pipeline depths")
     parser.add_argument("--rows", help="only these rows, by name (standard or opt-in)")
     parser.add_argument("--cases", help="only these cases, by name")
+    parser.add_argument("--cpus", type=_counts, default=(), help="scaling: only these CPU counts")
+    parser.add_argument("--clients", type=_counts, default=(), help="scaling: client counts")
+    parser.add_argument("--no-scaling", action="store_true", help="overview: skip that sweep")
     parser.add_argument(
         "--opt-in",
         default="",
@@ -270,7 +281,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         rounds_max=precision.ROUNDS_MAX if chosen.publish else 0,
     )
     facts = machine.describe()
-    if chosen.publish and (facts["dirty"] or chosen.rows or chosen.cases):
+    is_partial = (chosen.rows or chosen.cases) and chosen.scenario != "scaling"  # it says so itself
+    if chosen.publish and (facts["dirty"] or is_partial):
         raise SystemExit("--publish needs a clean Git tree, and all rows and cases.")
     rows = ", ".join(variant.name for variant in variants) or "by core count"
     scenarios.say(f"seed {options.seed}; rows: {rows}")
@@ -283,11 +295,11 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
     }
     if chosen.scenario == "overview":
         result |= overview.overview(variants, options, select_cases(chosen, WORKLOADS))
-        if chosen.rows or chosen.cases:
+        if chosen.rows or chosen.cases or chosen.no_scaling:
             return result
     if chosen.scenario in ("overview", "scaling"):
         cases = select_cases(chosen, scaling.CASES if chosen.cases else scaling.DEFAULT_CASES)
-        swept = scaling.sweep(options, cases)
+        swept = scaling.sweep(options, cases, chosen.cpus, chosen.clients)
         return {**result, "scaling": swept, "failed": result.get("failed", {}) | swept["failed"]}
     if chosen.scenario == "large":
         return result | large_sweep.sweep(variants, options, select_cases(chosen, LARGE_CASES))
@@ -310,8 +322,8 @@ def save(result: dict[str, Any]) -> Path:
     RESULTS.mkdir(parents=True, exist_ok=True)
     path = RESULTS / name
     path.write_text(json.dumps(result, indent=1) + "\n")
-    if "scaling" in result:
-        path.with_suffix(".svg").write_text(report_scaling.Report(result["scaling"]).svg())
+    if "scaling" in result and (plot := report_scaling.Report(result["scaling"]).svg()):
+        path.with_suffix(".svg").write_text(plot)
         scenarios.say(f"scaling plot: {path.with_suffix('.svg')}")
     return path
 

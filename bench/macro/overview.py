@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import random
 import shlex
+import signal
 import subprocess
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -23,10 +25,8 @@ from scripts import oracles
 
 BACKGROUND_CLIENTS = 4
 PRELOAD_BATCH = 500
+POLL_SECONDS = 0.03
 ROLES = {"shardis-w": "workers", "shardis-s": "shards"}
-
-Meter = Callable[[Server], dict[str, float]]
-"""A function that reads a server's cumulative counters."""
 
 
 def overview(
@@ -52,6 +52,9 @@ def overview(
                     sample = session.attempt(name, measure, generator, server, workload, options)
                     if sample is not None:
                         samples.append({"row": name, "workload": workload.name, **sample})
+        for name, server in session.servers.items():  # `shards auto` may have resized one
+            if label(name, server) != labels[name]:
+                labels[name] += f", later {shape(server)}"
     in_memory = [variant for variant in variants if not variant.name.endswith(AOF_SUFFIX)]
     memory = scenarios.memory(in_memory, options)
     startup = scenarios.startup(in_memory, options)
@@ -91,18 +94,11 @@ def measure(
     *,
     generators: int = 1,
     clients: int = load.CLIENTS,
-    meters: Sequence[Meter] = (),
 ) -> dict[str, float]:
-    """Run a workload once and empty the server. Raises ServerFailed on any error reply.
-
-    Each meter's growth is reported per operation, and excludes the cost of reading earlier meters.
-    The default is CPU time by role.
-    """
-    meters = meters or [_cpu_by_role]
-    if workload.preload:
-        load.pipeline(server, _preload(options.keys))
+    """Run a workload once and empty the server. Raises ServerFailed on any error reply."""
+    fill(server, workload, options.keys)
     drive = partial(drive_script, generator, server, options.seconds, options.keys)
-    before = {name: value for meter in meters for name, value in meter(server).items()}
+    before = _cpu_by_role(server)
     with ThreadPoolExecutor(generators) as pool:
         foreground = [
             pool.submit(drive, workload.commands, clients, workload.depth)
@@ -115,14 +111,22 @@ def measure(
     seconds, p50_ms, p99_ms = map(max, times)
     sample = {"rate": operations / seconds, "p50_ms": p50_ms, "p99_ms": p99_ms}
     if not workload.background:  # its CPU time cannot be told apart from the foreground's
-        for meter in reversed(meters):
-            for name, value in meter(server).items():
-                sample[name] = (value - before.get(name, 0)) / operations
-    load.pipeline(server, [(encode([b"FLUSHALL", b"SYNC"]), 1)])
+        for name, value in _cpu_by_role(server).items():
+            sample[name] = (value - before.get(name, 0)) / operations
+    empty(server)
     for path in server.directory.rglob("*.aof"):  # or writeback would slow down the next server
         with path.open("rb") as file:
             os.fsync(file.fileno())
     return {name: round(value, 3) for name, value in sample.items()}
+
+
+def fill(server: Server, workload: Workload, keys: int) -> None:
+    if workload.preload:
+        load.pipeline(server, _preload(keys))
+
+
+def empty(server: Server) -> None:
+    load.pipeline(server, [(encode([b"FLUSHALL", b"SYNC"]), 1)])
 
 
 def drive_script(
@@ -133,17 +137,37 @@ def drive_script(
     commands: Sequence[str],
     clients: int,
     depth: int,
+    *,
+    prefix: Sequence[str] = (),
+    pipelines: int = 0,
+    until: Callable[[], bool] | None = None,
 ) -> list[float]:
-    done = subprocess.run(
-        [generator, *map(str, (server.port, clients, depth, seconds, keys))],
-        input="".join("\t".join(shlex.split(command)) + "\n" for command in commands),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    if done.returncode:
-        raise ServerFailed(f"load generator exited with {done.returncode}: {done.stderr.strip()}")
-    return [float(number) for number in done.stdout.split()]
+    """Run scripted_load.c, and return the numbers that it prints.
+
+    On virtual cores, the run ends early once `until` returns true.
+    """
+    script = "".join("\t".join(shlex.split(command)) + "\n" for command in commands)
+    arguments = map(str, (server.port, clients, depth, seconds, keys, pipelines))
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        [*prefix, generator, *arguments], stdin=pipe, stdout=pipe, stderr=pipe, text=True
+    ) as child:
+        stdin, stdout, stderr = filter(None, (child.stdin, child.stdout, child.stderr))
+        try:
+            with stdin:
+                stdin.write(script)
+            while until and child.poll() is None:
+                if until():
+                    child.send_signal(signal.SIGUSR1)
+                    break
+                time.sleep(POLL_SECONDS)
+            output, errors = stdout.read(), stderr.read()
+        except BaseException:
+            child.kill()
+            raise
+    if child.returncode:
+        raise ServerFailed(f"load generator exited with {child.returncode}: {errors.strip()}")
+    return [float(number) for number in output.split()]
 
 
 @cache
@@ -153,7 +177,7 @@ def _preload(keys: int) -> list[tuple[bytes, int]]:
     return [(b"".join(batch), len(batch)) for batch in batches]
 
 
-def _roles(server: Server) -> dict[int, str]:
+def roles(server: Server) -> dict[int, str]:
     """Map each of the server's PIDs to "workers", "shards" or "other"."""
     pids = (pid for root in server.roots for pid in process.tree(root))
     return {pid: ROLES.get(process.name(pid).rstrip("0123456789"), "other") for pid in pids}
@@ -161,20 +185,24 @@ def _roles(server: Server) -> dict[int, str]:
 
 def _cpu_by_role(server: Server) -> dict[str, float]:
     seconds: dict[str, float] = {}
-    for pid, role in _roles(server).items():
+    for pid, role in roles(server).items():
         seconds[role] = seconds.get(role, 0) + process.own_cpu_seconds(pid)
     seconds["total"] = sum(seconds.values())
     del seconds["other"]
     return {f"{role}_us": used * 1e6 for role, used in seconds.items()}
 
 
+def shape(server: Server) -> str:
+    """The workers and shards that are running, such as "5+3"; empty for other servers."""
+    counts = Counter(roles(server).values())
+    return f"{counts['workers']}+{counts['shards']}" if counts["shards"] else ""
+
+
 def label(name: str, server: Server) -> str:
     """A column heading that says what actually ran: the version, or the process counts."""
     name = name.removesuffix(AOF_SUFFIX)
-    counts = Counter(_roles(server).values())
-    if counts["shards"]:
-        shape = f"{counts['workers']}+{counts['shards']}"
-        return name.replace("-", " ", 1) + ("" if shape in name else f" ({shape})")
+    if counts := shape(server):
+        return name.replace("-", " ", 1) + ("" if counts in name else f" ({counts})")
     program = (process.PROC / str(server.roots[0]) / "exe").resolve()
     if program.name.startswith(("redis", "valkey")) and (version := oracles.version(program)):
         return f"{program.name.partition('-')[0].title()} {version}"

@@ -25,8 +25,8 @@ def pages(root: Path) -> dict[Path, str]:
         result = json.loads((root / RESULT).read_text())
         summary, details = Overview(result).summary(), report.render(result).strip()
         headline = Overview(result).headline()
-        if "scaling" in result:
-            texts[root / PLOT] = report_scaling.Report(result["scaling"]).svg()
+        if "scaling" in result and (plot := report_scaling.Report(result["scaling"]).svg()):
+            texts[root / PLOT] = plot
             details += f"\n\n![Throughput by CPU count]({PLOT.name})"
         if "snapshots" in result:
             details += f"\n\n### Saving and restarting\n\n{snapshots.markdown(result['snapshots'])}"
@@ -77,5 +77,6 @@ def publish(result: dict[str, Any], root: Path) -> None:
         result = result | {key: old[key] for key in PARTS.values() if key in old.keys() - result}
     (root / RESULT).parent.mkdir(parents=True, exist_ok=True)
     (root / RESULT).write_text(json.dumps(result, indent=1) + "\n")
+    (root / PLOT).unlink(missing_ok=True)
     for path, text in pages(root).items():
         path.write_text(text)

@@ -9,15 +9,16 @@ from typing import Any, Final
 from bench.macro import overview, report_scaling, snapshots
 from bench.macro.load import CLIENTS
 from bench.macro.scenarios import MEMORY_VALUE_BYTES
-from bench.macro.servers import AOF_SUFFIX, DEFAULT, NEWEST
+from bench.macro.servers import AOF_SUFFIX, DEFAULT, FIXED, NEWEST
 from bench.macro.throughput import table
 
 HEADLINE: Final = "cache-p16"
 RATIOS: Final = {
-    "Throughput": ("rate", ""),
-    "CPU time": ("total_us", ""),
-    "Throughput with AOF": ("rate", AOF_SUFFIX),
+    "Throughput": ("rate", DEFAULT),
+    "CPU time": ("total_us", DEFAULT),
+    "Throughput with AOF": ("rate", DEFAULT + AOF_SUFFIX),
 }
+"""The columns of ratios to Redis: a field of the samples, and the row that it comes from."""
 
 
 class Overview:
@@ -29,6 +30,9 @@ class Overview:
         rows = [row for row in result["rows"] if row not in result["failed"]]
         self.with_aof = [row for row in rows if row.endswith(AOF_SUFFIX)]
         self.in_memory = [row for row in rows if row not in self.with_aof]
+        self._ratios = dict(RATIOS)
+        if FIXED in rows:
+            self._ratios[f"Throughput, {self.labels[FIXED]}"] = ("rate", FIXED)
 
     def details(self) -> str:
         """Return the tables with all results of the run."""
@@ -73,7 +77,10 @@ class Overview:
             rows.append([title, *(f"{rate / 1000:.0f}k" for rate in rates)])
         sizes = (self.result["memory"][row]["rss_per_key"] for row in pair)
         rows.append(["Memory per small key", *(f"{size:.0f} bytes" for size in sizes)])
-        return table([f"On {machine['cores_allowed']} cores", self.labels[NEWEST], "shardis"], rows)
+        text = table([f"On {machine['cores_allowed']} cores", self.labels[NEWEST], "shardis"], rows)
+        if "scaling" in self.result:
+            text += f"\n\n{report_scaling.Report(self.result['scaling']).summary()}"
+        return text.strip()
 
     def summary(self) -> str:
         """The best, the median and the worst workload relative to Redis, and the mean of all."""
@@ -95,7 +102,7 @@ class Overview:
             f"The table shows ratios to Redis,\nmeasured with {CLIENTS} clients on "
             f"{machine['cores_allowed']} cores ({machine['cpu']}), shared with the load generator."
             "\nHigher throughput and lower CPU time are better.\n\n"
-        ) + table(["Workload", *RATIOS], rows)
+        ) + table(["Workload", *self._ratios], rows)
 
     def _all_ratios(self) -> str:
         names, samples = list(self.result["workloads"]), self.result["samples"]
@@ -104,20 +111,21 @@ class Overview:
             margin = overview.margin(samples, name)
             rows.append([name, *self._ratio_cells([name]), f"{margin:.0%}" if margin < 1 else "-"])
         rows.append(["**Geometric mean**", *self._ratio_cells(names), ""])
-        return table(["Workload", *RATIOS, "Margin of error"], rows)
+        return table(["Workload", *self._ratios, "Margin of error"], rows)
 
     def _values(self, row: str, workload: str, field: str) -> list[float]:
         return overview.values(self.result["samples"], row, workload, field)
 
-    def _ratio(self, workload: str, field: str, suffix: str = "") -> float:
-        """Return the default configuration's ratio to Redis, or 0 if either was not measured."""
-        ours, redis = (self._values(row + suffix, workload, field) for row in (DEFAULT, NEWEST))
+    def _ratio(self, workload: str, field: str, row: str = DEFAULT) -> float:
+        """Return a row's ratio to Redis with the same persistence; 0 if either was not measured."""
+        reference = NEWEST + AOF_SUFFIX * row.endswith(AOF_SUFFIX)
+        ours, redis = (self._values(one, workload, field) for one in (row, reference))
         return geometric_mean(ours) / geometric_mean(redis) if ours and redis else 0
 
     def _ratio_cells(self, workloads: Sequence[str]) -> list[str]:
         columns = (
             [ratio for name in workloads if (ratio := self._ratio(name, *figure))]
-            for figure in RATIOS.values()
+            for figure in self._ratios.values()
         )
         return [f"{geometric_mean(ratios):.2f}" if ratios else "-" for ratios in columns]
 

@@ -1,124 +1,203 @@
-"""Tables and the plot of a scaling sweep, with measurements and projections kept apart."""
+"""Tables and the plot of a scaling sweep, with measured and emulated figures kept apart."""
 
 from __future__ import annotations
 
-from statistics import median, mode
-from typing import Any
+from collections.abc import Iterable, Sequence
+from statistics import geometric_mean, median, mode
+from typing import Any, Final
 
 from bench.macro import plot
-from bench.macro.scaling import OURS, REFERENCE
+from bench.macro.emulation import BACKGROUND, CHECK_CPUS, DEFAULT, FIXED, REFERENCE
+from bench.macro.load import CLIENTS
 from bench.macro.throughput import table
 
-Point = dict[str, Any]
+Sample = dict[str, Any]
 
-PROJECTION = """\
-**This is a projection, not a measurement.** With one CPU per process, the busiest process sets the
-limit, whether that is a worker, a shard, the router or the replicator. The ceiling is Redis's CPU
-time divided by that process's. It ignores waiting, the network and cache contention. Times and
-counts are per operation, with Redis's in parentheses."""
+PLOTTED_CLIENTS: Final = 256
+RATIO_MIN: Final = 0.001
+EMULATED: Final = """\
+**These figures are emulated on [virtual cores](#scaling), not measured.** Each cell has the
+throughput as a ratio to Redis, and the workers+shards that ran."""
+CAPPED: Final = """\
+† The server had more processes than CPUs, and used more CPU time than such a machine has. Its rate
+is scaled down to that time."""
 
 
 class Report:
-    """The report of a scaling sweep. Sizes at which a server failed are left out."""
+    """The report of a scaling sweep, which may cover only some sizes and workloads."""
 
     def __init__(self, swept: dict[str, Any]) -> None:
         self._swept = swept
         self._labels: dict[str, str] = swept["labels"]
-        self._workloads: list[str] = swept["workloads"]
-        self._points = [point for point in swept["points"] if self._is_complete(point)]
-        self._pinned = [point for point in self._points if point["pinned"]]
+        self._measured: list[Sample] = swept["measured"]
+        self._emulated: list[Sample] = swept["emulated"]
+        self._workloads = _distinct(self._emulated, "workload")
+        self._clients = sorted(_distinct(self._emulated, "clients"))
+        ours = [cell for cell in self._emulated if cell["row"] != REFERENCE]
+        self._cpus = sorted(_distinct(ours, "cpus"))
 
     def markdown(self) -> str:
         swept, machine = self._swept, self._swept["machine"]
+        rounds = "One round" if swept["rounds"] == 1 else f"Medians of {swept['rounds']} rounds"
         parts = [
-            f"{machine['cpu']}, {swept['cpus']} CPUs, commit {machine['commit']}. Medians of "
-            f"{swept['rounds']} rounds of {swept['seconds']} s. Redis is {self._labels[REFERENCE]} "
-            "without I/O threads, unless stated."
+            f"{machine['cpu']}, {swept['cpus']} CPUs, commit {machine['commit']}. {rounds}. "
+            f"Redis is {self._labels[REFERENCE]} without I/O threads, unless stated."
         ]
-        if self._pinned:
-            largest = self._pinned[-1]["cpus"]
+        if self._measured:
             parts += [
-                "Measured operations per second, with the server and the load on separate CPUs. "
-                f"Scaling beyond {largest} CPUs is projected, not measured.",
-                self._measured(),
+                "Measured operations per second, with the server and the load on separate CPUs.",
+                self._measured_table(),
             ]
         else:
             parts.append(
                 "This machine is too small to give the server and the load separate CPUs, so "
-                "scaling is projected, not measured."
+                "neither scaling nor I/O threads were measured."
             )
-        return "\n\n".join([*parts, PROJECTION, self._projected()])
+        if reason := swept.get("not_emulated"):
+            parts.append(f"Nothing was emulated: {reason}.")
+        if self._cpus:
+            parts.append(f"{EMULATED} This run covers {self._coverage()}.")
+            parts += map(self._emulated_table, self._clients)
+            parts += [CAPPED] * any(cell["is_capped"] for cell in self._emulated)
+            parts.append(self._check())
+        return "\n\n".join(parts)
+
+    def summary(self) -> str:
+        """The default's emulated mean and worst ratios, for the README."""
+        if not self._cpus:
+            return ""
+
+        def cell(cpus: int, clients: int) -> str:
+            ratios = self._ratios(DEFAULT, cpus, clients)
+            return f"{geometric_mean(ratios):.1f} ({min(ratios):.2f})" if ratios else "-"
+
+        rows = [[str(cpus), *(cell(cpus, n) for n in self._clients)] for cpus in self._cpus]
+        return (
+            f"**Emulated, not measured:** throughput with default settings as a ratio to "
+            f"{self._labels[REFERENCE]} without I/O threads.\nCells have the geometric mean of "
+            f"{len(self._averaged())} workloads, and the worst one.\n\n"
+        ) + table(["Emulated CPUs", *map(_clients, self._clients)], rows)
 
     def svg(self) -> str:
-        ticks = [str(point["cpus"]) for point in self._points]
+        """The measured curves if there are any, or else the emulated ones; empty for one size."""
+        if len(sizes := sorted(_distinct(self._measured, "cpus"))) > 1:
+            samples, rows, method, title = self._measured, list(self._labels), "measured", ""
+        elif len(sizes := self._cpus) > 1:
+            clients = min(self._clients, key=lambda count: abs(count - PLOTTED_CLIENTS))
+            samples = _where(self._emulated, clients=clients)
+            samples += [one | {"cpus": n} for one in _where(samples, row=REFERENCE) for n in sizes]
+            rows, method, title = [DEFAULT, FIXED, REFERENCE], "emulated", f", {_clients(clients)}"
+        else:
+            return ""
         panels = []
-        for workload in self._workloads:
-            projected = [1e6 / _median(one, OURS, workload, "busiest_us") for one in self._points]
-            redis = [1e6 / _median(one, REFERENCE, workload, "total_us") for one in self._points]
-            lines = [plot.Line("shardis, projected from its busiest process", projected, True)]
-            if self._pinned:
-                for row, label in self._labels.items():
-                    rates = [_median(point, row, workload, "rate") for point in self._pinned]
-                    lines.append(plot.Line(f"{label}, measured", rates))
-            else:
-                label = f"{self._labels[REFERENCE]}, projected from its CPU time"
-                lines.append(plot.Line(label, redis, dashed=True))
-            panels.append(plot.Panel(f"{workload}, operations/s", ticks, lines))
-        return plot.svg(panels, "CPUs")
+        for name in _distinct(samples, "workload"):
+            lines = []
+            for row in rows:
+                found = [_where(samples, row=row, workload=name, cpus=cpus) for cpus in sizes]
+                rates = [_median(one, "rate") for one in found] if all(found) else []
+                label = f"{self._labels[row]}, {method}"
+                lines.append(plot.Line(label, rates, dashed=method == "emulated"))
+            panels.append(plot.Panel(f"{name}, operations/s", list(map(str, sizes)), lines))
+        return plot.svg(panels, f"{method.title()} CPUs{title}") if panels else ""
 
-    def _is_complete(self, point: Point) -> bool:
-        rows = self._labels if point["pinned"] else (OURS, REFERENCE)
-        return all(_values(point, row, name, "rate") for row in rows for name in self._workloads)
+    def _coverage(self) -> str:
+        names = self._averaged()
+        return (
+            f"{_listed(self._cpus)} CPUs, {_listed(self._clients)} clients, and "
+            f"{len(names)} workload{'s' * (len(names) != 1)}"
+        )
 
-    def _measured(self) -> str:
-        rows = [
-            [
-                *(workload, _size(point), str(point["clients"])),
-                *(_rate(_median(point, row, workload, "rate")) for row in self._labels),
+    def _measured_table(self) -> str:
+        def cell(samples: Sequence[Sample]) -> str:
+            if not samples:
+                return "failed"
+            shape = mode(one["shape"] for one in samples)
+            return _rate(_median(samples, "rate")) + f" ({shape})" * bool(shape)
+
+        rows = []
+        for name in _distinct(self._measured, "workload"):
+            for cpus in _distinct(self._measured, "cpus"):
+                if found := _where(self._measured, workload=name, cpus=cpus):
+                    cells = (cell(_where(found, row=row)) for row in self._labels)
+                    rows.append([name, str(cpus), str(found[0]["clients"]), *cells])
+        return table(["Workload", "CPUs", "Clients", *self._labels.values()], rows)
+
+    def _emulated_table(self, clients: int) -> str:
+        columns = [(row, cpus) for cpus in self._cpus for row in (DEFAULT, FIXED)]
+        rows = []
+        for name in self._workloads:
+            redis = _where(self._emulated, row=REFERENCE, workload=name, clients=clients)
+            cells = (self._cell(row, cpus, clients, name) for row, cpus in columns)
+            rows.append([name, _rate(redis[0]["rate"]) if redis else "failed", *cells])
+        ratios = (self._ratios(row, cpus, clients) for row, cpus in columns)
+        means = (f"**{geometric_mean(one):.2f}**" if one else "-" for one in ratios)
+        rows.append([f"**Geometric mean of {len(self._averaged())}**", "", *means])
+        header = [f"{cpus} CPUs, {row}" for row, cpus in columns]
+        return table([f"Emulated, {_clients(clients)}", "Redis, per second", *header], rows)
+
+    def _cell(self, row: str, cpus: int, clients: int, workload: str) -> str:
+        if not (ratio := self._ratio(row, cpus, clients, workload)):
+            return "failed"
+        (cell,) = _where(self._emulated, row=row, cpus=cpus, clients=clients, workload=workload)
+        return f"{ratio:.2f}{'†' * cell['is_capped']} ({cell['shape']})"
+
+    def _ratio(self, row: str, cpus: int, clients: int, workload: str) -> float:
+        """0 if a server failed."""
+        cells = _where(self._emulated, clients=clients, workload=workload)
+        ours, redis = _where(cells, row=row, cpus=cpus), _where(cells, row=REFERENCE)
+        if not (ours and redis):
+            return 0.0
+        return max(float(ours[0]["rate"] / max(redis[0]["rate"], 1)), RATIO_MIN)
+
+    def _averaged(self) -> list[str]:
+        """A workload's background rate is shown, but it does not count as another workload."""
+        return [name for name in self._workloads if not name.endswith(BACKGROUND)]
+
+    def _ratios(self, row: str, cpus: int, clients: int) -> list[float]:
+        """Empty if one is missing, since that would flatter the mean."""
+        ratios = [self._ratio(row, cpus, clients, name) for name in self._averaged()]
+        return ratios if all(ratios) else []
+
+    def _check(self) -> str:
+        samples, rows = self._swept["check"], []
+        for name in _distinct(samples, "workload"):
+            found = [
+                _where(samples, workload=name, method=method, row=row)
+                for method in ("measured", "emulated")
+                for row in (FIXED, REFERENCE)
             ]
-            for workload in self._workloads
-            for point in self._pinned
-        ]
-        return table(["Workload", "CPUs (shape)", "Clients", *self._labels.values()], rows)
-
-    def _projected(self) -> str:
-        header = ["Workload", "CPUs (shape)", "Busiest process", "Its µs", "Total µs"]
-        header += ["I/O system calls", "Messages to shards", "Projected per second", "Ceiling"]
-        rows = [_projection(point, name) for name in self._workloads for point in self._points]
-        return table(header, rows)
-
-
-def _projection(point: Point, workload: str) -> list[str]:
-    def beside_redis(field: str) -> str:
-        ours, redis = (_median(point, row, workload, field) for row in (OURS, REFERENCE))
-        return f"{ours:.2f} ({redis:.2f})"
-
-    busiest_us = _median(point, OURS, workload, "busiest_us")
-    return [
-        workload,
-        _size(point),
-        mode(name.split()[0] for name in _values(point, OURS, workload, "busiest")),
-        f"{busiest_us:.2f}",
-        beside_redis("total_us"),
-        beside_redis("system_calls"),
-        f"{_median(point, OURS, workload, 'messages'):.2f}",
-        _rate(1e6 / busiest_us),
-        f"{_median(point, REFERENCE, workload, 'total_us') / busiest_us:.1f}",
-    ]
+            if all(found):
+                times = [_median(one, "cpu_us") for one in found]
+                real, emulated = times[0] / times[1], times[2] / times[3]
+                rows.append([name, f"{real:.2f}", f"{emulated:.2f}", f"{emulated / real - 1:+.0%}"])
+        if not rows:
+            return "The emulation was not checked against real cores in this run."
+        return (
+            f"The emulation is checked against {CHECK_CPUS} real cores, with the fixed shape and "
+            f"{CLIENTS} clients. Cells show CPU time per operation, as a ratio to Redis.\n\n"
+        ) + table(["Workload", "Measured", "Emulated", "Difference"], rows)
 
 
-def _size(point: Point) -> str:
-    return f"{point['cpus']} ({point['shape']})"
+def _where(samples: Iterable[Sample], **fields: object) -> list[Sample]:
+    return [one for one in samples if fields.items() <= one.items()]
+
+
+def _distinct(samples: Iterable[Sample], field: str) -> list[Any]:
+    return list(dict.fromkeys(one[field] for one in samples))
+
+
+def _median(samples: Iterable[Sample], field: str) -> float:
+    return float(median(one[field] for one in samples))
+
+
+def _listed(counts: Sequence[int]) -> str:
+    *others, last = (f"{count:,}" for count in counts)
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+def _clients(count: int) -> str:
+    return f"{count:,} client{'s' * (count != 1)}"
 
 
 def _rate(per_second: float) -> str:
-    return f"{per_second / 1000:,.0f}k"
-
-
-def _values(point: Point, row: str, workload: str, field: str) -> list[Any]:
-    found = (one for one in point["samples"] if (one["row"], one["workload"]) == (row, workload))
-    return [sample[field] for sample in found]
-
-
-def _median(point: Point, row: str, workload: str, field: str) -> float:
-    return float(median(_values(point, row, workload, field)))
+    return f"{per_second / 1000:,.{0 if per_second >= 10_000 else 1}f}k"

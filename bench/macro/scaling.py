@@ -1,8 +1,8 @@
-"""Runs the default shape for 2, 4, 8 and more CPUs, beside Redis and Valkey.
+"""Throughput by CPU count, beside Redis and Valkey.
 
 If the machine has twice that many CPUs, the servers are pinned to their share and the load runs on
 the others. That is a point of the real curve, and Redis and Valkey also run with I/O threads.
-Otherwise all processes share the machine, and only their CPU time and their counts are meaningful.
+emulation.py runs the same workloads on virtual cores.
 """
 
 from __future__ import annotations
@@ -19,60 +19,48 @@ from pathlib import Path
 from typing import Any
 
 from actors.system.container import processors
-from bench.macro import machine, meters, overview, scenarios, servers
+from bench.macro import emulation, machine, overview, scenarios, servers
+from bench.macro.emulation import DEFAULT, FIXED, REFERENCE, Selection
 from bench.macro.servers import Server, ServerFailed, Variant
-from bench.macro.workloads import WORKLOADS, Workload
-from router.config.sizing import default_shards, default_workers
+from bench.macro.workloads import SCRIPTED, WORKLOADS, Workload
 from scripts import oracles
 from shardctl.common.client import Client, Target
 
 REPLICATED = replace(WORKLOADS[0], name="cache-replicated", about="cache, with one replica")
-SWEPT = ("cache", "cache-p16", "x-mget10", "x-rename", "x-lua-queue")
-DEFAULT_CASES = [*(one for one in WORKLOADS if one.name in SWEPT), REPLICATED]
-CASES = [*(one for one in WORKLOADS if not one.background), REPLICATED]
+CASES = [*WORKLOADS, *SCRIPTED, REPLICATED]
+NOT_SWEPT = ("limiter-lua", "x-mset10", "x-mset10-p16", "x-multi-hot", "x-brpop3")
+DEFAULT_CASES = [one for one in CASES if one.name not in NOT_SWEPT]
 CPU_COUNTS = (2, 4, 8, 16, 32, 64, 128)
-CPUS_ALWAYS_RUN = 32
 CLIENTS_MIN = 200
 CLIENTS_PER_CPU = 16
-OURS, REFERENCE = "shardis", "reference"
+ADAPTATION_SECONDS = 10.0
 THREADED = ("redis8", "valkey9")
 NO_SYNC_DELAY = ("--repl-diskless-sync-delay", "0")
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """One server size. The CPU lists are empty if the machine is too small to measure it."""
+    """One server size, with the real CPUs for the server and for its load."""
 
     cpus: int
-    server_cpus: Sequence[int] = ()
-    load_cpus: Sequence[int] = ()
-
-    @property
-    def shape(self) -> tuple[int, int]:
-        return default_workers(cpus=self.cpus), default_shards(cpus=self.cpus)
-
-    @property
-    def generators(self) -> int:
-        return self.cpus if self.server_cpus else 1
+    server_cpus: Sequence[int]
+    load_cpus: Sequence[int]
 
     @property
     def clients_per_generator(self) -> int:
-        return max(CLIENTS_MIN // self.generators, CLIENTS_PER_CPU)
+        """There is one generator for each of the server's CPUs."""
+        return max(CLIENTS_MIN // self.cpus, CLIENTS_PER_CPU)
 
     @property
     def pinning(self) -> tuple[str, ...]:
-        cpus = ",".join(map(str, self.server_cpus))
-        return ("taskset", "--cpu-list", cpus) if cpus else ()
+        return "taskset", "--cpu-list", ",".join(map(str, self.server_cpus))
 
 
-def points(cpus: Sequence[int]) -> list[Point]:
-    """The sizes to run on a machine with these CPUs."""
+def points(cpus: Sequence[int], wanted: Sequence[int] = ()) -> list[Point]:
+    """The sizes that a machine with these CPUs can measure."""
     half = len(cpus) // 2
-    counts = {count for count in CPU_COUNTS if count <= max(CPUS_ALWAYS_RUN, half)}
-    return [
-        Point(count, cpus[:count], cpus[count:]) if count <= half else Point(count)
-        for count in sorted(counts | {max(half, CPU_COUNTS[0])})
-    ]
+    counts = sorted(wanted or {*CPU_COUNTS, half})
+    return [Point(count, cpus[:count], cpus[count:]) for count in counts if 2 <= count <= half]
 
 
 def usable_cpus() -> list[int]:
@@ -88,47 +76,60 @@ def usable_cpus() -> list[int]:
 
 
 def sweep(
-    options: scenarios.Options, workloads: Sequence[Workload], sizes: Sequence[Point] = ()
+    options: scenarios.Options,
+    workloads: Sequence[Workload],
+    cpu_counts: Sequence[int] = (),
+    client_counts: Sequence[int] = (),
 ) -> dict[str, Any]:
-    """Measure one size after the other. Figures are per operation."""
+    """Measure the sizes that fit this machine, emulate all, and check the emulation."""
     cpus = usable_cpus()
     releases = [release for release in THREADED if oracles.find(release)]
     reference = "redis8" if "redis8" in releases else "redis72"
-    labels = {name: f"{_label(name)} with I/O threads" for name in releases}
-    swept: dict[str, Any] = {
-        "machine": machine.describe(),
+    labels = {DEFAULT: "shardis default", FIXED: "shardis fixed", REFERENCE: _label(reference)}
+    labels |= {name: f"{_label(name)} with I/O threads" for name in releases}
+    facts, measured = machine.describe(), []
+    failed: dict[str, str] = {}
+    for point in points(cpus, cpu_counts):
+        samples, failures = measure(point, options, workloads, reference, releases)
+        measured += samples
+        failed |= failures
+    selection = Selection(
+        cpu_counts or emulation.CPU_COUNTS,
+        client_counts or emulation.CLIENT_COUNTS,
+        [workload for workload in workloads if workload is not REPLICATED],
+    )
+    with _running_on(cpus[: emulation.CHECK_CPUS]):
+        emulated = emulation.sweep(selection, options, reference)
+    return {
+        "machine": facts,
         "cpus": len(cpus),
         "rounds": options.rounds,
-        "seconds": options.seconds,
-        "labels": {OURS: OURS, REFERENCE: _label(reference), **labels},
-        "workloads": [workload.name for workload in workloads],
-        "points": [],
-        "failed": {},
+        "labels": labels,
+        "measured": measured,
+        **emulated,
+        "failed": failed | emulated["failed"],
     }
-    for point in sizes or points(cpus):
-        with (
-            tempfile.TemporaryDirectory() as folder,
-            scenarios.session() as session,
-            _running_on(point.load_cpus),
-        ):
-            run = Run(point, session, Path(folder), options, reference)
-            run.start(releases if point.server_cpus else [])
-            # The replicated workload goes last, because a replica permanently changes its primary.
-            ordered = sorted(workloads, key=lambda workload: workload is REPLICATED)
-            samples = [sample for workload in ordered for sample in run.measure(workload)]
-        swept["points"].append(
-            {
-                "cpus": point.cpus,
-                "shape": "{}+{}".format(*point.shape),
-                "pinned": bool(point.server_cpus),
-                "clients": point.generators * point.clients_per_generator,
-                "samples": samples,
-            }
-        )
-        swept["failed"] |= {
-            f"{row} on {point.cpus} CPUs": why for row, why in session.failed.items()
-        }
-    return swept
+
+
+def measure(
+    point: Point,
+    options: scenarios.Options,
+    workloads: Sequence[Workload],
+    reference: str,
+    threaded: Sequence[str],
+) -> tuple[list[dict[str, Any]], dict[str, str]]:
+    """The samples of one size on real CPUs, and the servers that failed."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        scenarios.session() as session,
+        _running_on(point.load_cpus),
+    ):
+        run = Run(point, session, Path(folder), options, reference)
+        run.start(threaded)
+        # The replicated workload goes last, because a replica permanently changes its primary.
+        ordered = sorted(workloads, key=lambda workload: workload is REPLICATED)
+        samples = [sample for workload in ordered for sample in run.measure(workload)]
+    return samples, {f"{row} on {point.cpus} CPUs": why for row, why in session.failed.items()}
 
 
 class Run:
@@ -144,56 +145,56 @@ class Run:
     ) -> None:
         self._point = point
         self._session = session
-        self._folder = folder
         self._options = options
-        self._releases = {OURS: reference, REFERENCE: reference}  # of each row and its replica
+        self._releases = dict.fromkeys((DEFAULT, FIXED, REFERENCE), reference)  # also of replicas
         self._order = random.Random(options.seed)
         self._generator = servers.compiled("scripted_load.c", folder)
-        self._counters: dict[str, meters.CallCounter] = {}
 
     def start(self, threaded: Sequence[str]) -> None:
+        """Start all rows but the default, which is new for each workload."""
+        cpus, prefix = self._point.cpus, self._point.pinning
         self._releases |= {release: release for release in threaded}
-        library = meters.CallCounter.library(self._folder)
-        for row, release in self._releases.items():
-            counter = self._counters[row] = meters.CallCounter(library, self._folder / row)
-            prefix = (*self._point.pinning, *counter.prefix)
-            if row == OURS:
-                shape = self._point.shape
-                start = partial(servers.start_shardis, *shape, *NO_SYNC_DELAY, prefix=prefix)
-            else:
-                threads = ("--io-threads", str(self._point.cpus if row in threaded else 1))
-                start = partial(servers.start_redis, prefix, release, (*NO_SYNC_DELAY, *threads))
+        start = partial(servers.start_fixed, cpus, *NO_SYNC_DELAY, prefix=prefix)
+        self._session.start(Variant(FIXED, "", start))
+        for row in (REFERENCE, *threaded):
+            flags = (*NO_SYNC_DELAY, "--io-threads", str(cpus if row in threaded else 1))
+            start = partial(servers.start_redis, prefix, self._releases[row], flags)
             self._session.start(Variant(row, "", start))
 
     def measure(self, workload: Workload) -> Iterator[dict[str, Any]]:
-        scenarios.say(f"scaling: {self._point.cpus} CPUs, {workload.name}")
-        running = self._session.servers
+        point, session, seconds = self._point, self._session, self._options.seconds
+        scenarios.say(f"measuring: {point.cpus} CPUs, {workload.name}")
+        session.stop(DEFAULT)
+        start = partial(servers.start_shardis, 0, 0, *NO_SYNC_DELAY, prefix=point.pinning)
+        if session.start(Variant(DEFAULT, "", start)):
+            session.attempt(DEFAULT, self._sample, DEFAULT, workload, ADAPTATION_SECONDS)
+        running = session.servers
         with contextlib.ExitStack() as replicas:
             for row in list(running) if workload is REPLICATED else ():
-                self._session.attempt(row, self._add_replica, row, replicas)
+                session.attempt(row, self._add_replica, row, replicas)
             for _ in range(self._options.rounds):
                 for row in self._order.sample(list(running), len(running)):
-                    if sample := self._session.attempt(row, self._sample, row, workload):
-                        yield {"row": row, "workload": workload.name, **sample}
+                    if sample := session.attempt(row, self._sample, row, workload, seconds):
+                        yield sample
 
-    def _sample(self, row: str, workload: Workload) -> dict[str, Any]:
-        counters = [self._counters[row].read, meters.cpu_by_process]
-        sample: dict[str, Any] = overview.measure(
+    def _sample(self, row: str, workload: Workload, seconds: float) -> dict[str, Any]:
+        point, server = self._point, self._session.servers[row]
+        figures = overview.measure(
             self._generator,
-            self._session.servers[row],
+            server,
             workload,
-            self._options,
-            generators=self._point.generators,
-            clients=self._point.clients_per_generator,
-            meters=[meters.messages, *counters] if row == OURS else counters,
+            replace(self._options, seconds=seconds),
+            generators=point.cpus,
+            clients=point.clients_per_generator,
         )
-        names = [name for name in sample if name.startswith(meters.PROCESS)]
-        times = {name.removeprefix(meters.PROCESS): sample.pop(name) for name in names}
-        sample["total_us"] = round(sum(times.values()), 3)
-        if row == OURS:
-            sample["busiest"] = max(times, key=times.__getitem__)
-            sample["busiest_us"] = times[sample["busiest"]]
-        return sample
+        return {
+            "row": row,
+            "workload": workload.name,
+            "cpus": point.cpus,
+            "clients": point.cpus * point.clients_per_generator,
+            "shape": overview.shape(server),
+            "rate": figures["rate"],
+        }
 
     def _add_replica(self, row: str, replicas: contextlib.ExitStack) -> None:
         primary = ("--replicaof", "127.0.0.1", str(self._session.servers[row].port))

@@ -19,6 +19,7 @@ from functools import cache
 from pathlib import Path
 
 from bench.macro import process
+from router.config.sizing import default_shards
 from scripts import oracles
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -254,6 +255,11 @@ def start_shardis(
     return server
 
 
+def start_fixed(cpus: int = 0, *options: str, prefix: tuple[str, ...] = ()) -> Server:
+    """Start shardis with all the shards that `shards auto` could choose, and at least two."""
+    return start_shardis(0, max(default_shards(cpus=cpus), 2), *options, prefix=prefix)
+
+
 def shardis(workers: int, shards: int, deviation: str = "", *options: str) -> Variant:
     """Return a shardis row. Any deviation from the shipped defaults appears in its name."""
     return Variant(
@@ -338,6 +344,7 @@ OPT_IN = (
     shardis(8, 8),
 )
 DEFAULT = "shardis-default"
+FIXED = "shardis-fixed"
 NEWEST = "redis8"  # what the published ratios refer to
 AOF_SUFFIX = "@aof"
 # A rewrite would outlast its run and compete with the next server for the CPUs.
@@ -346,6 +353,7 @@ OVERVIEW = (
     Variant(NEWEST, "Redis 8, no persistence", lambda: start_redis(release=NEWEST)),
     Variant("valkey9", "Valkey 9, no persistence", lambda: start_redis(release="valkey9")),
     Variant(DEFAULT, "default process counts, no persistence", lambda: start_shardis(0, 0)),
+    Variant(FIXED, "a fixed number of shards, no persistence", start_fixed),
     Variant(NEWEST + AOF_SUFFIX, "Redis 8 with the AOF", lambda: start_redis((), NEWEST, AOF)),
     Variant(DEFAULT + AOF_SUFFIX, "the default with the AOF", lambda: start_shardis(0, 0, *AOF)),
 )

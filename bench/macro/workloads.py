@@ -110,3 +110,17 @@ WORKLOADS = (
         background=QUEUE,
     ),
 )
+# The scaling sweep adds these.
+SCRIPTED = (
+    Workload(
+        "lua-p16",
+        "Lua counter, in pipelines of 16",
+        ("EVAL \"return redis.call('incr',KEYS[1])\" 1 c:@a",),
+        16,
+    ),
+    Workload(
+        "bull-queue",
+        "The Lua job queue with BullMQ's key names",
+        tuple(command.replace("q:", "bull:mail:") for command in QUEUE),
+    ),
+)

@@ -11,10 +11,12 @@ from typing import Any
 import pytest
 
 from bench.macro import machine, overview, publish, scaling, snapshots
+from bench.macro.report_overview import Overview
 from bench.macro.scenarios import Options
 from bench.macro.servers import (
     AOF_SUFFIX,
     DEFAULT,
+    FIXED,
     NEWEST,
     OVERVIEW,
     Server,
@@ -94,7 +96,7 @@ def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_
     for path in (readme, page):
         path.write_text(f"before\n{publish.BEGIN}stale{publish.END}\nafter\n")
     publish.publish(result | {"scaling": SWEPT}, tmp_path)
-    assert "projected, not measured" in page.read_text()
+    assert "emulated on [virtual cores](#scaling), not measured" in page.read_text()
     assert f"]({publish.PLOT.name})" in page.read_text()
     assert "| Worst: `MGET`, across shards | 0.50 | 1.00 | 0.25 |" in readme.read_text()
     assert "| **Geometric mean of all 1** | 0.50 | 1.00 | 0.25 |" in readme.read_text()
@@ -115,22 +117,29 @@ def test_the_scaling_part_can_be_published_alone(result: dict[str, Any], tmp_pat
     publish.publish(result, tmp_path)
     publish.publish(result | {"scenario": "scaling", "scaling": SWEPT, "samples": []}, tmp_path)
     assert "| x-mget10 | **4.0k** 5.0 µs |" in page.read_text()
-    assert "| replicator |" in page.read_text()
+    assert "covers 8 and 32 CPUs, 256 clients, and 2 workloads" in page.read_text()
 
 
 @pytest.mark.skipif(oracles.find() is None, reason="needs redis-server")
-def test_the_sweep_counts_calls_and_messages_of_pinned_servers() -> None:
+def test_pinned_servers_are_measured_with_their_shapes(monkeypatch) -> None:
+    monkeypatch.setattr(scaling, "ADAPTATION_SECONDS", 0.01)
     cpus = sorted(os.sched_getaffinity(0))
+    point = scaling.Point(2, cpus[:2], cpus[-2:])
     options = replace(OPTIONS, rounds=1, seconds=0.1)
-    swept = scaling.sweep(options, [scaling.REPLICATED], [scaling.Point(2, cpus[:2], cpus[-2:])])
-    assert not swept["failed"]
-    samples = {sample["row"]: sample for sample in swept["points"][0]["samples"]}
-    assert samples.keys() == swept["labels"].keys()
-    for sample in samples.values():  # two round trips, each a read and a write
-        assert sample["system_calls"] >= 4
-    ours = samples[scaling.OURS]
-    assert ours["messages"] > 0
-    assert ours["total_us"] / 5 <= ours["busiest_us"] < ours["total_us"]
+    samples, failed = scaling.measure(point, options, [scaling.REPLICATED], "redis72", ["redis72"])
+    assert not failed
+    assert min(sample["rate"] for sample in samples) > 0
+    shapes = {sample["row"]: sample["shape"] for sample in samples}
+    assert shapes == {"default": "1+1", "fixed": "1+2", "reference": "", "redis72": ""}
+
+
+def test_the_fixed_shape_has_a_column_beside_the_default(result: dict[str, Any]) -> None:
+    result["rows"].append(FIXED)
+    result["labels"][FIXED] = "shardis fixed (1+2)"
+    result["samples"].append({**result["samples"][0], "row": FIXED, "rate": 3000})
+    summary = Overview(result).summary()
+    assert "| Throughput, shardis fixed (1+2) |" in summary
+    assert "| 0.50 | 1.00 | 0.25 | 0.75 |" in summary
 
 
 @pytest.mark.parametrize(

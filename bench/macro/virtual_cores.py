@@ -1,0 +1,209 @@
+"""Runs a server and its load on virtual cores. virtual_cores.c explains the method."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import platform
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from actors.system.container import cpu_quota
+from bench.macro import overview
+from bench.macro.servers import START_SECONDS_MAX, Server, ServerFailed, compiled
+from bench.macro.workloads import WAIT, Workload
+from cluster.shape.advisor import STEADY_TICKS
+from protocol import knobs
+from shardctl.common.client import Client, ServerError, Target
+
+TICK_MS: Final = 20
+"""The policy of `shards auto` runs this often, instead of once a second."""
+SPLIT_TICKS: Final = STEADY_TICKS + 3
+RESIZE_TICKS: Final = STEADY_TICKS + 2
+"""How long the policy watches one shard, and several, before it counts as settled."""
+CHANGES_MAX: Final = 5
+WATCH_SECONDS_MAX: Final = 10.0
+WARM_UP_SECONDS: Final = 0.15
+WINDOW_SECONDS_MIN: Final = 0.005
+ROUND_TRIPS: Final = 9000
+PIPELINES_PER_CLIENT: Final = (8, 1000)
+"""A run has about ROUND_TRIPS, or fewer if they are pipelined, within these bounds."""
+
+Prefix = tuple[str, ...]
+
+
+def obstacle() -> str:
+    """Why this machine cannot emulate larger ones; empty if it can."""
+    if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
+        return f"virtual cores need x86-64 Linux, not {platform.machine()} {platform.system()}"
+    if cpu_quota() != math.inf:
+        return "the server would size itself by this container's CPU quota"
+    return ""
+
+
+@dataclass(frozen=True, slots=True)
+class Tools:
+    """The compiled library and load generator."""
+
+    library: Path
+    generator: Path
+
+    @classmethod
+    def build(cls, folder: Path) -> Tools:
+        library = compiled("virtual_cores.c", folder, "-shared", "-fPIC", "-ldl", "-pthread")
+        return cls(library, compiled("scripted_load.c", folder))
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The figures of one run, per second of virtual time."""
+
+    rate: float
+    background_rate: float
+    cpus_used: float
+
+
+@contextmanager
+def emulated(
+    tools: Tools, cpus: int, keys: int, start: Callable[[Prefix], Server]
+) -> Iterator[Machine]:
+    """Start a server that sees `cpus` CPUs. `start` must put the prefix before its command."""
+    with tempfile.NamedTemporaryFile(prefix="virtual-cores-", dir="/dev/shm") as shared:
+        preload = " ".join([*os.environ.get("LD_PRELOAD", "").split(), str(tools.library)])
+        prefix = ("env", f"LD_PRELOAD={preload}", f"VIRTUAL_CORES_FILE={shared.name}")
+        tick = f"{knobs.VARIABLE}={os.environ.get(knobs.VARIABLE, '')},shape-tick-ms={TICK_MS}"
+        server = start((*prefix, f"VIRTUAL_CORES_CPUS={cpus}", tick))
+        try:
+            yield Machine(server, tools.generator, prefix, keys)
+        finally:
+            server.stop()
+
+
+class Machine:
+    """A server on virtual cores. All methods raise ServerFailed and OSError.
+
+    `shards auto` is on only during `adapt`. Otherwise it would react to loading the data, and its
+    short ticks would make its sampling look expensive.
+    """
+
+    def __init__(self, server: Server, generator: Path, prefix: Prefix, keys: int) -> None:
+        self.server = server
+        self._generator = generator
+        self._prefix = prefix
+        self._keys = keys
+        self._is_adaptive = bool(overview.shape(server)) and self._policy()["mode"] == "auto"
+        if self._is_adaptive:
+            self._hold_shape()
+
+    def prepare(self, workload: Workload) -> None:
+        """Load the workload's data, and warm up in real time."""
+        overview.empty(self.server)
+        overview.fill(self.server, workload, self._keys)
+        self._warm_up(workload)
+
+    def _warm_up(self, workload: Workload) -> None:
+        """This also tells the policy that the server is not idle, which takes it a cron period."""
+        script, depth = _script(workload), workload.depth
+        overview.drive_script(
+            self._generator, self.server, WARM_UP_SECONDS, self._keys, script, 16, depth
+        )
+
+    def adapt(self, workload: Workload, clients: int) -> None:
+        """Let the policy watch the emulated load, until it keeps its shard count."""
+        if not self._is_adaptive:
+            return
+        for _ in range(CHANGES_MAX):
+            before = self._shards()
+            self._watch(workload, clients, before)
+            if self._hold_shape() == before:
+                return
+            self._warm_up(workload)
+        raise ServerFailed(f"the shard count changed {CHANGES_MAX} times under a steady load")
+
+    def _watch(self, workload: Workload, clients: int, shards: int) -> None:
+        """Run with the policy on, until it starts a resize or has had the time for one."""
+        last_tick = self._policy()["ticks"] + (SPLIT_TICKS if shards == 1 else RESIZE_TICKS)
+
+        def has_decided() -> bool:
+            policy = self._policy()
+            return bool(policy["ticks"] >= last_tick or policy["target"] not in (0, shards))
+
+        script = ["! CONFIG SET shards auto", *_script(workload)]
+        if self._run(script, clients, workload.depth, WATCH_SECONDS_MAX, until=has_decided):
+            raise ServerFailed(f"the policy did not run: {self._policy()}")
+
+    def measure(self, workload: Workload, clients: int) -> Outcome:
+        least, most = (clients * bound for bound in PIPELINES_PER_CLIENT)
+        weight = (workload.commands.count(WAIT) + 1) * math.sqrt(workload.depth)
+        pipelines = max(min(round(ROUND_TRIPS / weight), most), least)
+        outcome = self._run(
+            _script(workload), clients, workload.depth, WINDOW_SECONDS_MIN, pipelines
+        )
+        if outcome is None:
+            raise ServerFailed(f"a process started or stopped in a run: {self.server.log_tail()}")
+        return outcome
+
+    def _run(
+        self,
+        script: list[str],
+        clients: int,
+        depth: int,
+        seconds: float,
+        pipelines: int = 0,
+        *,
+        until: Callable[[], bool] | None = None,
+    ) -> Outcome | None:
+        """None: the run was ended by `until`, or because a process started or stopped."""
+        roles = overview.roles(self.server)
+        pids = [*self.server.roots, *(pid for pid, role in roles.items() if role != "other")]
+        figures = overview.drive_script(
+            *(self._generator, self.server, seconds, self._keys),
+            *(script, clients, depth),
+            prefix=(*self._prefix, f"VIRTUAL_CORES_PIDS={' '.join(map(str, pids))}"),
+            pipelines=pipelines,
+            until=until,
+        )
+        if not figures:
+            return None
+        operations, elapsed, _, _, *others, busy = figures
+        return Outcome(operations / elapsed, others[0] / elapsed if others else 0, busy / elapsed)
+
+    def _hold_shape(self) -> int:
+        """Let a resize finish, turn the policy off, and return the shard count."""
+        deadline, calm_checks = time.monotonic() + START_SECONDS_MAX, 0
+        while calm_checks < 2:  # the policy is briefly calm between regrouping and resizing
+            time.sleep(2 * TICK_MS / 1000)
+            policy = self._policy()
+            is_calm = not policy["obstacle"] and policy["target"] in (0, self._shards())
+            calm_checks = calm_checks + 1 if is_calm else 0
+            if time.monotonic() > deadline:
+                raise ServerFailed(f"the shape did not settle: {policy}")
+        count = self._shards()
+        self._call("CONFIG", "SET", "shards", str(count))
+        return count
+
+    def _shards(self) -> int:
+        return list(overview.roles(self.server).values()).count("shards")
+
+    def _policy(self) -> dict[str, Any]:
+        return dict(json.loads(self._call("SHARDIS", "SHARDS"))["shape"])
+
+    def _call(self, *words: str) -> str:
+        try:
+            target = Target("127.0.0.1", self.server.port, timeout_seconds=START_SECONDS_MAX)
+            with Client(target) as client:
+                return str(client.call(*words))
+        except ServerError as error:
+            raise ServerFailed(f"{' '.join(words)}: {error}") from None
+
+
+def _script(workload: Workload) -> list[str]:
+    if not workload.background:
+        return list(workload.commands)
+    return [*workload.commands, f"& {overview.BACKGROUND_CLIENTS}", *workload.background]

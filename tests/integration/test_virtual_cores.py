@@ -1,0 +1,49 @@
+"""The benchmark's virtual cores. Rates are in virtual time, which other load barely affects."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench.macro import overview, servers, virtual_cores
+from bench.macro.servers import ServerFailed
+from bench.macro.workloads import Workload
+from scripts import oracles
+
+pytestmark = pytest.mark.skipif(bool(virtual_cores.obstacle()), reason="needs virtual cores")
+
+ROUND_TRIP_SECONDS = 100e-6
+COUNTERS = Workload("counters", "", ("INCR n:@a",))
+
+
+@pytest.fixture(scope="module")
+def tools(tmp_path_factory):
+    return virtual_cores.Tools.build(tmp_path_factory.mktemp("cores"))
+
+
+@pytest.mark.skipif(oracles.find() is None, reason="needs redis-server")
+def test_a_client_waits_for_the_network_and_a_server_has_one_core(tools):
+    with virtual_cores.emulated(tools, 1, 1000, servers.start_redis) as machine:
+        alone = machine.measure(COUNTERS, 1)
+        assert 0.3 < alone.rate * ROUND_TRIP_SECONDS < 1
+        crowded = machine.measure(COUNTERS, 100)
+        assert alone.cpus_used < 0.7 < crowded.cpus_used < 1.05
+        with pytest.raises(ServerFailed, match="unknown command"):
+            machine.measure(Workload("wrong", "", ("NONSENSE",)), 1)
+        assert machine.measure(COUNTERS, 1).rate > 0  # the failed run has released the server
+
+
+def test_a_default_server_adapts_to_the_emulated_load(tools, monkeypatch):
+    monkeypatch.setattr(virtual_cores, "ROUND_TRIPS", 1000)
+    monkeypatch.setenv("SHARDIS_KNOBS", "shape-early-rate=1000")
+    workload = Workload("mixed", "", ("INCR n:@a",), 8, background=("GET n:@a",))
+
+    def start(prefix):
+        return servers.start_shardis(1, 0, "--spin-microseconds", "0", prefix=prefix)
+
+    with virtual_cores.emulated(tools, 6, 1000, start) as machine:
+        machine.prepare(workload)
+        assert overview.shape(machine.server) == "1+1"
+        machine.adapt(workload, 4)
+        assert overview.shape(machine.server) == "1+2"
+        outcome = machine.measure(workload, 4)
+        assert outcome.rate > outcome.background_rate > 0
