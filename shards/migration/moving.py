@@ -8,7 +8,7 @@
                             those changed since. Data that does not fit is split, and each part but
                             the last is marked "cut". With "seals", write all remaining keys, then
                             seal the slots: hide them and refuse their commands. Does nothing after
-                            the deadline "until"
+                            the deadline "until". "bytes" limits the size
             slots-awaited   -> the slots that clients blocked on these slots are waiting for
             slots-left      -> the slots with changed keys; all of them if there are many such keys
     target  slots-await     wait until leftovers of these slots are deleted -> the number of keys
@@ -16,6 +16,7 @@
             slots-put       store these keys, hidden from counts, scans and commands. With "sealed",
                             they are the last ones, and the slots are then served. "until" is as
                             above. With "indexed", reply once search has indexed them
+                            -> how many bytes to send next time; 0 if the copy must start over
             slots-received  -> the memory that the imported keys use, which maxmemory ignores so far
             slots-charge    start counting it, after the source has discounted it (slots-credit)
     both    slots-unseal    undo the seal: the source resumes serving the slots
@@ -86,6 +87,10 @@ STEP_SECONDS: Final = 0.001
 """The longest time slice for migration work, before other work gets to run."""
 BYTES_AT_ONCE: Final = knob("move-message-bytes", 512 << 10, lowest=256)
 """The target size of the key data in one message."""
+PUT_SECONDS: Final = 0.003
+PUT_BYTES_MIN: Final = 32 << 10
+"""Messages shrink to what the target stores in that time. Sorted sets take it 30 times as long as
+they take the source."""
 KEYS_AT_ONCE: Final = 128
 """The number of keys deleted in one step."""
 RETRY_SECONDS: Final = 0.001
@@ -208,13 +213,15 @@ class Leaving:
         keys += [key for _, key in self.following.keys]
         return sorted({key_slot(key) for key in keys})
 
-    def load(self, *, all_there_are: bool) -> None:
+    def load(self, bytes_max: int, *, all_there_are: bool) -> None:
         """Serialize the next keys into `parts`, up to one message and one time slice. O(keys)"""
         until = time.perf_counter() + STEP_SECONDS
         cargo = self.cargo
-        keys = cargo.keys
+        keys, unfinished = cargo.keys, self.unfinished
         while next(self.steps):
-            if cargo.size >= BYTES_AT_ONCE:
+            if self.unfinished not in (None, unfinished) and not all_there_are:
+                bytes_max = PUT_BYTES_MIN  # the target has yet to measure this value
+            if cargo.size >= min(bytes_max, BYTES_AT_ONCE):
                 break
             is_enough = cargo.keys - keys >= self.keys_at_once or time.perf_counter() >= until
             if is_enough and not all_there_are:
@@ -463,10 +470,14 @@ class Moving:
             case "slots-size":
                 return self._size(message["slots"])
             case "slots-put":
+                began = time.thread_time()
                 with self._context.effects.only(TO_AOF), self._incoming:
-                    is_kept = self._put(message)
-                waits = is_kept and message.get("indexed") and self._context.search is not None
-                return self._await_indexing() if waits else is_kept
+                    if not self._put(message):
+                        return 0
+                rate = message["bytes"] / max(time.thread_time() - began, 1e-6)
+                size = max(int(rate * PUT_SECONDS), PUT_BYTES_MIN)
+                waits = message.get("indexed") and self._context.search is not None
+                return self._await_indexing(size) if waits else size
             case "slots-drop":
                 self._drop(message["slots"])
             case "slots-count":
@@ -518,7 +529,7 @@ class Moving:
             return {"void": True}
         keys = leaving.cargo.keys
         if not leaving.parts:
-            leaving.load(all_there_are=seals)
+            leaving.load(message.get("bytes") or BYTES_AT_ONCE, all_there_are=seals)
         part = leaving.parts.popleft()
         self._passage.write(place, part)
         return {
@@ -652,11 +663,11 @@ class Moving:
                 self._context.replica.local_expiry.adopt(database, key, times)
         return True
 
-    async def _await_indexing(self) -> bool:
+    async def _await_indexing(self, answer: int) -> int:
         """Backpressure: after the cutover, queries would wait for whatever is not indexed."""
         while self._context.search.follower.imported:  # noqa: ASYNC110 - the follower does no I/O
             await asyncio.sleep(STEP_SECONDS)
-        return True
+        return answer
 
     def _keep_piece(self, database: int, key: bytes, kind: int, data: bytes) -> bool:
         self._place.database = database

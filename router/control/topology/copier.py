@@ -56,12 +56,13 @@ class Copier:
         left = 0
         kept: asyncio.Task[bool] | None = None
         places = cycle(range(PLACES))
-        commands, locked_polls = -1, 0
+        commands, locked_polls, hurries = -1, 0, False
         try:
             while job.state == "moving":
                 await self._pace(job)  # before each step: changes would pile up after the last one
                 began = time.monotonic()
-                found = await ask(giver, {"op": "slots-read", "place": next(places)})
+                size = job.step_bytes if rests and not hurries else 0
+                found = await ask(giver, {"op": "slots-read", "place": next(places), "bytes": size})
                 if kept is not None and not await kept:
                     found["void"] = True
                 kept = None
@@ -70,7 +71,7 @@ class Copier:
                 if found["bytes"]:
                     self._charge(job, found["bytes"])
                     kept = asyncio.ensure_future(self._keep(job, taker, found))
-                left = found["left"]
+                left, hurries = found["left"], found["hurries"]
                 if found["done"] or (
                     found["listed"] and (left <= REST_BYTES_MAX or time.monotonic() > deadline)
                 ):
@@ -81,9 +82,7 @@ class Copier:
                         break
                     await asyncio.sleep(LOCKED_SECONDS)
                 elif (
-                    rests
-                    and not found["hurries"]
-                    and 0 <= commands < found["commands"] - IDLE_COMMANDS_MAX
+                    rests and not hurries and 0 <= commands < found["commands"] - IDLE_COMMANDS_MAX
                 ):
                     await asyncio.sleep(REST_FACTOR * (time.monotonic() - began))
                 commands = found["commands"]
@@ -119,7 +118,8 @@ class Copier:
         part = {name: found[name] for name in ("place", "bytes", "cut", "sealed")}
         part["indexed"] = not in_time and self._holds.held is None
         request = self._ask_in_time if in_time else ask
-        return bool(await request(taker, {"op": "slots-put", **part}))
+        job.step_bytes = await request(taker, {"op": "slots-put", **part})
+        return bool(job.step_bytes)
 
     def _charge(self, job: Job, copied: int) -> None:
         """Count bytes towards the job's rate, unless commands wait for them."""

@@ -22,6 +22,7 @@ class Job:
     error: str = ""
     bytes_per_second: int = 0  # the rate limit; 0: unlimited
     keys_at_once: int = 0  # approximate keys per step; 0: as many as fit
+    step_bytes: int = 0  # what the target can store without delaying its clients; 0: unknown
     bytes_max: int = 0  # the job is cancelled once it has copied more; 0: no limit
     is_optional: bool = False  # automatic, so it fails rather than delay clients
     budget: PauseBudget | None = None  # of an automatic resize
