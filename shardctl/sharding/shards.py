@@ -97,5 +97,3 @@ def _show(client: Client, as_json: bool) -> None:
             for shard in status.shards
         ]
         render.show(render.table(columns, rows))
-        if status.shape:
-            click.echo("\n" + render.wrapped(render.shape_summary(status), 0))

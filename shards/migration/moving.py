@@ -470,11 +470,11 @@ class Moving:
             case "slots-size":
                 return self._size(message["slots"])
             case "slots-put":
-                began = time.thread_time()
+                began = time.perf_counter()
                 with self._context.effects.only(TO_AOF), self._incoming:
                     if not self._put(message):
                         return 0
-                rate = message["bytes"] / max(time.thread_time() - began, 1e-6)
+                rate = message["bytes"] / max(time.perf_counter() - began, 1e-6)
                 size = max(int(rate * PUT_SECONDS), PUT_BYTES_MIN)
                 waits = message.get("indexed") and self._context.search is not None
                 return self._await_indexing(size) if waits else size
