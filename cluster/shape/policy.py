@@ -8,6 +8,7 @@ far apart. All functions are pure; advisor.py adds the history.
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,7 +18,7 @@ from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import KeyGroups
 from protocol.knobs import knob
 
-EARLY_RATE: Final = knob("shape-early-rate", 20_000, lowest=50)
+EARLY_RATE: Final = knob("shape-early-rate", 10_000, lowest=50)
 """Commands per second from which spare CPUs are used."""
 EARLY_WORK: Final = 0.25
 """The same as a share of the shard's time, for slow commands."""
@@ -34,6 +35,11 @@ MERGE_OVERHEAD_MIN: Final = 2.0
 SPEEDUP_MIN: Final = 1.3
 SPEEDUP_TOLERANCE: Final = 0.95
 """The smallest count with this share of the best speedup is chosen."""
+
+WORKER_ROUND_TRIP_US: Final = 9.0
+WORKER_COMMAND_US: Final = 0.3
+HEADROOM: Final = 2.25
+"""Shards beyond this multiple of what the workers can keep busy only make batches smaller."""
 
 MERGE_COORDINATION_MIN: Final = 0.02
 """Coordination below this share of a CPU is not worth a merge."""
@@ -57,6 +63,7 @@ class Load:
 
     shards: int = 1
     commands: float = 0.0
+    round_trips: float = 0.0
     work: float = 0.0
     """The shards' total time for commands and their messages, without polling."""
     worker_time: float = 0.0
@@ -94,10 +101,13 @@ class Advice:
 
 def allowance(machine: Machine, load: Load) -> tuple[int, float]:
     """The shards that the load can use, and the overhead that is acceptable for them."""
-    spare = min(machine.shards_max, machine.cpus - machine.workers)
+    worker_us = load.round_trips * WORKER_ROUND_TRIP_US + load.commands * WORKER_COMMAND_US
+    useful = math.ceil(HEADROOM * machine.workers * load.work * 1e6 / max(worker_us, 1))
+    limit = min(machine.shards_max, max(useful, 2))
+    spare = min(limit, machine.cpus - machine.workers)
     if load.work >= SATURATED_WORK * load.shards:
         idle = int(machine.cpus - load.worker_time + 0.15)  # a nearly idle CPU counts
-        return max(spare, min(machine.shards_max, idle)), SATURATED_OVERHEAD_MAX
+        return max(spare, min(limit, idle)), SATURATED_OVERHEAD_MAX
     if load.commands >= EARLY_RATE or load.work >= EARLY_WORK:
         return spare, EARLY_OVERHEAD_MAX
     return 1, EARLY_OVERHEAD_MAX

@@ -56,6 +56,7 @@ class Meter:
         return Load(
             len(shards),
             commands=commands,
+            round_trips=reads,
             work=work,
             worker_time=worker_time,
             dependent=dependent,

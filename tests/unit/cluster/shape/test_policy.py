@@ -56,6 +56,10 @@ def test_a_cache_spreads_over_the_spare_cpus():
     assert split(LARGE, BUSY, sample(cache())).shards == 11
 
 
+def test_unpipelined_clients_need_fewer_shards_than_workers():
+    assert split(LARGE, replace(BUSY, round_trips=100_000), sample(cache())).shards == 7
+
+
 def test_a_queue_beside_it_is_grouped_first():
     advice = split(LARGE, BUSY, sample(cache(), script(QUEUE, 600)))
     assert advice.shards > 4
