@@ -11,7 +11,7 @@ class DataTypeInfo:
     """The declaration of a data type; shards/types/datatype.pxd has its hooks."""
 
     number: int
-    """The in-memory type tag, which is never persisted. Below 16; module types start at 8."""
+    """The in-memory type tag, which is never persisted. Below 16; module types start at 7."""
     name: str
     """The name in TYPE and SCAN.
 
@@ -34,6 +34,14 @@ DATA_TYPES: Final = (
     DataTypeInfo(3, "zset", "sortedset", "shards.type_hooks.zset", length_command="ZCARD"),
     DataTypeInfo(4, "hash", "hash", "shards.type_hooks.hash", length_command="HLEN"),
     DataTypeInfo(6, "stream", "stream", "shards.type_hooks.stream", length_command="XLEN"),
+    DataTypeInfo(
+        7,
+        "vectorset",
+        "vectorset",
+        "shards.modules.vectorset.datatype",
+        versions=(0,),
+        length_command="VCARD",
+    ),
     DataTypeInfo(8, "ReJSON-RL", "json", "shards.modules.json.datatype", versions=(3, 4)),
     DataTypeInfo(
         9,

@@ -32,7 +32,15 @@ MODULES: Final = (
         ("redisbloom.so",),
     ),
     Module("timeseries", 80200, {"TS": "timeseries"}, ("redistimeseries.so",)),
+    Module("vectorset", 1, {"V": "vectorset"}, ()),
 )
+VECTOR_SET_COMMANDS: Final = frozenset(
+    {
+        *("VADD", "VCARD", "VDIM", "VEMB", "VGETATTR", "VINFO", "VISMEMBER", "VLINKS"),
+        *("VRANDMEMBER", "VRANGE", "VREM", "VSETATTR", "VSIM"),
+    }
+)
+"""They have no dot; their prefix is V."""
 
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.PROFILE", "FT.HYBRID")
 """The commands that read documents through the index in their first argument."""
@@ -45,8 +53,10 @@ MODULE_CATEGORIES: Final = tuple(name for module in MODULES for name in module.c
 
 
 def _prefix(command: str) -> str:
+    if command in VECTOR_SET_COMMANDS:
+        return "V"
     prefix, dot, _ = command.removeprefix("_").partition(".")
-    return prefix if dot else ""
+    return prefix if dot and prefix != "V" else ""
 
 
 def module_of(command: str) -> Module | None:

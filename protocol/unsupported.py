@@ -16,17 +16,10 @@ ARRAY_COMMANDS: Final = frozenset(
         *("arseek", "arset"),
     }
 )
-VECTOR_SET_COMMANDS: Final = frozenset(
-    {
-        *("vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks"),
-        *("vrandmember", "vrange", "vrem", "vsetattr", "vsim"),
-    }
-)
 SEARCH_COMMANDS: Final = ("dictadd", "dictdel", "dictdump", "spellcheck")
 COMMANDS: Final = frozenset(
     {
         *ARRAY_COMMANDS,
-        *VECTOR_SET_COMMANDS,
         *("client|import-source", "clusterscan", "trimslots"),
         *("cluster|flushslot", "cluster|migration", "cluster|syncslots"),
         "commandlog",
@@ -46,7 +39,5 @@ def data_type(command: str) -> str | None:
     command = command.lower()
     if command in ARRAY_COMMANDS:
         return "an array"
-    if command in VECTOR_SET_COMMANDS:
-        return "a vector set"
     module, dot, _ = command.partition(".")
     return f"data of the module {module!r}" if dot else None

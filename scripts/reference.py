@@ -27,6 +27,7 @@ TITLES = {
     "search_config": "Search",
     "timeseries": "Time series",
     "topk": "Top-K",
+    "vectorset": "Vector set",
 }
 
 

@@ -42,7 +42,7 @@ CHAPTERS = {
     "First steps": ("getting-started", "comparison", "differences", "migrating"),
     "Usage": (
         *("transactions", "key-groups", "scripts", "pubsub", "newer-commands"),
-        *("json", "search", "timeseries", "sketches"),
+        *("json", "search", "vector-sets", "timeseries", "sketches"),
     ),
     "Administration": (
         *("production", "deploy", "configuration", "security", "sizing", "memory"),

@@ -69,4 +69,5 @@ export const typeName = (type) =>
     "TopK-TYPE": "Top-K",
     "TSDB-TYPE": "Time series",
     trietype0: "Suggestions",
+    vectorset: "Vector set",
   })[type] ?? type ?? "–";

@@ -12,6 +12,8 @@ of a stream go with its first piece. The module values of a transaction have a f
 (persistence/migration/streaming).
 """
 
+from persistence.migration.streaming import receives_parts
+
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -47,7 +49,7 @@ from shards.keyspace.store cimport (
     store_entry_footprint, store_prefetch_all, store_remove, store_set_blob, store_set_string,
     store_set_usage, store_set_value,
 )
-from shards.lane.effects cimport Consumer, effects_attach, effects_detach
+from shards.lane.effects cimport Consumer, effects_attach, effects_detach, log_argument, log_done
 from shards.memory.allocation cimport pool_charge, pool_discharge
 from shards.memory.blob cimport Blob, blob_footprint, blob_new, blob_release
 from shards.types.datatype cimport Encoder
@@ -198,8 +200,9 @@ def lend(ctx, bytes key not None, database=None):
         lent.piece_bytes = bytes_max // 2 if is_collection else bytes_max * 3
         if is_collection:
             lent.watch()
-        # Without a Sender, a module value is decoded whole.
-        start(&lent.out, entry, is_collection and lent.frozen.core != NULL)
+        # Other module values are decoded whole.
+        start(&lent.out, entry, is_collection and (
+            lent.frozen.core != NULL or receives_parts(entry_type(entry))))
         encode_length(&lent.out, frozen_length(lent.frozen))
         if has_trailer(entry_type(entry)):
             encoder = Encoder(&lent.out, COMPRESS_NOT, entry_encoding(entry), rdb_type(entry))
@@ -319,10 +322,15 @@ cdef class Parcel:
     cdef int _receive(self, const uint8_t *data, size_t n) except -1:
         cdef Decoded *decoded = &self.growing.decoded
         if self.receiver is None:
-            self.log = None
             decoded.type = <EntryType>self.label.fill
             decoded.encoding = <EntryEncoding>self.label.encoding
             self.receiver = new_receiver(decoded.type)
+            if not receives_parts(decoded.type):
+                self.log = None
+        if self.log is not None:    # as a list of pieces, until `put`
+            self.log.begin(3, b"RPUSH")
+            log_argument(self.keyspace.store, <const char *>data, n)
+            log_done(self.keyspace.store)
         self.growing.left = 1       # in case it fails
         self.growing.left = self.receiver.read(&self.held.pool, <const char *>data, n)
         decoded.value = self.receiver.value
@@ -407,7 +415,10 @@ cdef class Parcel:
         cdef Entry *entry
         cdef Blob *blob = self.blob
         cdef const CoreType *core = core_type(self.growing.decoded.type)
-        if self.is_logged and self.held != NULL and core.log_end != NULL:
+        if self.is_logged and self.receiver is not None:
+            self.log.begin(2, b"SHARDIS.ASSEMBLE")
+            log_done(keyspace.store)
+        elif self.is_logged and self.held != NULL and core.log_end != NULL:
             core.log_end(self.log, self.growing.decoded.value)
         if self.is_logged and self.label.expire_ms >= 0:
             self.log.expire(self.label.expire_ms)

@@ -1,4 +1,8 @@
-"""See streaming.pxd."""
+"""See streaming.pxd.
+
+A type may register None as its Sender. Its Receiver then reads the value's snapshot parts, which
+need no lock, so it also serves slot migration.
+"""
 
 cimport cython
 from libc.stdint cimport uint8_t
@@ -37,11 +41,15 @@ cdef int register_table_streaming(EntryType type) except -1:
 
 
 cdef Sender new_sender(EntryType type, const void *value):
-    if <int>type not in senders:
+    if senders.get(<int>type) is None:
         return None
     cdef Sender sender = senders[<int>type]()
     sender.type, sender.value = type, value
     return sender
+
+
+def receives_parts(int type) -> bool:
+    return type in senders and senders[type] is None
 
 
 cdef Receiver new_receiver(EntryType type):

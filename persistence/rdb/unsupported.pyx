@@ -1,4 +1,4 @@
-"""Module values, vector sets and arrays; see unsupported.pxd."""
+"""Module values and arrays; see unsupported.pxd."""
 
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memset
@@ -63,7 +63,7 @@ cdef str unsupported_value(uint8_t type, Reader *reader):
     if name in BY_NAME:
         version = id & ((1 << VERSION_BITS) - 1)
         return f"a value of module type '{name}' in encoding version {version}"
-    return "a vector set" if name == "vectorset" else f"a value of module type '{name}'"
+    return f"a value of module type '{name}'"
 
 
 cdef void skip_key_metadata(Reader *reader) noexcept nogil:

@@ -41,7 +41,7 @@ class Decoder:
                     return self._fields(expired_before_ms) or None
                 case b"set":
                     return {item for words in made_by(self._context, KEY) for item in words[2:]}
-                case b"TSDB-TYPE":  # servers cut the samples into different chunks
+                case b"TSDB-TYPE" | b"vectorset":  # servers build different chunks and graphs
                     return of_value(self._context, KEY)
                 case _:
                     return list(made_by(self._context, KEY))

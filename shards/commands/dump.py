@@ -24,6 +24,7 @@ from shards.arguments.options import Option, Options, int64
 from shards.commands.cluster import TAKES
 from shards.commands.propagation import propagate_deletion
 from shards.types.naming import without_links
+from shards.views.list import ListView
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -34,6 +35,8 @@ NOT_REPLICABLE = (
     b"ERR With replicas, MIGRATE between shards can't use COPY or run in a script or transaction"
 )
 VERSION_72: Final = 11  # payloads up to this version get Redis 7.2's exact errors
+MODULE_VALUE: Final = b"\7"  # its RDB type
+UNCHECKED_FOOTER: Final = VERSION_72.to_bytes(10, "little")
 STRUCTURES: Final = {
     9: "Zipmap",
     10: "Ziplist",
@@ -79,6 +82,27 @@ def dump_to_send_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     Arguments: the key, and 1 if the payload must be readable by Redis 7.0.
     """
     reply.bulk_or_null(dump_to_send(ctx, args[1], args[2] == b"1"))
+
+
+@command(
+    "SHARDIS.ASSEMBLE",
+    arity=2,
+    flags=F.WRITE | F.INTERNAL,
+    keys=Keys(1, flags="RW update"),
+    verbatim=True,
+)
+def assemble(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Replace a list with the module value whose RDB encoding its elements make up. O(N)
+
+    A shard that receives a large value logs it this way, so that no single record stalls it.
+    """
+    pieces = ListView.open(ctx, args[1], write=True).range(0, -1)
+    value = restore(ctx, args[1], b"".join([MODULE_VALUE, *pieces, UNCHECKED_FOOTER]))
+    if value is None:
+        raise CommandError(b"ERR Bad data format")
+    value.put()
+    ctx.changed(args[1], b"restore")
+    reply.ok()
 
 
 class OwnKeys:

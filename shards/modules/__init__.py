@@ -20,6 +20,7 @@ from shards.modules.timeseries import commands as timeseries
 from shards.modules.timeseries import query_commands as timeseries_queries
 from shards.modules.timeseries import rule_commands as timeseries_rules
 from shards.modules.topk import commands as topk
+from shards.modules.vectorset import commands as vectorset
 
 FAMILIES: tuple[ModuleType, ...] = (
     bloom,
@@ -37,4 +38,5 @@ FAMILIES: tuple[ModuleType, ...] = (
     timeseries,
     timeseries_queries,
     timeseries_rules,
+    vectorset,
 )

@@ -13,8 +13,22 @@ from shards.modules.timeseries import datatype as _  # noqa: F401 - registers th
 from shards.modules.timeseries import reads as timeseries_reads
 from shards.modules.timeseries import writes as timeseries_writes
 from shards.modules.topk import native as topk
+from shards.modules.vectorset import reads as vectorset_reads
+from shards.modules.vectorset import writes as vectorset_writes
 
-LANES = (core, bloom, cuckoo, cms, topk, suggestions, json, timeseries_reads, timeseries_writes)
+LANES = (
+    core,
+    bloom,
+    cuckoo,
+    cms,
+    topk,
+    suggestions,
+    json,
+    timeseries_reads,
+    timeseries_writes,
+    vectorset_reads,
+    vectorset_writes,
+)
 
 
 def register(lane: NativeLane) -> None:

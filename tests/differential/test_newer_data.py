@@ -21,10 +21,7 @@ RELEASES = pytest.mark.parametrize("release", ["redis8", "valkey9"])
 SEEDS = pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 20, 2))]
 )
-UNSUPPORTED = [
-    ("redis8", "ARSET odd 0 x", "Key 'odd' holds an array"),
-    ("redis8", "VADD odd VALUES 2 1 1 e", "Key 'odd' holds a vector set"),
-]
+UNSUPPORTED = [("redis8", "ARSET odd 0 x", "Key 'odd' holds an array")]
 
 
 @pytest.fixture

@@ -48,5 +48,9 @@ def test_tracebacks_and_unloadable_keys(monkeypatch, hidden):
     report = message_of(logging.makeLogRecord({"exc_info": (KeyError, caught.value, caught.tb)}))
     assert "KeyError: " in report
     assert __file__ in report
-    for text in (report, command_refusal([b"VADD", key]), command_refusal([b"JSON.SET", key], key)):
+    for text in (
+        report,
+        command_refusal([b"ARSET", key]),
+        command_refusal([b"JSON.SET", key], key),
+    ):
         assert ("secret" not in text) == hidden

@@ -148,10 +148,10 @@ def test_a_password_that_the_target_lacks_is_reported(source: Server, target: Sh
 
 @pytest.mark.parametrize("release", ["redis8"])
 def test_a_sync_of_unsupported_data_keeps_the_old_data(source: Server, target: Shardis) -> None:
-    run(source, "VADD odd VALUES 2 1 1 e")
+    run(source, "ARSET odd 0 x")
     run(target, "SET mine 1")
     run(target, f"REPLICAOF 127.0.0.1 {source.port}")
-    reason = "Key 'odd' holds a vector set"
+    reason = "Key 'odd' holds an array"
     until(lambda: reason in target.info("replication"), PATIENCE_SECONDS)
     run(target, "REPLICAOF NO ONE")
     assert run(target, "KEYS *") == [b"mine"]

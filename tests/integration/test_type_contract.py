@@ -372,7 +372,8 @@ def test_replicas_and_the_aof_follow_moves_and_cross_shard_commands(
     for _ in range(4):
         commands = all_writes(rng)
         commands = [one for one in commands if one[0] != "XADD"]  # whose IDs depend on the time
-        send(client, [*commands, *([one[0], f"{{c}}{one[1]}", *one[2:]] for one in commands)])
+        twins = [[f"{{c}}{word}" if word == one[1] else word for word in one] for one in commands]
+        send(client, [*commands, *twins])
     assert finished(client, job)["state"] == "done"
     assert values(client) == values(client, "{c}") != wanted
     merged, source = "{b}merged", f"{{a}}CMSk-TYPE:{LARGE}"

@@ -45,7 +45,7 @@ def record(body: bytes) -> bytes:
 def test_the_seeds_load_or_are_refused_by_type(name: str) -> None:
     payload = PAYLOADS[name]
     assert is_intact(payload)
-    if name in ("array", "vector set"):
+    if name == "array":
         assert name in str(payload_refusal(b"k", payload))
         return
     loader = RdbLoader(fresh().keyspace, SIGNATURES[payload[-10]] + record(payload[:-10]) + END)

@@ -5,17 +5,19 @@ from __future__ import annotations
 
 def module_list(resp):
     """The reply to MODULE LIST, which also ends the reply to HELLO."""
-    entry = b"$4\r\nname\r\n$%d\r\n%b\r\n$3\r\nver\r\n:80200\r\n"
+    entry = b"$4\r\nname\r\n$%d\r\n%b\r\n$3\r\nver\r\n:%d\r\n"
     entry += b"$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n"
     header = b"%4\r\n" if resp == 3 else b"*8\r\n"
-    names = (b"ReJSON", b"search", b"bf", b"timeseries")
-    return b"*4\r\n" + b"".join(header + entry % (len(name), name) for name in names)
+    versions = dict.fromkeys((b"ReJSON", b"search", b"bf", b"timeseries"), 80200)
+    entries = (entry % (len(name), name, n) for name, n in {**versions, b"vectorset": 1}.items())
+    return b"*5\r\n" + b"".join(header + one for one in entries)
 
 
 def without_modules(reply):
     """A reply with exactly these modules, or their ACL categories, taken out."""
     categories = b"$4\r\njson\r\n$6\r\nsearch\r\n$5\r\nbloom\r\n"
     categories += b"$6\r\ncuckoo\r\n$3\r\ncms\r\n$4\r\ntopk\r\n$10\r\ntimeseries\r\n"
-    if reply.startswith(b"*28\r\n") and reply.endswith(categories):
+    categories += b"$9\r\nvectorset\r\n"
+    if reply.startswith(b"*29\r\n") and reply.endswith(categories):
         return b"*21" + reply[3:].removesuffix(categories)
     return reply.replace(module_list(2), b"*0\r\n").replace(module_list(3), b"*0\r\n")

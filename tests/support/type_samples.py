@@ -88,6 +88,17 @@ SAMPLES = {
         "h",
     ),
     "stream": Sample(stream, "XADD {k} * f {u}; XDEL {k} {n}; XACK {k} group 1", "t"),
+    "vectorset": Sample(
+        lambda key, size: [
+            ["VADD", key, "VALUES", 3, n % 7 - 3, n % 11, n // 77 + 1, item(n), "EF", 16]
+            for n in range(min(size, 400))
+        ],
+        """
+        VADD {k} VALUES 3 {n} -999 1500 {u} SETATTR {{"n":{n}}}; VREM {k} x; VSETATTR {k} x {u}
+        VADD {k} VALUES 3 1 {n} 999 x; VREM {k} item{n:036}; VADD {k} VALUES 3 {n} 9 9 item{n:036}
+        """,
+        "",
+    ),
     "ReJSON-RL": Sample(
         lambda key, size: [["JSON.SET", key, "$", document(size)]],
         """

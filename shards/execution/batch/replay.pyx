@@ -371,7 +371,8 @@ cdef class Replay:
         cdef const CommandSpec *spec = &self.table.specs[id]
         if spec.flags & FLAG_INTERNAL:
             return (self.time_ms != 0 or self.replicated or self.is_migration   # our own
-                    or spec.flags & FLAG_LINKED != 0)
+                    or spec.flags & FLAG_LINKED != 0
+                    or self.table.table.by_id[id].name == "SHARDIS.ASSEMBLE")
         return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
             and not spec.flags & FLAG_PROTECTED
 

@@ -1,0 +1,1 @@
+"""Vector sets: the V* commands of Redis 8."""

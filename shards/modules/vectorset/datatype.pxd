@@ -1,0 +1,5 @@
+"""The hooks of vector sets, with Redis's RDB layout (docs/formats.md)."""
+
+from shards.types.kinds cimport EntryType
+
+cdef EntryType TYPE_VECTOR_SET
