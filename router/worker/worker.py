@@ -489,6 +489,7 @@ class Worker(Host):
             **self.batcher.stats,
             "cross_shard": self.coordinator.commands,
             "cross_keys": self.sampler.top(),
+            "cross_samples": self.sampler.prefixes.samples(),
             "cron_us": self.cron_us,
             "lua_bytes": self.scripts.lua_bytes,
             "links": self.dispatcher.statistics(),

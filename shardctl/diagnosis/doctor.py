@@ -431,6 +431,18 @@ def connection_spread(facts: Facts) -> Iterator[Finding]:
         yield risk(f"{skew.describe()}.", worker_skew.ADVICE)
 
 
+def shape(facts: Facts) -> Iterator[Finding]:
+    if facts.count("shape_stuck"):
+        yield risk(
+            "Cross-shard scripts and transactions cost more than the shards gain, but the dataset "
+            "is too large for 'shards auto' to merge by itself.",
+            "Add the key groups that the notes suggest, which restarts the server, or give related "
+            "keys a hash tag. Or, at a quiet time, run 'shardctl config set shards 1', wait until "
+            "'shardctl shards' lists one shard, and run 'shardctl config set shards auto': the "
+            "server then learns key groups before it splits again.",
+        )
+
+
 def access(facts: Facts) -> Iterator[Finding]:
     if not facts.is_public or not _is_open(facts.settings):
         return
@@ -543,6 +555,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     search_indexes,
     clients,
     connection_spread,
+    shape,
     access,
     commands,
     machine,

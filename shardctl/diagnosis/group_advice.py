@@ -6,22 +6,24 @@ import random
 import re
 import shlex
 import time
-from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import unquote_to_bytes
 
-from protocol.key_groups import KeyGroups, RuleError, shared_segments
+from cluster.shape.traffic import Kind, Request, Sample
+from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.figures import parse_fields, parse_info
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.render import human, number
+from shardctl.diagnosis.rules import recommend
 
 REQUESTS_MIN: Final = 50
-COVERAGE_MIN: Final = 0.75
-"""The narrowest rule is chosen that keeps this share of a prefix's requests on one shard."""
+RANDOM_KEYS: Final = 256
 ADVICE_MAX: Final = 3
 SCAN_SECONDS_MAX: Final = 2.0
 SCAN_COUNT: Final = 1000
@@ -52,7 +54,7 @@ class Advice:
     def describe(self) -> str:
         text = (
             f"About {number(self.requests)} cross-shard requests, such as scripts and "
-            f"transactions, used only keys that start with '{self.prefix}'."
+            f"transactions, used keys that start with '{self.prefix}'."
         )
         if self.size is not None:
             size = self.size
@@ -65,7 +67,7 @@ class Advice:
                     f" Caution: one slot would hold {size.largest_group_percent:.0f}% of all keys "
                     "and could not be split. That suits a queue, but not independent records."
                 )
-        return f"{text} This rule would keep each request on one shard:"
+        return f"{text} This rule would help to keep each on one shard:"
 
 
 def advise(target: Target, text: str) -> list[Advice]:
@@ -73,41 +75,51 @@ def advise(target: Target, text: str) -> list[Advice]:
     info = parse_info(text)
     if info.get("cluster_enabled") == "1":
         return []
+    requests = sampled_requests(info)
+    if not requests:
+        return []
     frequent = {_last_field(info[name], "key") for name in info if name.startswith("cross_key")}
-    return [
-        Advice(
-            printable(text_of(rule.rules[0].prefix)),
-            requests,
-            _size(target, rule, frequent),
-            f"key-group {rule}",
-            f"shardctl key-groups add {_shell_word(rule.rules[0].prefix)} {rule.rules[0].depth}",
-        )
-        for requests, rule in sorted(candidates(info), key=lambda one: -one[0])[:ADVICE_MAX]
-    ]
+    advice = []
+    for count, rule in candidates(requests, _random_keys(target)):
+        group, prefix = KeyGroups.of([rule]), _shell_word(rule.prefix)
+        dashes = "-- " * rule.prefix.startswith(b"-")
+        command = f"shardctl key-groups add {dashes}{prefix} {_shell_word(rule.form())}"
+        size = _size(target, group, frequent)
+        advice.append(Advice(printable(rule.prefix), count, size, f"key-group {group}", command))
+    return advice
 
 
-def candidates(info: Mapping[str, str]) -> Iterator[tuple[int, KeyGroups]]:
-    """One rule for each first segment in the workers' samples, with the requests that it covers."""
-    by_root: defaultdict[bytes, list[tuple[int, int, bytes]]] = defaultdict(list)
+def sampled_requests(info: Mapping[str, str]) -> list[Request]:
+    """The workers' sample of cross-shard scripts and transactions."""
+    requests = []
     for name, value in info.items():
-        if name.startswith("cross_prefix"):
-            fields = parse_fields(value.partition(",prefix=")[0])
-            prefix = _last_field(value, "prefix")
-            root = prefix.partition(b":")[0]
-            by_root[root].append((fields["colons"], fields["requests"], prefix))
-    for samples in by_root.values():
-        total = sum(requests for _, requests, _ in samples)
-        for colons in sorted({sample[0] for sample in samples}, reverse=True):
-            covered = [sample for sample in samples if sample[0] >= colons]
-            requests = sum(sample[1] for sample in covered)
-            if requests >= max(COVERAGE_MIN * total, REQUESTS_MIN):
-                segments = shared_segments(sample[2].removesuffix(b":") for sample in covered)
-                prefix = b":".join(segments[: max(colons - 1, 1)]) + b":"
-                try:
-                    yield requests, KeyGroups.of([(prefix, colons)])
-                except RuleError:
-                    continue  # the prefix is too long for a rule
-                break
+        if name.startswith("cross_sample"):
+            fields, _, words = value.partition(",keys=")
+            keys = tuple(map(unquote_to_bytes, words.split(" ")))
+            requests.append(Request(Kind.DEPENDENT, keys, weight=parse_fields(fields)["requests"]))
+    return requests
+
+
+def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tuple[int, Rule]]:
+    """The most useful rules, each with the requests that it helps to keep on one shard."""
+    groups, _ = recommend(Sample(requests, [(key, 1) for key in stored]), NO_GROUPS)
+    covered: Counter[Rule] = Counter()
+    for request in requests:
+        if len({groups.hashed_part(key) for key in request.keys}) == 1:
+            rules = filter(None, map(groups.rule_for, request.keys))
+            covered.update(dict.fromkeys(rules, request.weight))
+    best = [rule for rule, count in covered.most_common(ADVICE_MAX) if count >= REQUESTS_MIN]
+    tags = {rule.tag for rule in best if rule.tag}  # the rules of one tag only work together
+    return [(n, rule) for rule, n in covered.most_common() if rule in best or rule.tag in tags]
+
+
+def _random_keys(target: Target) -> list[bytes]:
+    """Keys of the largest database; none if this user may not list them."""
+    with Client(target, exact=True) as client:
+        sizes = parse_info(str(client.call("INFO", "keyspace")))
+        name = max(sizes, key=lambda name: parse_fields(sizes[name])["keys"], default="db0")
+        _, *keys = client.call_all([("SELECT", name[2:]), *[("RANDOMKEY",)] * RANDOM_KEYS])
+    return [bytes_of(key) for key in keys if isinstance(key, str)]
 
 
 def _last_field(value: str, name: str) -> bytes:
@@ -115,11 +127,10 @@ def _last_field(value: str, name: str) -> bytes:
     return re.sub(rb"\\x([0-9a-f]{2})", lambda found: bytes.fromhex(found[1].decode()), escaped)
 
 
-def _shell_word(prefix: bytes) -> str:
-    dashes = "-- " if prefix.startswith(b"-") else ""
-    if prefix.isascii() and prefix.decode().isprintable():
-        return dashes + shlex.quote(prefix.decode())
-    return dashes + "$'" + "".join(f"\\x{byte:02x}" for byte in prefix) + "'"
+def _shell_word(word: bytes) -> str:
+    if word.isascii() and word.decode().isprintable():
+        return shlex.quote(word.decode())
+    return "$'" + "".join(f"\\x{byte:02x}" for byte in word) + "'"
 
 
 def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:

@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote_from_bytes
 
 from actors.ipc.live_counts import ROOM_FOR_DATABASES
 from actors.system.container import memory_bytes
@@ -700,13 +701,21 @@ def batching(figures: Figures) -> Fields:
     ]
 
 
+def _key_list(keys: list[bytes]) -> str:
+    """Separated by spaces, and without the characters that separate INFO's fields."""
+    return " ".join(quote_from_bytes(key, ":/") for key in keys)
+
+
 def crosskeys(figures: Figures) -> Fields:
     counts: Counter[bytes] = Counter()
     prefixes: Counter[tuple[bytes, int]] = Counter()
+    samples: list[tuple[int, list[bytes]]] = []
     for worker in filter(None, figures.workers):
         counts.update(dict(worker.get("cross_keys", ())))
         for prefix, colons, requests in worker.get("cross_prefixes", ()):
             prefixes[prefix, colons] += requests
+        samples += worker.get("cross_samples", ())
+    stride = len(samples) // (CROSS_SAMPLES_MAX + 1) + 1
     return [
         *(
             (f"cross_key{number}", f"requests={count},key={escaped(key)}")
@@ -715,6 +724,10 @@ def crosskeys(figures: Figures) -> Fields:
         *(
             (f"cross_prefix{number}", f"requests={count},colons={colons},prefix={escaped(prefix)}")
             for number, ((prefix, colons), count) in enumerate(prefixes.most_common(TOP_KEYS_MAX))
+        ),
+        *(
+            (f"cross_sample{number}", f"requests={count * stride},keys={_key_list(keys)}")
+            for number, (count, keys) in enumerate(samples[::stride])
         ),
     ]
 
@@ -893,6 +906,7 @@ TIMED: Final = frozenset({"latencystats", "commandlatency"})
 SURVEYED: Final = frozenset({"slotstats", "topkeys"})
 NAMES_KEYS: Final = frozenset({"topkeys", "crosskeys"})
 TOP_KEYS_MAX: Final = 20
+CROSS_SAMPLES_MAX: Final = 256
 KEY_NAMES_BY: Final = (b"SCAN", b"0")
 """INFO shows key names only to users who may run this command."""
 

@@ -150,6 +150,7 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
     cross_shard: int  # commands
     cross_keys: list[tuple[bytes, int]]  # the most frequent keys of `dependent`, with estimates
     cross_prefixes: list[tuple[bytes, int, int]]  # that their keys share: colons, requests
+    cross_samples: list[tuple[int, list[bytes]]]  # the requests that each represents, and its keys
     dependent: int  # cross-shard requests that the native coordinator did not handle
     batches: int
     batched: int  # requests answered by a batch

@@ -1,4 +1,4 @@
-"""Counts the prefixes that the keys of cross-shard requests share, for `shardctl doctor`.
+"""Samples the keys of cross-shard requests for `shardctl doctor`, and counts their prefixes.
 
 A request whose keys agree up to their Nth colon would stay on one shard under a key group with that
 N. The counts are only advice: a rule can also put most of the data into one slot.
@@ -6,6 +6,7 @@ N. The counts are only advice: a rule can also put most of the data into one slo
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Final
@@ -14,6 +15,8 @@ from protocol.key_groups import NO_GROUPS, shared_segments
 
 TRACKED_MAX: Final = 256
 REPORTED_MAX: Final = 16
+SAMPLES_MAX: Final = 64
+SAMPLE_KEYS_MAX: Final = 8
 KEY_BYTES_MAX: Final = 256
 """Only so much of a key is compared."""
 SCRIPT_KEYS_MAX: Final = 32
@@ -38,12 +41,16 @@ class PrefixCounts:
         self.execs = 0  # an estimate of all that the native coordinator has run
         self._requests: Counter[Candidate] = Counter()
         self._prefixes: dict[Candidate, bytes] = {}  # common to all samples; no final colon
+        self._rng = random.Random(0)
+        self._key_sets: list[list[bytes]] = []  # a uniform sample of the requests
+        self._total = 0
 
     def note(self, keys: Collection[bytes], requests: int) -> None:
         """Count the keys of one sample, which represents `requests` requests."""
         names = {key[:KEY_BYTES_MAX] for key in keys}
         if len(names) < 2 or any(NO_GROUPS.hashed_part(name) != name for name in names):
             return  # a rule does not override hash tags
+        self._keep(names, requests)
         segments = shared_segments(names)
         if not any(segments):
             return
@@ -56,6 +63,17 @@ class PrefixCounts:
         if len(self._requests) > TRACKED_MAX:
             for rare, _ in self._requests.most_common()[TRACKED_MAX // 2 :]:
                 del self._requests[rare], self._prefixes[rare]
+
+    def _keep(self, names: set[bytes], requests: int) -> None:
+        self._total += requests
+        if len(self._key_sets) < SAMPLES_MAX:
+            self._key_sets.append(sorted(names)[:SAMPLE_KEYS_MAX])
+        elif self._rng.random() * self._total < SAMPLES_MAX * requests:
+            self._key_sets[self._rng.randrange(SAMPLES_MAX)] = sorted(names)[:SAMPLE_KEYS_MAX]
+
+    def samples(self) -> list[tuple[int, list[bytes]]]:
+        """The keys of sampled requests, each with the number of requests that it represents."""
+        return [(round(self._total / len(self._key_sets)), keys) for keys in self._key_sets]
 
     def note_exec(self, keys: list[bytes]) -> int:
         """Count an EXEC of the native coordinator, and return how many to skip after it."""
@@ -84,3 +102,5 @@ class PrefixCounts:
     def clear(self) -> None:
         self._requests.clear()
         self._prefixes.clear()
+        self._key_sets.clear()
+        self._total = 0

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
-from router.control.commands.info import escaped
+from protocol.key_groups import KeyGroups
+from router.control.commands.info import crosskeys
 from router.worker.batching.prefixes import TRACKED_MAX, PrefixCounts
-from shardctl.diagnosis.group_advice import candidates
+from shardctl.diagnosis.group_advice import candidates, sampled_requests
 
 
-def rules(counts: PrefixCounts) -> list[str]:
-    info = {
-        f"cross_prefix{at}": f"requests={requests},colons={colons},prefix={escaped(prefix)}"
-        for at, (prefix, colons, requests) in enumerate(counts.top())
-    }
-    return [str(rule) for _, rule in candidates(info)]
+def rules(counts: PrefixCounts, stored=()) -> list[str]:
+    info = dict(crosskeys(Mock(workers=[{"cross_samples": counts.samples()}])))
+    found = candidates(sampled_requests(info), stored)
+    return KeyGroups.of(rule for _, rule in found).arguments()
 
 
 @pytest.mark.parametrize(
@@ -27,7 +28,9 @@ def rules(counts: PrefixCounts) -> list[str]:
         (["app:queue:@:a app:queue:@:b", "app:cart:@:a app:cart:@:b"], ["app: 3"]),
         (["jobs:mail:wait jobs:mail:@", "jobs:mail:@ jobs:mail:@:lock"], ["jobs: 2"]),
         (["a,b=\\:@:x a,b=\\:@:y"], ['"a,b=\\\\:" 2']),
-        (["left:@ right:@", "key@ key@x", "only:@:one", ":@a :@b"], []),
+        (["user_@_cart user_@_name"], ["user_ 2x_"]),
+        (["pending working:@"], ["working: {pending}"]),
+        (["only:@:one"], []),
         (["cart:@:{a} cart:@:{b}"], []),
     ],
 )
@@ -41,7 +44,8 @@ def test_the_narrowest_rule_that_covers_the_requests_is_chosen(requests, expecte
 
 def test_undeclared_keys_of_other_scripts_in_the_batch_do_not_widen_the_rule() -> None:
     counts = PrefixCounts(lambda: 0.0)
-    counts.note_script([b"jobs:mail:id"], [b"jobs:sms:4", b"jobs:mail:9"], 100)
+    for number in range(3):
+        counts.note_script([b"jobs:mail:id"], [b"jobs:sms:4", b"jobs:mail:%d" % number], 100)
     assert rules(counts) == ["jobs: 2"]
 
 
@@ -51,3 +55,11 @@ def test_a_frequent_prefix_survives_many_rare_ones() -> None:
         counts.note([b"%d:a" % number, b"%d:b" % number], 1)
         counts.note([b"hot:%d:a" % number, b"hot:%d:b" % number], 1)
     assert rules(counts) == ["hot: 2"]
+    assert counts.top()[0][:2] == (b"hot:", 2)
+
+
+def test_no_rule_gathers_unrelated_keys_that_are_most_of_the_data() -> None:
+    counts = PrefixCounts(lambda: 0.0)
+    for number in range(60):
+        counts.note([b"left:%d" % number, b"right:%d" % number], 7)
+    assert rules(counts, [b"right:%d" % number for number in range(60)]) == []

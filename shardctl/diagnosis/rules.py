@@ -1,0 +1,56 @@
+"""Key groups to recommend to an operator: those that `shards auto` would learn, without IDs."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from typing import Final
+
+from cluster.shape.learning import learn_groups
+from cluster.shape.traffic import Kind, Request, Sample
+from protocol.key_groups import KeyGroups, Rule
+
+HOT_SHARE: Final = 0.1
+"""A key in this share of the scripts and transactions is a queue's, or a shared counter."""
+IDENTIFIER: Final = re.compile(
+    rb"""[^:/|\#]*@                                 # an email address
+       | (?<![A-Za-z0-9]) (?: [0-9]                 # a word that is a number,
+           | (?=[A-Za-z]*[0-9]) [A-Za-z0-9]{8}      # a hash,
+           | [A-Za-z0-9]{24} | [a-f]{8}(?![a-z]) )  # or a token
+       | [0-9]{2} | [^\x20-\x7e]""",
+    re.VERBOSE,
+)
+
+
+def recommend(sample: Sample, groups: KeyGroups) -> tuple[KeyGroups, int]:
+    """Return `groups` plus new rules, and how many more could not be stated without an ID."""
+    learned = learn_groups(sample, groups)
+    # The policy refuses to group a queue that has most of the keys. Its work is serial anyway.
+    queues = learn_groups(Sample(_with_hot_keys(sample)), learned).learned - learned.learned
+    rules = learned.learned | {rule for rule in queues if not rule.tag}
+    keys = {key for request in sample.requests for key in request.keys}
+    keys.update(key for key, _ in sample.stored)
+    prefixes = tuple(rule.prefix for rule in rules)
+    others = [key for key in keys if not key.startswith(prefixes)]
+    stated = [_anonymous(rule, others) for rule in sorted(rules)]
+    return groups.with_learned(filter(None, stated)), stated.count(None)
+
+
+def _with_hot_keys(sample: Sample) -> list[Request]:
+    requests = [one for one in sample.requests if one.kind is not Kind.SPLIT and len(one.keys) > 1]
+    uses = Counter(key for request in requests for key in request.keys)
+    hot = {key for key, count in uses.items() if count >= HOT_SHARE * len(requests)}
+    return [request for request in requests if not hot.isdisjoint(request.keys)]
+
+
+def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
+    """Shorten a rule's prefix to before any ID, and to its family if that captures no others."""
+    prefix = rule.prefix
+    if found := IDENTIFIER.search(prefix):
+        prefix = prefix[: found.start()]
+    elif rule.depth > 1 and prefix.count(rule.separator) == rule.depth:  # it names one group
+        family = prefix.removesuffix(rule.separator).rpartition(rule.separator)[0] + rule.separator
+        prefix = prefix if any(key.startswith(family) for key in others) else family
+    if not prefix or IDENTIFIER.search(rule.tag):
+        return None
+    return rule._replace(prefix=prefix)
