@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from protocol.version import SHARDIS_VERSION
+from shardctl.assess.command import assess
 from shardctl.common.completion import completion
 from shardctl.common.options import with_connection
 from shardctl.diagnosis.doctor import doctor
@@ -47,6 +48,6 @@ def main() -> None:
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
     *(config, slots, move, moves, rebalance, shards, key_groups, restart, upgrade, accept_loss),
-    *(migrate, export, import_, backup, restore, undo, recover, failover, demo, completion),
+    *(assess, migrate, export, import_, backup, restore, undo, recover, failover, demo, completion),
 ):
     main.add_command(subcommand)

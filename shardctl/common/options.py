@@ -9,11 +9,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NoReturn, TypeVar
 
 import click
@@ -111,16 +112,23 @@ def server_command(function: Command) -> Command:
         if (files or insecure) and not found["tls"]:
             raise click.UsageError("--cacert, --cert, --key and --insecure require --tls")
         target = Target(verify=not insecure, **found)
-        try:
+        with exiting_on_errors(target, as_json):
             return function(*args, target=target, as_json=as_json, **options)
-        except (OSError, ProtocolError) as error:
-            _fail(target, as_json, error, EXIT_UNREACHABLE)
-        except ServerError as error:
-            _fail(target, as_json, error, EXIT_REFUSED)
 
     for option in reversed(CONNECTION):
         with_target = option(with_target)
     return with_target  # type: ignore[return-value]
+
+
+@contextlib.contextmanager
+def exiting_on_errors(target: Target, as_json: bool) -> Iterator[None]:
+    """Report an error of the connection to `target`, and exit with its code."""
+    try:
+        yield
+    except (OSError, ProtocolError) as error:
+        _fail(target, as_json, error, EXIT_UNREACHABLE)
+    except ServerError as error:
+        _fail(target, as_json, error, EXIT_REFUSED)
 
 
 def with_connection(function: Command) -> Command:

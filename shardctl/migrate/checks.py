@@ -10,7 +10,7 @@ from typing import Final
 from shardctl.common.figures import parse_fields
 from shardctl.common.render import human, number
 from shardctl.diagnosis.doctor import Finding, risk, wrong
-from shardctl.migrate import group, probes
+from shardctl.migrate import group, probes, surprises
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.aliases import alias_findings
 from shardctl.migrate.functions import libraries
@@ -62,6 +62,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
         found += _clients(plan.sources, plan.target)
+        found += surprises.findings(plan.sources, plan.target)
     return sorted(dict.fromkeys(found), key=lambda finding: not finding.is_wrong)
 
 

@@ -174,7 +174,9 @@ def migrate(
     )
     try:
         topology = migration.check(force=force, will_copy=bool(copy_config))
-        if not only_check:
+        if only_check:
+            report.say(f"To see whether it would be faster, run: shardctl assess --from {source}")
+        else:
             migration.run(topology, verify_keys, copy_config)
     except MigrationError as error:
         if not as_json:

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from shardctl.migrate.checks import _json_dialect
+from shardctl.migrate.surprises import is_higher
 
 
 @pytest.mark.parametrize(
@@ -18,3 +19,21 @@ def test_replicating_another_json_dialect_is_a_risk(name, version, is_risky):
     found = list(_json_dialect(Mock(sources=[source], is_scan=False)))
     assert [finding.is_wrong for finding in found] == [False] * is_risky
     assert not list(_json_dialect(Mock(sources=[source], is_scan=True)))
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours", "expected"),
+    [
+        ("20", "10", True),
+        ("10", "10", False),
+        ("0", "10", True),
+        ("10", "0", False),
+        ("", "10", False),
+        ("0", "5%", True),
+        ("1000", "5%", False),
+        ("normal 0 0 0 pubsub 64 8 60", "normal 0 0 0 pubsub 32 8 60", True),
+        ("normal 0 0 0 pubsub 32 8 0", "normal 0 0 0 pubsub 32 8 60", False),
+    ],
+)
+def test_zero_is_the_highest_limit(theirs, ours, expected):
+    assert is_higher(theirs, ours) == expected

@@ -1,0 +1,1 @@
+"""shardctl assess: judges a Redis workload before a migration."""

@@ -1,0 +1,91 @@
+"""Samples a running server with MONITOR, for a bounded time and size."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.figures import parse_fields, parse_info
+
+CAPTURE_BYTES_MAX: Final = 64 << 20
+RECEIVE_BYTES: Final = 1 << 20
+STATISTICS_SECONDS: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Statistics:
+    """What INFO says about the load without MONITOR. None or 0: unknown."""
+
+    cpu_share: float | None = None  # of the main thread's core
+    commands_per_second: float = 0.0
+    reply_bytes: float = 0.0  # on average
+    keys: int = 0
+    data_bytes: int = 0
+    calls: Mapping[str, int] = field(default_factory=dict)  # since startup, by command name
+    is_cluster_node: bool = False
+
+
+class Monitor(Client):
+    def statistics(self) -> Statistics:
+        """Takes STATISTICS_SECONDS. Managed services may withhold any part of INFO."""
+        before, began = self._info(), time.monotonic()
+        time.sleep(STATISTICS_SECONDS)
+        after, seconds = self._info(), time.monotonic() - began
+
+        def growth(*names: str) -> float | None:
+            with contextlib.suppress(KeyError, ValueError):
+                return max(sum(float(after[name]) - float(before[name]) for name in names), 0)
+            return None
+
+        cpu = growth("used_cpu_user_main_thread", "used_cpu_sys_main_thread")
+        cpu = growth("used_cpu_user", "used_cpu_sys") if cpu is None else cpu
+        commands = growth("total_commands_processed") or 0
+        own_bytes = sum(len(name) + len(value) + 3 for name, value in before.items())
+        sent = max((growth("total_net_output_bytes") or 0) - own_bytes, 0)
+        return Statistics(
+            None if cpu is None else min(cpu / seconds, 1),
+            commands / seconds,
+            sent / max(commands, 1),
+            sum(parse_fields(after[name]).get("keys", 0) for name in after if name[:2] == "db"),
+            int(after.get("used_memory", 0)),
+            {
+                name.removeprefix("cmdstat_").upper(): parse_fields(line).get("calls", 0)
+                for name, line in after.items()
+                if name.startswith("cmdstat_")
+            },
+            after.get("cluster_enabled") == "1",
+        )
+
+    def _info(self) -> dict[str, str]:
+        (reply,) = self.call_all([("INFO", "all")])
+        return parse_info(reply) if isinstance(reply, str) else {}
+
+    def capture(self, seconds: float) -> bytes:
+        """Whole lines of MONITOR. Raises ServerError, ProtocolError, OSError.
+
+        They are parsed later, because the server would buffer what a slow reader leaves.
+        """
+        self._socket.sendall(b"*1\r\n$7\r\nMONITOR\r\n")
+        data = bytearray(self._socket.recv(RECEIVE_BYTES))
+        if data.startswith(b"-"):
+            raise ServerError(data[1:].partition(b"\r\n")[0].decode(errors="replace"))
+        if not data.startswith(b"+"):
+            raise ProtocolError("unexpected reply to MONITOR")
+        deadline = time.monotonic() + seconds
+        with contextlib.suppress(TimeoutError, ConnectionError):  # its buffer limit may end it
+            while len(data) < CAPTURE_BYTES_MAX and (left := deadline - time.monotonic()) > 0:
+                self._socket.settimeout(left)
+                if not (part := self._socket.recv(RECEIVE_BYTES)):
+                    break
+                data += part
+        self.close()
+        return bytes(data[: data.rfind(b"\n") + 1])
+
+
+def sample_server(target: Target, seconds: float) -> tuple[Statistics, bytes]:
+    with contextlib.closing(Monitor(target)) as monitor:
+        return monitor.statistics(), monitor.capture(seconds)

@@ -1,0 +1,231 @@
+"""Turns MONITOR lines into totals, and into a sample of requests for the policy of `shards auto`.
+
+A request is a command, a script with its "lua" lines, or a client's block from MULTI to EXEC.
+MONITOR shows no durations, so costs are rounded measurements.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Final
+
+from cluster.shape.traffic import Request, Sample, kind_of, needs_every_shard
+from protocol.commands import Command, CommandTable, F
+from protocol.declaration import has_several
+from protocol.key_specs import key_positions
+from shardctl.assess.monitor import Line
+
+SAMPLED_MAX: Final = 4096
+"""For simple requests, and again for those that can have several keys."""
+KEYS_MAX: Final = 32
+KEY_BYTES_MAX: Final = 256
+CLIENTS_MAX: Final = 10_000
+UNSUPPORTED_MAX: Final = 100
+STORED_KEYS: Final = 512
+LARGE_BYTES: Final = 32 << 10
+PIPELINED_SECONDS: Final = 15e-6
+"""A client's next command follows this soon only in a pipeline."""
+PAUSE_SECONDS: Final = 60.0
+"""A longer gap, or a step back, separates two captures in one file."""
+
+# A shard's time in microseconds.
+REQUEST_US: Final = 1.3
+COMMAND_US: Final = 0.5
+KEY_US: Final = 0.15
+SCRIPT_US: Final = 3.0
+
+SCRIPT_CLIENT: Final = "lua"
+SUBCOMMAND: Final = re.compile(r'"[^"]*"\s+"([A-Za-z_-]{1,32})"')
+
+
+@dataclass(slots=True)
+class Draft:
+    """A sampled request, which grows while its lines arrive."""
+
+    is_exec: bool = False
+    commands: dict[str, Command] = field(default_factory=dict)
+    keys: dict[bytes, None] = field(default_factory=dict)
+    count: int = 0
+    microseconds: float = REQUEST_US
+    has_patterns: bool = False  # SORT BY or GET, whose keys can be anywhere
+
+    def add(self, command: Command, line: Line) -> None:
+        arguments = line.arguments()
+        keys = _keys(command, arguments)
+        self.commands[command.name] = command
+        self.count += 1
+        self.microseconds += COMMAND_US + KEY_US * len(keys) + SCRIPT_US * _is_script(command)
+        self.use(keys)
+        if command.name.startswith("SORT"):
+            self.has_patterns |= any(b"*" in word for word in arguments[2:])
+
+    def use(self, keys: list[bytes]) -> None:
+        for key in keys:
+            if len(self.keys) < KEYS_MAX:
+                self.keys[key] = None
+
+    def request(self, weight: int) -> Request:
+        used = self.commands.values()
+        everywhere = self.has_patterns or needs_every_shard(used)
+        kind = kind_of(used, is_exec=self.is_exec)
+        return Request(kind, tuple(self.keys), self.count, self.microseconds, weight, everywhere)
+
+
+class Reservoir:
+    """A uniform sample of the requests of one class."""
+
+    def __init__(self) -> None:
+        self._rng = random.Random(0)  # the same file gives the same report
+        self._drafts: list[Draft] = []
+        self.seen = 0
+
+    def admit(self) -> Draft | None:
+        """Count a request, and return its draft if it is sampled."""
+        self.seen += 1
+        if self.seen <= SAMPLED_MAX:
+            self._drafts.append(Draft())
+            return self._drafts[-1]
+        if (at := int(self._rng.random() * self.seen)) < SAMPLED_MAX:
+            self._drafts[at] = Draft()
+            return self._drafts[at]
+        return None
+
+    def requests(self) -> list[Request]:
+        """Their weights add up to the number seen."""
+        weight, extra = divmod(self.seen, max(len(self._drafts), 1))
+        return [draft.request(weight + (at < extra)) for at, draft in enumerate(self._drafts)]
+
+
+@dataclass(slots=True)
+class Client:
+    open_blocks: int = 0  # several only for a Unix socket, whose clients all have one name
+    block: Draft | None = None
+    watched: list[bytes] = field(default_factory=list)
+
+
+class Profile:
+    """What a capture says about the traffic. Call `add` for each line, in order."""
+
+    def __init__(self, table: CommandTable) -> None:
+        self._table = {one.name: one for one in table if F.INTERNAL not in one.flags}
+        self._is_compound = {
+            name: _is_script(one) or has_several(one.keys) for name, one in self._table.items()
+        }
+        self._simple, self._compound = Reservoir(), Reservoir()
+        self._clients: dict[str, Client] = {}
+        self._last: Line | None = None
+        self._script: Draft | None = None  # the request that "lua" lines belong to
+        self.commands = self.scripts = self.round_trips = self.publishes = self.large = 0
+        self.seconds = 0.0
+        self.unsupported: Counter[str] = Counter()
+
+    @property
+    def requests(self) -> int:
+        return self._simple.seen + self._compound.seen
+
+    @property
+    def clients(self) -> int:
+        """The number of connections, up to CLIENTS_MAX; 0 if a Unix socket hides it."""
+        return 0 if any(name.startswith("unix:") for name in self._clients) else len(self._clients)
+
+    def add(self, line: Line) -> None:
+        self._count(line)
+        command = self._command(line)
+        if line.client == SCRIPT_CLIENT:
+            draft = self._script
+        else:
+            draft = self._request(line, command)
+            is_script = command is not None and _is_script(command)
+            self.scripts += is_script
+            self._script = draft if is_script else None
+        if draft is not None and command is not None:
+            draft.add(command, line)
+
+    def sample(self) -> Sample:
+        """The keys that were used stand in for the stored ones."""
+        requests = self._simple.requests() + self._compound.requests()
+        weights: dict[bytes, int] = {}
+        for request in requests:
+            weights |= dict.fromkeys(request.keys, request.weight)
+        keys = list(weights)
+        if keys:
+            keys = random.Random(0).choices(keys, list(weights.values()), k=STORED_KEYS)
+        return Sample(requests, [(key, 1) for key in keys])
+
+    def _count(self, line: Line) -> None:
+        last = self._last or line
+        gap = line.time - last.time
+        self.seconds += gap if -PIPELINED_SECONDS < gap < PAUSE_SECONDS else 0
+        self.commands += 1
+        self.publishes += line.name in ("PUBLISH", "SPUBLISH")
+        self.large += line.size >= LARGE_BYTES
+        if line.client == SCRIPT_CLIENT:
+            line = line._replace(client=last.client)
+        elif last is line or line.client != last.client or gap > PIPELINED_SECONDS:
+            self.round_trips += 1
+        self._last = line
+
+    def _command(self, line: Line) -> Command | None:
+        name = line.name
+        command = self._table.get(name)
+        if command and command.subcommands and (word := SUBCOMMAND.match(line.escaped)):
+            name += f" {word[1].upper()}"
+            command = self._table.get(name.replace(" ", "|"))
+        has_room = len(self.unsupported) < UNSUPPORTED_MAX
+        if command is None and (has_room or name in self.unsupported):
+            self.unsupported[name] += 1
+        return command
+
+    def _request(self, line: Line, command: Command | None) -> Draft | None:
+        """Find or begin the request of a client's line. None: it is not sampled."""
+        client = self._client(line.client)
+        if line.name == "MULTI":
+            client.open_blocks += 1
+            if client.open_blocks == 1:
+                self._open_block(client)
+        elif line.name == "RESET":
+            self._clients[line.client] = Client()
+        elif client.open_blocks and line.name in ("EXEC", "DISCARD"):
+            if line.name == "DISCARD" and client.block is not None:
+                client.block.keys.clear()
+            client.open_blocks -= 1
+            if client.open_blocks:
+                self._open_block(client)
+        elif client.open_blocks:
+            return client.block
+        elif line.name in ("WATCH", "UNWATCH") and command is not None:
+            self._simple.admit()  # its keys count for the EXEC
+            keys = _keys(command, line.arguments())
+            client.watched = [*client.watched, *keys][:KEYS_MAX] if keys else []
+        else:
+            is_compound = command is not None and self._is_compound[command.name]
+            return (self._compound if is_compound else self._simple).admit()
+        return None
+
+    def _open_block(self, client: Client) -> None:
+        client.block = self._compound.admit()
+        if client.block is not None:
+            client.block.is_exec = True
+            client.block.use(client.watched)
+        client.watched = []
+
+    def _client(self, name: str) -> Client:
+        """The least recently seen client is forgotten at the limit."""
+        client = self._clients[name] = self._clients.pop(name, None) or Client()
+        if len(self._clients) > CLIENTS_MAX:
+            del self._clients[next(iter(self._clients))]
+        return client
+
+
+def _is_script(command: Command) -> bool:
+    return command.name.startswith(("EVAL", "FCALL"))
+
+
+def _keys(command: Command, arguments: list[bytes]) -> list[bytes]:
+    if len(arguments) < abs(command.arity):  # the line was cut, or Redis refused it
+        arguments = arguments + [b""] * (abs(command.arity) - len(arguments))
+    positions = key_positions(command, arguments) or ()
+    return [arguments[at][:KEY_BYTES_MAX] for at, _ in positions if arguments[at]]

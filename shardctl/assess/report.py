@@ -1,0 +1,74 @@
+"""The result of shardctl assess. It holds no values, and of key names only the rules' prefixes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from protocol.commands import CommandTable
+from protocol.key_groups import BUILT_IN, NO_GROUPS
+from router.table import full_table
+from shardctl.assess.live import Statistics
+from shardctl.assess.monitor import Capture
+from shardctl.assess.profile import Profile
+from shardctl.assess.verdict import Spanning, Verdict, fixed_shards, judge, spanning
+from shardctl.diagnosis.rules import recommend
+
+
+class NoCommands(Exception):
+    """There is nothing to assess. The text is for the operator."""
+
+
+@dataclass(frozen=True, slots=True)
+class Assessment:
+    commands: int
+    requests: int
+    seconds: float
+    malformed_lines: int
+    unsupported_commands: dict[str, int]
+    fixed_shards: int
+    cross_shard_percent: Spanning
+    cross_shard_percent_with_groups: Spanning
+    key_groups: list[str]  # lines for the config file
+    withheld_key_groups: int
+    verdict: Verdict
+
+
+def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessment:
+    """Raises NoCommands, OSError."""
+    table = full_table()
+    profile = Profile(table)
+    for line in capture:
+        profile.add(line)
+    if not (profile.requests and profile.round_trips):
+        raise NoCommands(
+            f"Found no commands (malformed lines: {capture.malformed:,}). Sample a server that is "
+            "in use, or pass a file from 'redis-cli monitor > FILE'."
+        )
+    sample = profile.sample()
+    groups, withheld = recommend(sample, BUILT_IN)
+    # A key-group line replaces the built-in rule, so the lines repeat it if the traffic needs it.
+    keys = {key for request in sample.requests for key in request.keys}
+    used = {groups.rule_for(key) for key in keys}
+    lines = zip(groups.rules, groups.arguments(), strict=True)
+    return Assessment(
+        profile.commands,
+        profile.requests,
+        round(profile.seconds, 3),
+        capture.malformed,
+        _unsupported_calls(statistics, table) | dict(profile.unsupported.most_common()),
+        fixed_shards(cpus),
+        spanning(sample, NO_GROUPS, cpus),
+        spanning(sample, groups, cpus),
+        [f"key-group {text}" for rule, text in lines if rule in used],
+        withheld,
+        judge(profile, sample, statistics, cpus),
+    )
+
+
+def _unsupported_calls(statistics: Statistics, table: CommandTable) -> dict[str, int]:
+    """INFO also knows the rare commands, and the administrative ones that MONITOR omits."""
+    return {
+        name.replace("|", " "): calls
+        for name, calls in statistics.calls.items()
+        if calls and name not in table
+    }

@@ -1,0 +1,168 @@
+"""Decides whether shardis would be faster, with the policy of `shards auto` and rough prices."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from cluster.shape import policy
+from cluster.shape.forecast import Forecast
+from cluster.shape.traffic import Kind, Sample
+from protocol.key_groups import BUILT_IN, KeyGroups
+from router.config.sizing import default_shards, default_workers
+from shardctl.assess.live import Statistics
+from shardctl.assess.profile import LARGE_BYTES, Profile
+from shardctl.common.render import human
+
+ROUND_TRIP_US: Final = 10.0
+"""The system calls for a request and its reply, in Redis or in a worker."""
+SATURATED: Final = 0.7
+SATURATED_UNDER_MONITOR: Final = 0.35
+"""The bound for an estimate from a capture, since MONITOR can halve the throughput."""
+CPUS_MIN: Final = 4
+CLIENTS_MIN: Final = 16
+PIPELINE_DEPTH_MIN: Final = 8
+GAIN_MIN: Final = 1.5
+NOTABLE_SHARE: Final = 0.02
+DOMINANT_SHARE: Final = 0.3
+"""Shares of the commands. Large values and broadcasts cost many times the average."""
+LARGE_REPLY_BYTES: Final = 4 << 10
+"""An average reply of this size is notable."""
+REQUESTS_MIN: Final = 1000
+
+
+class Speed(StrEnum):
+    """From the best to the worst."""
+
+    FASTER = "faster"
+    SIMILAR = "similar"
+    SLOWER = "slower"
+
+
+@dataclass(frozen=True, slots=True)
+class Spanning:
+    """Percentages of all requests that would use several shards, by kind."""
+
+    dependent: float
+    transactions: float
+    independent: float
+
+    @classmethod
+    def of(cls, forecast: Forecast, shards: int) -> Spanning:
+        kinds = Kind.DEPENDENT, Kind.EXEC, Kind.SPLIT
+        return cls(*(round(100 * forecast.share(kind, shards), 2) for kind in kinds))
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    cpus: int
+    workers: int
+    shards: int
+    """What `shards auto` would choose at full load."""
+    now: Speed
+    at_saturation: Speed
+    reasons: list[str]
+
+
+def fixed_shards(cpus: int) -> int:
+    """The shard count for which cross-shard work is reported."""
+    return max(default_shards(cpus=cpus), 2)
+
+
+def spanning(sample: Sample, groups: KeyGroups, cpus: int) -> Spanning:
+    return Spanning.of(Forecast(sample, groups), fixed_shards(cpus))
+
+
+def judge(profile: Profile, sample: Sample, statistics: Statistics, cpus: int) -> Verdict:
+    machine = policy.Machine(cpus, default_workers(cpus=cpus, auto=True), default_shards(cpus=cpus))
+    work_us = Forecast(sample, BUILT_IN).work_us
+    socket_us = profile.round_trips * ROUND_TRIP_US
+    redis_us = work_us + socket_us
+    # At full load, the capture takes as long as its shard or its workers need.
+    full_us = max(work_us, socket_us / machine.workers)
+    load = policy.Load(
+        commands=profile.commands * 1e6 / full_us,
+        work=work_us / full_us,
+        worker_time=socket_us / full_us,
+        keys=statistics.keys,
+        data_bytes=statistics.data_bytes,
+    )
+    advice = policy.advise_split(machine, load, sample, BUILT_IN, may_learn=True)
+    speedup = Forecast(sample, advice.groups or BUILT_IN).speedup(advice.shards)
+    gain = redis_us / max(work_us / speedup, socket_us / machine.workers)
+
+    caveats = [*_limits(profile, cpus, gain), *_losses(profile, statistics)]
+    best = max((speed for speed, _ in caveats), key=list(Speed).index, default=Speed.FASTER)
+    is_saturated, usage = _saturation(profile, statistics, redis_us)
+    now = best if is_saturated or best is Speed.SLOWER else Speed.SIMILAR
+    reasons = [usage, _shape(machine, advice), *(text for _, text in caveats)]
+    reasons += _notes(profile, statistics, load)
+    return Verdict(cpus, machine.workers, advice.shards, now, best, reasons)
+
+
+def _saturation(profile: Profile, statistics: Statistics, redis_us: float) -> tuple[bool, str]:
+    """Whether Redis's core is the limit, and the evidence."""
+    if statistics.cpu_share is not None:
+        is_saturated = statistics.cpu_share >= SATURATED
+        text = f"Redis uses {statistics.cpu_share:.0%} of its one core"
+    else:
+        share = redis_us / 1e6 / profile.seconds if profile.seconds > 0 else 0.0
+        is_saturated = share >= SATURATED_UNDER_MONITOR and profile.requests >= REQUESTS_MIN
+        amount = "much" if is_saturated else "little"
+        text = f"Judged by the command rate, without --redis-cpu, Redis uses {amount} of its core"
+    if is_saturated:
+        return True, f"{text}, so that core is probably the limit."
+    return False, (
+        f"{text}. Until that core is full, more cores bring little, and each request takes "
+        "slightly longer, because it passes through a worker process."
+    )
+
+
+def _shape(machine: policy.Machine, advice: policy.Advice) -> str:
+    workers = f"{machine.workers} worker{'s' * (machine.workers != 1)}"
+    if advice.shards > 1:
+        return f"At full load, {workers} would serve clients, and {advice.shards} shards the data."
+    return f"At full load, {workers} would serve clients, beside one shard: {advice.reason}."
+
+
+def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, str]]:
+    """What keeps more cores from helping."""
+    is_pipelined = profile.requests >= PIPELINE_DEPTH_MIN * profile.round_trips
+    if cpus == 1:
+        yield Speed.SLOWER, "On one CPU, the messages between processes are pure overhead."
+    elif cpus < CPUS_MIN and not is_pipelined:
+        yield Speed.SIMILAR, f"With fewer than {CPUS_MIN} CPUs, only pipelined requests gain much."
+    elif gain < GAIN_MIN and cpus >= CPUS_MIN:
+        yield Speed.SIMILAR, "Most of the time goes to work that a single process has to do."
+    if 0 < profile.clients < CLIENTS_MIN and not is_pipelined:
+        text = f"So few connections ({profile.clients}) mostly wait for round trips."
+        yield Speed.SIMILAR, f"{text} Several cores need many connections, or pipelining."
+
+
+def _losses(profile: Profile, statistics: Statistics) -> Iterator[tuple[Speed, str]]:
+    """What can cost more than in Redis. A small share of it does not change the verdict."""
+
+    def speed(share: float) -> Speed:
+        return Speed.SLOWER if share >= DOMINANT_SHARE else Speed.FASTER
+
+    copied = "Large values are copied between processes, and can be slower than in Redis."
+    if (share := profile.large / profile.commands) >= NOTABLE_SHARE:
+        yield speed(share), f"{share:.0%} of the commands exceed {human(LARGE_BYTES)}. {copied}"
+    if (size := round(statistics.reply_bytes)) >= LARGE_REPLY_BYTES:
+        yield speed(size / LARGE_BYTES), f"The average reply has {human(size)}. {copied}"
+    if (share := profile.publishes / profile.commands) >= NOTABLE_SHARE:
+        text = "Fan-out to many subscribers can be slower than in Redis, and shards do not help."
+        yield speed(share), f"{share:.0%} of the commands publish messages. {text}"
+
+
+def _notes(profile: Profile, statistics: Statistics, load: policy.Load) -> Iterator[str]:
+    if load.is_large:
+        yield "The dataset is large enough for parallel saves and restarts to matter."
+    if statistics.is_cluster_node:
+        yield "This is one node of a cluster. The comparison is with that node alone."
+    if not statistics.calls:
+        yield "A capture has no replies, so it hides large reads and the number of subscribers."
+    if profile.requests < REQUESTS_MIN:
+        yield "The capture is small. Take one at peak load for a reliable result."

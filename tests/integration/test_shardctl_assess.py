@@ -1,0 +1,84 @@
+"""shardctl assess and the checks of migrate, against real servers."""
+
+from __future__ import annotations
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from shardctl.common.client import Target
+from shardctl.migrate import surprises
+from shardctl.migrate.servers import Server
+from tests.support.migrations import migrate
+from tests.support.servers import Oracle
+from tests.support.shardctl import shardctl
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+ADD_JOB = "redis.call('SET', 'q:job:' .. redis.call('INCR', KEYS[1]), ARGV[1])"
+
+
+@pytest.fixture
+def start_source():
+    started = []
+
+    def start(*options, release="redis72"):
+        started.append(Oracle(*options, release=release))
+        started[-1].start()
+        return started[-1]
+
+    yield start
+    for server in started:
+        server.kill()
+
+
+def test_a_running_server_is_sampled_after_a_warning(start_source):
+    source = start_source(release="redis8")
+    words = "assess", f"--from=127.0.0.1:{source.port}", "--seconds=0.3", "--json"
+    with source.client() as client, ThreadPoolExecutor() as pool:
+        client.call("ARSET", "array", 0, "x")
+        running = pool.submit(shardctl, None, *words)
+        while not running.done():
+            client.pipeline([("MULTI",), ("EVAL", ADD_JOB, 1, "q:id", 'se"cret\xff\n'), ("EXEC",)])
+        assert b"cmd=monitor" not in client.call("CLIENT", "LIST")
+    done = running.result()
+    found = json.loads(done.stdout)
+    assert "MONITOR can halve" in done.stderr
+    assert "cret" not in done.stdout
+    assert (done.returncode, found["unsupported_commands"]) == (1, {"ARSET": 1})
+    assert (found["malformed_lines"], found["key_groups"]) == (0, ["key-group q: 1"])
+    assert found["cross_shard_percent"]["dependent"] > 60
+
+
+def test_a_server_without_monitor_gives_its_error(start_source):
+    done = shardctl(start_source("--rename-command", "MONITOR", ""), "assess")
+    assert done.returncode == 4
+    assert "unknown command 'MONITOR'" in done.stderr
+
+
+@pytest.mark.parametrize("release", ["redis72", "redis8", "valkey9"])
+def test_a_source_with_default_settings_has_no_surprises(start_source, shardis, release):
+    ports = start_source(release=release).port, shardis.port
+    source, target = (Server(Target(port=port)) for port in ports)
+    with closing(source), closing(target):
+        assert list(surprises.findings([source], target)) == []
+
+
+def test_the_check_names_what_the_target_lacks(start_source, shardis):
+    source = start_source(
+        *("--rename-command", "FLUSHALL", "", "--rename-command", "KEYS", "hidden-name"),
+        *("--databases", "64", "--proto-max-bulk-len", "1gb"),
+        *("--client-output-buffer-limit", "pubsub 0 0 0"),
+    )
+    with source.client() as client:
+        client.call("SCRIPT", "LOAD", "return 1")
+    text = " ".join(migrate(source, shardis, "--check", "--force").split())
+    assert "available on the target: FLUSHALL, KEYS." in text
+    assert "hidden-name" not in text
+    assert "--databases 64" in text
+    assert "proto-max-bulk-len is '1073741824'" in text
+    assert "client-output-buffer-limit is" in text
+    assert "cached scripts (1)" in text
+    assert f"shardctl assess --from 127.0.0.1:{source.port}" in text
