@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from shardctl.common import render
 from shardctl.common.client import Target
 from shardctl.common.options import EXIT_NO, exiting_on_errors, print_json, refuse, server_command
-from shardctl.common.quantities import Duration
+from shardctl.common.quantities import Duration, format_duration
 from shardctl.migrate.address import parse_source
 
 SECONDS_MAX: Final = 300
@@ -21,7 +21,7 @@ CPUS_MAX: Final = 1024
 ADDRESS_OPTIONS: Final = ("host", "port", "path", "url")
 WARNING: Final = (
     "MONITOR can halve the throughput of {target} while it runs, and sends every command to this "
-    "machine, values included. It runs for at most {seconds:g} seconds, and nothing is stored."
+    "machine, values included. It runs for at most {seconds}, and nothing is stored."
 )
 VERDICTS: Final = {
     "faster": "faster",
@@ -84,7 +84,8 @@ def assess(
     statistics = Statistics()
     if file is None:
         target = _named(source, target) if source else target
-        click.echo(render.wrapped(WARNING.format(target=target, seconds=seconds), 0), err=True)
+        warning = WARNING.format(target=target, seconds=format_duration(seconds))
+        click.echo(render.wrapped(warning, 0), err=True)
         if not (yes or as_json) and sys.stdin.isatty():
             click.confirm("Continue?", abort=True, err=True)
         with exiting_on_errors(target, as_json):

@@ -8,7 +8,7 @@ import io
 import re
 import zlib
 from collections.abc import Iterator
-from typing import BinaryIO, Final, NamedTuple
+from typing import Any, BinaryIO, Final, NamedTuple
 
 LINE_CHARACTERS_MAX: Final = 1 << 18
 """Only the start of a longer line is parsed."""
@@ -64,7 +64,7 @@ class Capture:
 
 
 def _decoded(stream: BinaryIO) -> io.TextIOWrapper:
-    buffered = io.BufferedReader(stream)  # type: ignore[type-var]
+    buffered: io.BufferedReader[Any] = io.BufferedReader(stream)
     if buffered.peek(2).startswith(GZIP):
         buffered = io.BufferedReader(gzip.GzipFile(fileobj=buffered))
     is_wide = buffered.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

@@ -214,7 +214,8 @@ class Profile:
 
     def _client(self, name: str) -> Client:
         """The least recently seen client is forgotten at the limit."""
-        client = self._clients[name] = self._clients.pop(name, None) or Client()
+        known = self._clients.pop(name, None)
+        client = self._clients[name] = known or Client()
         if len(self._clients) > CLIENTS_MAX:
             del self._clients[next(iter(self._clients))]
         return client
