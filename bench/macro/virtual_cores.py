@@ -32,8 +32,10 @@ WATCH_SECONDS_MAX: Final = 10.0
 WARM_UP_SECONDS: Final = 0.15
 WINDOW_SECONDS_MIN: Final = 0.005
 ROUND_TRIPS: Final = 9000
-PIPELINES_PER_CLIENT: Final = (8, 1000)
-"""A run has about ROUND_TRIPS, or fewer if they are pipelined, within these bounds."""
+PIPELINES_PER_CLIENT: Final = (8, 120)
+"""A run has about ROUND_TRIPS, or fewer if they are pipelined, within these bounds.
+
+Few clients need much virtual time, which is slow to emulate while processes busy-poll."""
 
 Prefix = tuple[str, ...]
 
