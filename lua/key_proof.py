@@ -32,6 +32,8 @@ UNSAFE_NAMES: Final = frozenset(
     # and these have state that all shards share.
     b"cjson os random randomseed".split()
 )
+NEVER_ALIASES: Final = HARMLESS_GLOBALS | {b"KEYS", b"arg", b"redis", b"self"}
+"""Names that can have a value without a declaration: globals, and implicit parameters."""
 HARMLESS_FUNCTIONS: Final = frozenset(
     b"error_reply replicate_commands sha1hex status_reply".split()
 )
@@ -99,7 +101,7 @@ class Source:
         for at, token in enumerate(tokens):
             if token == b"local":
                 self._note_declaration(at + 1)
-        names = {tokens[at] for at in self.declared} - HARMLESS_GLOBALS - {b"KEYS", b"redis"}
+        names = {tokens[at] for at in self.declared} - NEVER_ALIASES
         return names - {
             token
             for at, token in enumerate(tokens)

@@ -32,7 +32,8 @@ cdef dict NAMINGS = {
     "EVAL": BY_TEXT, "EVAL_RO": BY_TEXT, "EVALSHA": BY_DIGEST, "EVALSHA_RO": BY_DIGEST,
 }
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
-cdef uint32_t FLAGS_UNCONFINED = F.PUBSUB | F.NO_MANDATORY_KEYS | F.TOUCHES_ARBITRARY_KEYS
+cdef uint32_t FLAGS_UNCONFINED = (
+    F.PUBSUB | F.NO_MANDATORY_KEYS | F.TOUCHES_ARBITRARY_KEYS | F.LINKED)
 
 
 @cython.final
@@ -65,7 +66,7 @@ cdef class Confinement:
         self.texts, self.digests = {}, {}
 
     def key_range(self, bytes name not None):
-        """See `uses_only_keys`. Module commands may follow links to other keys."""
+        """See `uses_only_keys`. Module commands may use state beside their keys."""
         cdef int32_t id = self.table.find(name, len(name))
         if id < 0 or memchr(<const char *>name, c".", len(name)):
             return None

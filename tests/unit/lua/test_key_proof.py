@@ -19,7 +19,7 @@ CONFINED = [
     "redis.call('mset', KEYS[1], ARGV[1] .. 'x', KEYS[2], ARGV[2])",
     "redis.call('hset', KEYS[1], unpack(ARGV)) return redis.status_reply('OK')",
     f"local k = KEYS[1] local n = tonumber({GET}) return {{k, math.floor(n), k .. '!'}}",
-    f"local j, k, n = KEYS[1], KEYS[2], 5; redis.call('rename', j, k) return {GET}",
+    f"local j, k, n = KEYS[1], KEYS[2], 5; redis.call('rpoplpush', j, k) return {GET}",
     f"local k = KEYS[1] local function get() return {GET} end return get()",
     "#!lua flags=no-writes\nreturn redis.call('get', KEYS[1])",
     "-- redis.call('get', 'x')\n--[==[ _G ]] ]==] return 'KEYS = \\' redis', [[ _G ]]",
@@ -37,11 +37,12 @@ UNCONFINED = [
         for call in (
             "", "ARGV[1], KEYS[1]", "'g' .. 'et', KEYS[1]", "'del', KEYS[1], 'k'", "unpack(ARGV)",
             "'del', KEYS[1], unpack(ARGV)", "'mset', KEYS[1], unpack(ARGV)", "'mset', KEYS[1], ...",
-            "'mset', KEYS[1], f'x'", "'mset', KEYS[1], 1, 'k', 2", "'rename', KEYS[1], ARGV[1]",
-            "'rename', KEYS[1]", "'sort', KEYS[1], 'get', '*'", "'keys', KEYS[1]", "'time'",
+            "'mset', KEYS[1], f'x'", "'mset', KEYS[1], 1, 'k', 2", "'smove', KEYS[1], ARGV[1]",
+            "'smove', KEYS[1]", "'sort', KEYS[1], 'get', '*'", "'keys', KEYS[1]", "'time'",
             "'publish', KEYS[1], 1", "'spublish', KEYS[1], 1", "'select', 1", "'move', KEYS[1], 1",
             "'zunionstore', KEYS[1], 1, 'k'", "'georadius', KEYS[1], 0, 0, 1, 'm', 'store', 'k'",
             "'object', KEYS[1], 'k'", "'json.get', KEYS[1]", "'no-such', KEYS[1]",
+            "'rename', KEYS[1], KEYS[2]", "'renamenx', KEYS[1], KEYS[2]",  # a series has links
         )
     ),
     *(
@@ -65,6 +66,7 @@ UNCONFINED = [
     f"local k = KEYS[1] for _, k in f do {GET} end",
     f"local k = KEYS[1] f(function(k) {GET} end)",
     f"local k = KEYS[1] function t.a:b(x, k) {GET} end",
+    "local self = KEYS[1] function t:m() redis.call('get', self) end t.m('k')",
     "do local _VERSION = KEYS[1] end redis.call('get', _VERSION)",
     "local call = redis.call call('get', 'k')",
     "redis['call']('get', 'k')",
