@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import takewhile
+from itertools import accumulate, compress, islice, takewhile
 from typing import Final
 
 from cluster.shape.traffic import Kind, Sample
@@ -21,6 +21,7 @@ from protocol.key_groups import COLONS_MAX, NO_GROUPS, KeyGroups, Rule, RuleErro
 SEPARATORS: Final = (b":", b"/", b".", b"|", b"#", b"_", b"-")
 BOUNDARY: Final = re.compile(rb"(?<=[:/.|#_-])|(?<=[^0-9])(?=[0-9])|\Z")
 """Where a stem may end: after a separator, before a number, or with the key."""
+STEM_WORDS_MAX: Final = 12
 SUPPORT_MIN: Final = 3
 """A rule must unite this many sampled requests."""
 NAMED_GROUPS_MAX: Final = 4
@@ -33,6 +34,8 @@ SMALL_BYTES: Final = 64 << 20
 """A slot of this size may hold any share of the bytes."""
 REQUESTS_MAX: Final = 256
 """This many of the most frequent key sets are considered, and as many from across the sample."""
+KEYS_MAX: Final = 1024
+"""The keys in either selection. The router serves nothing else while it learns."""
 CANDIDATES_MAX: Final = 12
 ROUNDS_MAX: Final = 8
 
@@ -47,13 +50,19 @@ def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
         for request in sample.requests
         if request.kind is not Kind.SPLIT and len(request.keys) > 1 and not request.everywhere
     )
-    spread = list(counts.items())[:: len(counts) // REQUESTS_MAX + 1]
-    requests = dict(counts.most_common(REQUESTS_MAX) + spread)
+    stride = max(len(counts) // REQUESTS_MAX, sum(map(len, counts)) // KEYS_MAX) + 1
+    spread = list(counts.items())[::stride]
+    requests = _limited(counts.most_common(REQUESTS_MAX)) | _limited(spread)
     for _ in range(ROUNDS_MAX):
         if (better := _improve(groups, requests, sample)) is None:
             break
         groups = better
     return groups
+
+
+def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
+    totals = accumulate(len(keys) for keys, _ in requests)
+    return dict(compress(requests, (total <= KEYS_MAX for total in totals)))
 
 
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
@@ -182,7 +191,8 @@ def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
 
 
 def _prefixes_of(key: bytes) -> list[bytes]:
-    return [key[: found.start()] for found in BOUNDARY.finditer(key) if found.start()]
+    boundaries = islice(BOUNDARY.finditer(key), STEM_WORDS_MAX)
+    return [key[: found.start()] for found in boundaries if found.start()]
 
 
 def _stem(prefixes: Sequence[bytes], seen: Counter[bytes]) -> bytes:

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from cluster.shape import learning
 from cluster.shape.learning import SMALL_BYTES, SUPPORT_MIN, learn_groups
 from cluster.shape.traffic import Kind, Request
 from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups
@@ -118,3 +119,19 @@ def test_any_names_give_valid_rules_that_separate_fewer_requests(seed):
         return sum(len(set(map(rules.hashed_part, request.keys))) > 1 for request in requests)
 
     assert groups == BUILT_IN or apart(groups) < apart(BUILT_IN)
+
+
+def test_the_work_is_bounded_whatever_the_sample_holds(monkeypatch):
+    """The router serves nothing else meanwhile."""
+    prefixes_of, counts = learning._prefixes_of, []
+
+    def counted(key):
+        counts.append(len(prefixes := prefixes_of(key)))
+        return prefixes
+
+    monkeypatch.setattr(learning, "_prefixes_of", counted)
+    monkeypatch.setattr(learning, "ROUNDS_MAX", 1)
+    templates = " ".join(f"{'ab'[n % 2]}/@a{n}{'-' * 200}" for n in range(32))
+    assert learn_groups(sample(script(templates, 600)), NO_GROUPS) != NO_GROUPS
+    assert len(counts) <= 2048
+    assert max(counts) <= 16
