@@ -113,6 +113,7 @@ class Host(Barriers):
         self.blocked = BlockedClients(self, self._try_stepwise)
         self.clients.on_held = self.blocked.hold
         self.clients.on_pause = self.blocked.set_paused
+        self.clients.on_regroup = self.blocked.update_slots
         self.handover = Handover(self.transactions, self.blocked)
         self.clients.on_handover = self.handover.answer
         self.transactions.asking.update((self.batcher, self.blocked))

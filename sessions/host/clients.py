@@ -177,6 +177,7 @@ class ClientControl:
         self.heard: asyncio.Event | None = None  # see `_hear_shards`
         self.on_held: Callable[[bytes | None], None] = lambda slots: None
         self.on_pause: Callable[[bool], None] = lambda is_paused: None
+        self.on_regroup: Callable[[], None] = lambda: None
         self.on_handover: Callable[[dict[str, Any]], Any] = lambda message: None
 
     def answer(self, message: dict[str, Any]) -> Any:
@@ -208,6 +209,7 @@ class ClientControl:
                 for session in sessions_of(self.dispatcher):
                     if session.waiting:
                         session.waiting.update_slots()
+                self.on_regroup()
                 return self.settle()
             case "leave-shard":
                 return self._leave(message["shard"])

@@ -234,3 +234,33 @@ def test_what_is_refused(tmp_path: Path) -> None:
     world.play(script(), [])
     assert active_groups() == TAGGED
     assert read_groups(tmp_path).learned == {*TAGGED.rules}
+
+
+@pytest.mark.parametrize("homes", [(0, 0), (0, 1)], ids=["in a shard", "in the worker"])
+def test_a_move_that_stays_blocked_is_fenced_under_the_new_rules(homes, tmp_path: Path) -> None:
+    world = RegroupingWorld(1, tmp_path)
+    source, target = (
+        next(key for n in range(99) if world.owners[key_slot(key := stem % n)] == home)
+        for stem, home in zip((b"q%d", b"t%d"), homes, strict=True)
+    )
+    replies: list[bytes] = []
+    fences = world.workers[0].host.blocked.fences
+
+    def send(number: int, *call: Any) -> Sharer:
+        sharer = Sharer(
+            world, world.workers[0], number, lambda: call, lambda _, r: replies.append(r)
+        )
+        sharer.quota = 1
+        return sharer
+
+    async def script() -> None:
+        await until(lambda: fences.has_move_between([source, target]))
+        await world.move(range(SLOTS), 0)
+        await world.regrouping.begin(TAGGED, store_nothing)
+        assert fences.has_move_between([source, target])
+        send(2, "RPUSH", source, "x")
+
+    world.play(script(), [send(1, "BLMOVE", source, target, "LEFT", "LEFT", 0)])
+    assert sorted(replies) == [b"$1\r\nx\r\n", b":1\r\n"]
+    assert not fences.has_move_between([source, target])
+    fences.check()

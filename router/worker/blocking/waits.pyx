@@ -22,6 +22,7 @@ from router.worker.blocking.fences import Fences
 from router.worker.blocking.timeouts import Timeouts
 from router.worker.transactions.merge import is_null, null
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
+from router.worker.dispatch.move_guard import publish_links
 from router.worker.transactions.async_transaction import ClientGone
 from sessions.core.dispatcher import SHARD_AWAY
 from sessions.host.barriers import Rejected
@@ -627,6 +628,15 @@ cdef class BlockedClients:
                     self.call_soon((<Wait>wait)._review)
             if self.displaced:
                 self.on_released()
+
+    def update_slots(self):
+        """Publish the slots of all blocked commands again, after the key groups have changed."""
+        cdef Wait wait
+        for wait in self.by_session.values():
+            if wait.has_blocked:
+                wait.publish(-1, False)
+                wait.publish(1, False)
+        publish_links(self.dispatcher)
 
     def awaited_slots(self, bytes slots not None):
         """All slots of the waits that use one of these. O(keys waited for)"""

@@ -96,40 +96,46 @@ cdef int link_command(WorkerState worker, Session session, const CommandSpec *sp
     if count < 2:
         return 0
     cdef const Span *last = &spans[worker.scan.argc - 1]
-    if worker.single and not some_move_is_blocked(worker):
-        # No move can cross shards yet: see `publish_links`.
-        worker.linked[session.slot] = raw[:last.offset + last.length + 2]
-        return 0
-    return link_slots(worker, session.slot, spec, [
+    roles = None if can_defer_links(worker) else roles_of(worker, spec, [
         key_slot(raw + spans[at].offset, spans[at].length)
         for at in indexes[:min(count, <int32_t>KEYS_MAX)]
     ])
+    worker.linked[session.slot] = raw[:last.offset + last.length + 2], roles
+    return count_roles(worker, roles, 1)
+
+
+cdef inline bint can_defer_links(WorkerState worker) noexcept:
+    """Whether no move can cross shards before the next call of `publish_links`."""
+    return worker.single and not some_move_is_blocked(worker)
 
 
 def publish_links(WorkerState worker not None):
-    """Publish the commands that blocked while there was a single shard. O(their bytes)"""
+    """Publish the blocked commands again, after a resize or new key groups. O(their bytes)"""
     cdef int32_t id
-    for client, raw in list(worker.linked.items()):
-        if type(raw) is bytes:
-            del worker.linked[client]
-            args = split_command(raw)
-            id = worker.table.lookup_list(args)
-            keys = [args[at] for at in worker.table.keys(id, args)]
-            link_slots(worker, client, &worker.table.specs[id],
-                       [key_slot(key, len(key)) for key in keys[:KEYS_MAX]])
+    if can_defer_links(worker):
+        return
+    for client, (raw, before) in worker.linked.items():
+        args = split_command(raw)
+        id = worker.table.lookup_list(args)
+        keys = [args[at] for at in worker.table.keys(id, args)[:KEYS_MAX]]
+        roles = roles_of(worker, &worker.table.specs[id], [key_slot(key, len(key)) for key in keys])
+        worker.linked[client] = raw, roles
+        count_roles(worker, roles, 1)       # first, so that other workers see no gap
+        count_roles(worker, before, -1)
 
 
-cdef int link_slots(WorkerState worker, uint32_t client, const CommandSpec *spec,
-                    list slots) except -1:
+cdef tuple roles_of(WorkerState worker, const CommandSpec *spec, list slots):
+    """(whether it is a move, its distinct slots), or None if a command links no slots."""
     cdef dict distinct = dict.fromkeys(slots)
     if len(distinct) > 1 and worker.table.table.by_id[spec.id].cross.type == b"list":
-        worker.linked[client] = command = spec.strategy == CROSS_MOVE, distinct
-        count_command(worker, command, 1)
-    return 0
+        return spec.strategy == CROSS_MOVE, distinct
+    return None
 
 
-cdef int count_command(WorkerState worker, tuple command, int change) except -1:
-    is_move, slots = command
+cdef int count_roles(WorkerState worker, tuple roles, int change) except -1:
+    if roles is None:
+        return 0
+    is_move, slots = roles
     if not is_move:
         return count_links(worker, slots, change)
     source, target = slots
@@ -138,8 +144,8 @@ cdef int count_command(WorkerState worker, tuple command, int change) except -1:
 
 
 cdef int unlink_command(WorkerState worker, Session session) except -1:
-    command = worker.linked.pop(session.slot, None) if worker.linked else None
-    return count_command(worker, command, -1) if type(command) is tuple else 0
+    linked = worker.linked.pop(session.slot, None) if worker.linked else None
+    return 0 if linked is None else count_roles(worker, linked[1], -1)
 
 
 cdef bint guard_command(WorkerState worker, Session session, const CommandSpec *spec,
