@@ -16,9 +16,8 @@ from collections.abc import Iterator
 from random import Random
 from typing import Final
 
-from bench.macro import load
+from bench.macro import load, process
 from bench.macro.cases import encode
-from bench.macro.meters import cpu_by_process
 from bench.macro.servers import Server
 from bench.modules.servers import with_reference
 
@@ -63,10 +62,10 @@ def cost(server: Server, lines: list[str]) -> tuple[float, float]:
     calls = [encode(line.encode().split()) for line in lines]
     chunks = [calls[at : at + PIPELINE] for at in range(0, len(calls), PIPELINE)]
     requests = [(b"".join(chunk), len(chunk)) for chunk in chunks]
-    before, started = sum(cpu_by_process(server).values()), time.perf_counter()
+    before, started = process.cpu_seconds(server.roots), time.perf_counter()
     load.pipeline(server, requests)
     seconds = time.perf_counter() - started
-    return (sum(cpu_by_process(server).values()) - before) / len(lines), len(lines) / seconds
+    return (process.cpu_seconds(server.roots) - before) * 1e6 / len(lines), len(lines) / seconds
 
 
 def bytes_per_sample(server: Server, length: int) -> float:

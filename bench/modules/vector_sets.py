@@ -20,9 +20,8 @@ from typing import Any, Final
 import numpy as np
 import redis
 
-from bench.macro import load
+from bench.macro import load, process
 from bench.macro.cases import encode
-from bench.macro.meters import cpu_by_process
 from bench.macro.servers import Server, start_redis, start_shardis
 from protocol.slots import key_slot
 
@@ -58,9 +57,9 @@ def connect(server: Server) -> Any:
 def cpu_us(server: Server, commands: Sequence[Command]) -> float:
     chunks = [commands[at : at + PIPELINE] for at in range(0, len(commands), PIPELINE)]
     requests = [(b"".join(map(encode, chunk)), len(chunk)) for chunk in chunks]
-    before = sum(cpu_by_process(server).values())
+    before = process.cpu_seconds(server.roots)
     load.pipeline(server, requests)
-    return (sum(cpu_by_process(server).values()) - before) / len(commands)
+    return (process.cpu_seconds(server.roots) - before) * 1e6 / len(commands)
 
 
 def recall(server: Server, searches: Sequence[Command]) -> float:
@@ -130,7 +129,7 @@ def report_waits(server: Server) -> None:
 
     def move() -> None:
         call("SHARDIS", "MOVE", 0, key_slot(KEY))
-        while json.loads(call("SHARDIS", "MOVES"))[0]["state"] != "done":
+        while json.loads(call("SHARDIS", "MOVES"))[0]["state"] in ("waiting", "moving"):
             time.sleep(0.05)
 
     exact = ("VSIM", KEY, "ELE", "item:1", "TRUTH")

@@ -58,6 +58,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
         found += alias_findings(plan.sources[0], plan.search)
         found += _target_indexes(plan)
         found += _json_dialect(plan)
+        found += _vector_updates(plan)
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
@@ -209,6 +210,17 @@ def _json_dialect(plan: Plan) -> Iterator[Finding]:
                     "or make a copy differ.",
                     "If clients write JSON during the migration, use --mode scan.",
                 )
+
+
+def _vector_updates(plan: Plan) -> Iterator[Finding]:
+    for source in () if plan.is_scan else plan.sources:
+        used = {name.lower() for name in source.optional_info("commandstats")}
+        if "cmdstat_vadd" in used and "shardis_version" not in source.info("server"):
+            yield risk(
+                "Redis 8.8 does not replicate a VADD that updates an existing element, and the "
+                "verification only notices that in vector sets of up to 1 MB.",
+                "Until the cutover, have clients send VREM before such a VADD, or use --mode scan.",
+            )
 
 
 def _relay(plan: Plan) -> Iterator[Finding]:

@@ -1,5 +1,7 @@
 """Measures the memory of a slot's keys, so that a move can be planned before it copies anything."""
 
+from persistence.migration.streaming import receives_parts
+
 from libc.stdint cimport uint32_t, uint64_t
 
 from persistence.rdb.core_types cimport core_type
@@ -24,7 +26,8 @@ cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t
         total += size + BUCKET_BYTES
         if entry_type(entry) == TYPE_STRING:
             continue
-        if core_type(entry_type(entry)) != NULL:
+        if core_type(entry_type(entry)) != NULL or (
+                size > indivisible and receives_parts(entry_type(entry))):
             size //= max(store_value_length(store, entry), <uint64_t>1)
         indivisible = max(indivisible, size)
     return cursor, total, indivisible

@@ -189,6 +189,7 @@ def test_replication_in_both_directions_and_migration(source):
             assert state_of(replica) == state_of(primary)
             replicas.call(replica, "REPLICAOF", "NO", "ONE")
         ours.flush()
+        assert "does not replicate a VADD" in migrations.migrate(source, ours, "--check")
         migrations.migrate(source, ours, "--json")
         write(source, rng, range(300, 320))  # each server links these in its own way
         migrations.migrate(source, ours, "--yes")

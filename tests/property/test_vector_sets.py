@@ -11,10 +11,12 @@ import pytest
 from persistence.rdb.dump import restore
 from persistence.snapshot.snapshot import Snapshot
 from shards.execution.undo.undo import Undo
+from shards.migration.sizing import measure_slot
 from shards.modules.vectorset.filters import FILTER_BYTES_MAX
 from tests.property.test_moving_values import Logged, digests
 from tests.support.shard import Shard
 from tests.support.sides import Pair
+from tests.support.slots import slot
 from tests.support.snapshots import load
 from tests.support.vector_sets import ATTRIBUTES, blob, execute, expression, gaussian, query
 
@@ -146,6 +148,8 @@ def test_a_large_set_moves_and_is_logged_in_pieces():
         vector = blob(gaussian(rng, 200))
         query(pair.source.shard, "VADD", "k", "REDUCE", 90, "FP32", vector, n, "NOQUANT", "EF", 9)
     wanted = query(pair.source.shard, "DUMP", "k")
+    ((size, indivisible),) = measure_slot(pair.source.shard.keyspace, slot(b"k"))
+    assert indivisible < size // 100  # or an automatic resize would give up
     pair.begin()
     pair.copy()
     pair.flip()

@@ -22,6 +22,7 @@ cdef enum:
     REPAIR_GROUP = 96           # the former neighbours that are compared with each other
     SCAN_SPEEDUP = 6            # how many elements a scan reads while a graph search visits one
     VISITS_UNCHECKED = 16384
+    SMALL_COUNT = 600           # a smaller set is usually scanned, so it needs few links
     TRIM_CANDIDATES_MAX = 64
     DUPLICATES_CROSSED_MAX = 512
     SCAN_AHEAD = 8
@@ -239,10 +240,10 @@ cdef inline uint32_t degree_min(const VectorSet *vectors) noexcept:
     return vectors.m // 2 + 1
 
 
-cdef bint intersect(const uint32_t *a, const uint32_t *b) noexcept:
+cdef bint intersect(const uint32_t *a, const uint32_t *b, uint32_t ignored) noexcept:
     cdef uint32_t step, i = 1, j = 1
     while i <= a[0] and j <= b[0]:
-        if a[i] == b[j]:
+        if a[i] == b[j] and a[i] != ignored:
             return True
         step = a[i] < b[j]
         i += step
@@ -250,19 +251,29 @@ cdef bint intersect(const uint32_t *a, const uint32_t *b) noexcept:
     return False
 
 
+cdef bint has_detour(const VectorSet *vectors, uint32_t a, uint32_t b, uint8_t layer) noexcept:
+    """Whether a path of three other edges joins two neighbours."""
+    cdef const uint32_t *links = links_of(vectors, b, layer)
+    cdef uint32_t i
+    for i in range(1, min(links[0], <uint32_t>TRIM_CANDIDATES_MAX) + 1):
+        if links[i] != a and intersect(
+                links_of(vectors, links[i], layer), links_of(vectors, a, layer), b):
+            return True
+    return False
+
+
 cdef uint32_t least_needed(const VectorSet *vectors, uint32_t number, uint8_t layer) noexcept:
     """The neighbour that an element with too many links should give up, or NOBODY.
 
     It is the farthest one that has links to spare and stays reachable through a common neighbour.
-    Without such a one, the element keeps them all until it has M too many, and even then if it
-    is the hub of a star, as among duplicates.
+    Without such a one, the element keeps them all until it has M too many. It never gives up
+    an edge that holds the layer together.
     """
     cdef const uint32_t *links = links_of(vectors, number, layer)
     cdef const uint32_t *theirs
     cdef uint32_t i, count = links[0], choice = NOBODY
     cdef bint is_urgent = count > links_wanted(vectors, layer) + vectors.m
     cdef int merit, best_merit = -1
-    cdef bint has_leaves = False
     cdef Hit farthest
     cdef uint32_t at
     for i in range(count):
@@ -277,13 +288,13 @@ cdef uint32_t least_needed(const VectorSet *vectors, uint32_t number, uint8_t la
         count -= 1
         ranked[at] = ranked[count]
         theirs = links_of(vectors, hit_number(farthest), layer)
-        merit = 2 * intersect(links, theirs) + (theirs[0] > degree_min(vectors))
+        merit = 2 * intersect(links, theirs, NOBODY) + (theirs[0] > degree_min(vectors))
         if merit == 3:
             return hit_number(farthest)
-        if merit > best_merit:
+        if is_urgent and merit > best_merit and (
+                merit == 2 or has_detour(vectors, number, hit_number(farthest), layer)):
             choice, best_merit = hit_number(farthest), merit
-        has_leaves |= theirs[0] == 1
-    return choice if is_urgent and (best_merit == 2 or not has_leaves) else NOBODY
+    return choice
 
 
 cdef void trim(Pool *pool, VectorSet *vectors, uint32_t number, uint8_t layer) noexcept:
@@ -315,6 +326,7 @@ cdef bint is_covered(const VectorSet *vectors, Hit hit, const Hit *chosen, size_
 cdef void connect(Pool *pool, VectorSet *vectors, uint32_t number, uint8_t layer) noexcept:
     """Link an element to those of `best` that lie in different directions, and to the nearest."""
     cdef size_t wanted = links_wanted(vectors, layer)
+    cdef size_t least = wanted // 4 if vectors.count < SMALL_COUNT else 3 * wanted // 4
     cdef size_t i, held = degree(vectors, number, layer)
     cdef Hit hit
     frontier.used = 0           # reused for the chosen ones
@@ -328,7 +340,7 @@ cdef void connect(Pool *pool, VectorSet *vectors, uint32_t number, uint8_t layer
             buffer_append(&frontier, &hit, sizeof(hit))
     for i in range(size_of(&best)):
         hit = hits_in(&best)[i]
-        if held + size_of(&frontier) >= 3 * wanted // 4:
+        if held + size_of(&frontier) >= least:
             break
         if can_link(vectors, number, hit_number(hit), layer):
             add_edge(pool, vectors, number, hit_number(hit), layer)
