@@ -13,6 +13,7 @@ from cpython.memoryview cimport PyMemoryView_FromMemory
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint8_t
 from libc.string cimport memset
 
+from actors.ipc.page cimport SHARED_BUSY, atomic_load, page_shared
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
 from protocol.numbers cimport parse_int64
@@ -95,6 +96,9 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
     dispatcher.limits.unauthenticated = session.attention & ATTENTION_AUTH
     if unlikely(session.attention & ATTENTION_SCRIPT) and ring_is_empty(&session.ring):
         session.attention &= ~ATTENTION_SCRIPT
+    if unlikely(may_own_slow_script(session)) and n and session.state == 0:
+        session.waits_for_barrier = True
+        session.state |= STATE_BARRIER
     while position < n and session.state == 0:
         result = scan(
             &dispatcher.scan, &session.input.progress, limits, data + position, n - position)
@@ -245,6 +249,15 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
     session.last_command = id
     consumed[0] = position
     return 0
+
+
+cdef inline bint may_own_slow_script(Session session) noexcept:
+    """Whether a script past busy-reply-threshold may be this client's, which must not get BUSY."""
+    return (
+        not ring_is_empty(&session.ring) and session.pinned < 0
+        and session.dispatcher.page is not None
+        and atomic_load(page_shared(session.dispatcher.page, SHARED_BUSY)) > 0
+    )
 
 
 cdef bint waits_for_script(Session session, int32_t id, const char *raw) except -1:

@@ -293,6 +293,22 @@ def test_a_long_script_over_several_shards_keeps_nobody_from_other_keys(
         assert client.call("DBSIZE") == b":3\r\n"
 
 
+@pytest.mark.parametrize("shards", [1, SHARDS])
+def test_a_client_waits_for_its_own_slow_script(own_server, shards: int) -> None:
+    server = own_server(shards=shards, workers=1, extra=("--busy-reply-threshold", "20"))
+    script = "EVAL", "while ARGV[1] do end", 1, "a"
+    with server.client() as client:
+        client.pipeline([script] * 3)  # so that it is known to be confined
+        client.send(encode(*script, "forever") + encode("INCR", "a"))
+        await_reply(server, b"-BUSY", "GET", "a")
+        client.send(encode("INCR", "a") + encode("PING"))
+        with server.client() as other:
+            assert other.call("PING").startswith(b"-BUSY")
+            assert other.call("SCRIPT", "KILL") == b"+OK\r\n"
+        assert client.read_reply().startswith(b"-ERR Script killed")
+        assert [client.read_reply() for _ in range(3)] == [b":1\r\n", b":2\r\n", b"+PONG\r\n"]
+
+
 def test_a_function_that_runs_for_long_is_shown(server: Shardis) -> None:
     """PING and transactions are refused meanwhile, as in redis-server."""
     code = (
