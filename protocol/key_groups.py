@@ -181,9 +181,9 @@ BUILT_IN: Final = KeyGroups.of([Rule(b"bull:", 2)])
 """The rules of a new data directory. Bull and BullMQ name their keys bull:QUEUE:..."""
 
 
-def shared_segments(names: Iterable[bytes]) -> list[bytes]:
-    """The leading colon-separated segments that all names have in common."""
-    columns = zip(*(name.split(b":", COLONS_MAX)[:COLONS_MAX] for name in names), strict=False)
+def shared_segments(names: Iterable[bytes], separator: bytes = COLON) -> list[bytes]:
+    """The leading segments that all names have in common."""
+    columns = zip(*(name.split(separator, COLONS_MAX)[:COLONS_MAX] for name in names), strict=False)
     return [column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns)]
 
 

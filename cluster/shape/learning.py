@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, compress, islice, takewhile
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, compress, islice
 from typing import Final
 
 from cluster.shape.traffic import Kind, Sample
-from protocol.key_groups import COLONS_MAX, NO_GROUPS, KeyGroups, Rule, RuleError
+from protocol.key_groups import NO_GROUPS, KeyGroups, Rule, RuleError, shared_segments
 
 SEPARATORS: Final = (b":", b"/", b".", b"|", b"#", b"_", b"-")
 BOUNDARY: Final = re.compile(rb"(?<=[:/.|#_-])|(?<=[^0-9])(?=[0-9])|\Z")
@@ -118,7 +118,7 @@ def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
     families: defaultdict[tuple[bytes, bytes, int], Counter[bytes]] = defaultdict(Counter)
     for keys, count in requests.items():
         for separator in SEPARATORS:
-            shared = _shared_segments(keys, separator)
+            shared = shared_segments(keys, separator)
             if shared and (word := _before_digits(shared[0])):
                 families[separator, word, len(shared)][separator.join(shared)] += count
     ranked: list[tuple[int, int, Candidate]] = []
@@ -130,16 +130,11 @@ def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
         if named:
             ranked.append((sum(n for _, n in common), depth, named))
         if len(names) > NAMED_GROUPS_MAX:
-            shared = _shared_segments(names, separator)
+            shared = shared_segments(names, separator)
             prefix = separator.join(shared) + separator if shared else word
             ranked.append((names.total(), depth, (Rule(prefix, depth, separator),)))
     ranked.sort(key=lambda entry: entry[:2], reverse=True)
     return [candidate for _, _, candidate in ranked]
-
-
-def _shared_segments(names: Iterable[bytes], separator: bytes) -> list[bytes]:
-    columns = zip(*(name.split(separator, COLONS_MAX)[:COLONS_MAX] for name in names), strict=False)
-    return [column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns)]
 
 
 def _before_digits(word: bytes) -> bytes:
