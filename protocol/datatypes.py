@@ -65,6 +65,7 @@ DATA_TYPES: Final = (
     DataTypeInfo(
         14, "TSDB-TYPE", "timeseries", "shards.modules.timeseries.datatype", versions=(8, 7, 9)
     ),
+    DataTypeInfo(15, "TDIS-TYPE", "tdigest", "shards.modules.tdigest.native", versions=(0,)),
 )
 
 BY_NAME: Final = {info.name: info for info in DATA_TYPES}

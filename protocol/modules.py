@@ -28,7 +28,7 @@ MODULES: Final = (
     Module(
         "bf",
         80200,
-        {"BF": "bloom", "CF": "cuckoo", "CMS": "cms", "TOPK": "topk"},
+        {"BF": "bloom", "CF": "cuckoo", "CMS": "cms", "TOPK": "topk", "TDIGEST": "tdigest"},
         ("redisbloom.so",),
     ),
     Module("timeseries", 80200, {"TS": "timeseries"}, ("redistimeseries.so",)),

@@ -29,7 +29,7 @@ COMMANDS: Final = frozenset(
         *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop")),
     }
 )
-CATEGORIES: Final = frozenset({"array", "tdigest"})
+CATEGORIES: Final = frozenset({"array"})
 
 
 def data_type(command: str) -> str | None:

@@ -25,6 +25,7 @@ TITLES = {
     "json": "JSON",
     "pubsub": "Pub/sub",
     "search_config": "Search",
+    "tdigest": "t-digest",
     "timeseries": "Time series",
     "topk": "Top-K",
     "vectorset": "Vector set",

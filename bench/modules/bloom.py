@@ -26,6 +26,7 @@ SKETCHES: Final = {  # each is stored under its prefix
     "CMS": ("INITBYDIM 20000 5", "INCRBY 1", "QUERY"),
     "TOPK": ("RESERVE 50 2000 7 0.925", "ADD", "QUERY"),
 }
+T_DIGEST: Final = ("ADD __rand_int__", "QUANTILE 0.5 0.99", "CDF __rand_int__")
 
 
 def reserve(server: Server) -> None:
@@ -34,6 +35,7 @@ def reserve(server: Server) -> None:
     for prefix, (creation, *_) in SKETCHES.items():
         name, sizes = creation.split(maxsplit=1)
         calls.append(f"{prefix}.{name} {prefix} {sizes}".encode().split())
+    calls.append([b"TDIGEST.CREATE", b"TDIGEST"])
     load.pipeline(server, [(b"".join(map(encode, calls)), len(calls))])
 
 
@@ -46,6 +48,8 @@ def measure(servers: dict[str, Server], requests: int, rounds: int) -> None:
     for prefix, (_, *calls) in SKETCHES.items():
         for name, *rest in map(str.split, calls):
             rows[f"{prefix}.{name}"] = [f"{prefix}.{name}", prefix, ITEM, *rest]
+    for name, *rest in map(str.split, T_DIGEST):
+        rows[f"TDIGEST.{name}"] = [f"TDIGEST.{name}", "TDIGEST", *rest]
     samples: dict[tuple[str, str], list[load.Sample]] = {}
     for _ in range(rounds):
         for name, server in servers.items():

@@ -67,6 +67,7 @@ export const typeName = (type) =>
     MBbloomCF: "Cuckoo filter",
     "CMSk-TYPE": "Count-min sketch",
     "TopK-TYPE": "Top-K",
+    "TDIS-TYPE": "t-digest",
     "TSDB-TYPE": "Time series",
     trietype0: "Suggestions",
     vectorset: "Vector set",

@@ -33,7 +33,7 @@ def harmless(reason: str) -> Pending:
 
 MODULES: Final = (
     "modules are not supported, other than the built-in JSON, search, time series, Bloom and "
-    "cuckoo filters, count-min sketches and Top-K"
+    "cuckoo filters, count-min sketches, Top-K and t-digest"
 )
 
 SO_FAR: Final = "not implemented yet"

@@ -43,6 +43,8 @@ class Decoder:
                     return {item for words in made_by(self._context, KEY) for item in words[2:]}
                 case b"TSDB-TYPE" | b"vectorset":  # servers build different chunks and graphs
                     return of_value(self._context, KEY)
+                case b"TDIS-TYPE":  # servers compress at different times
+                    return of_value(self._context, KEY)
                 case _:
                     return list(made_by(self._context, KEY))
         finally:

@@ -16,6 +16,7 @@ from shards.modules.search import aggregate_commands as search_aggregate
 from shards.modules.search import commands as search
 from shards.modules.search import inspect_commands as search_inspect
 from shards.modules.suggestions import commands as suggestions
+from shards.modules.tdigest import commands as tdigest
 from shards.modules.timeseries import commands as timeseries
 from shards.modules.timeseries import query_commands as timeseries_queries
 from shards.modules.timeseries import rule_commands as timeseries_rules
@@ -27,6 +28,7 @@ FAMILIES: tuple[ModuleType, ...] = (
     cuckoo,
     cms,
     topk,
+    tdigest,
     suggestions,
     json,
     json_queries,

@@ -9,6 +9,7 @@ from shards.modules.cms import native as cms
 from shards.modules.cuckoo import native as cuckoo
 from shards.modules.json import native as json
 from shards.modules.suggestions import native as suggestions
+from shards.modules.tdigest import native as tdigest
 from shards.modules.timeseries import datatype as _  # noqa: F401 - registers the type
 from shards.modules.timeseries import reads as timeseries_reads
 from shards.modules.timeseries import writes as timeseries_writes
@@ -22,6 +23,7 @@ LANES = (
     cuckoo,
     cms,
     topk,
+    tdigest,
     suggestions,
     json,
     timeseries_reads,

@@ -1,4 +1,4 @@
-"""Cuckoo filters, count-min sketches and Top-K answer as RedisBloom does, across shards too."""
+"""Cuckoo filters and the sketches answer as RedisBloom does, across shards too."""
 
 from __future__ import annotations
 

@@ -133,9 +133,9 @@ def test_a_module_type_s_sample_has_all_its_writes(info: DataTypeInfo, sample: S
     [
         DataTypeInfo(1, "other", "list", "nowhere"),
         DataTypeInfo(16, "other", "list", "nowhere"),
-        DataTypeInfo(15, "list", "list", "nowhere"),
-        DataTypeInfo(15, "too-short!", "list", "nowhere", versions=(1,)),
-        DataTypeInfo(15, "ninechars", "list", "nowhere", versions=(1024,)),
+        DataTypeInfo(5, "list", "list", "nowhere"),
+        DataTypeInfo(5, "too-short!", "list", "nowhere", versions=(1,)),
+        DataTypeInfo(5, "ninechars", "list", "nowhere", versions=(1024,)),
     ],
 )
 def test_an_invalid_declaration_is_refused(info: DataTypeInfo) -> None:
@@ -382,6 +382,11 @@ def test_replicas_and_the_aof_follow_moves_and_cross_shard_commands(
     ask(client, "CMS.MERGE", merged, 2, merged, source, "WEIGHTS", 1, 2)
     assert int(ask(client, "CMS.QUERY", merged, 100)[0]) == 3 * count
     assert int(ask(client, "TTL", merged)) > 0
+    merged, source = f"{{a}}TDIS-TYPE:{SMALL}", "{b}observations"
+    send(client, [["TDIGEST.CREATE", source], ["TDIGEST.ADD", source, -9, -8]])
+    send(client, [["EXPIRE", merged, 9999], ["TDIGEST.MERGE", merged, 2, source, merged]])
+    assert ask(client, "TDIGEST.BYRANK", merged, 0, 999) == [b"-9", b"inf"]
+    assert int(ask(client, "TTL", merged)) == -1  # as in RedisBloom
     replicas.await_sync(server, other_server)
     assert replicas.call(other_server, "REPLICAOF", "NO", "ONE") == b"+OK\r\n"
 

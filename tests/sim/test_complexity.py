@@ -40,7 +40,10 @@ CHEAP = [
     "MSETEX 2 T! 1 S! 2 XX EX 100",
     *("MSET T! 1 S! 2", "MSETNX T! 1 S! 2", "RENAME S L!", "COPY S L! REPLACE", "BITOP OR T! T T"),
 ]
-LINEAR = {"SUNION", "ZUNION", "LCS", "PFCOUNT", "PFMERGE", "CMS.MERGE", "SORT_RO", "MIGRATE"}
+LINEAR = {
+    *("SUNION", "ZUNION", "LCS", "PFCOUNT", "PFMERGE", "SORT_RO", "MIGRATE"),
+    *("CMS.MERGE", "TDIGEST.MERGE"),
+}
 """Redis reads all operands in full, too."""
 CALL = "return redis.call(unpack(ARGV))"
 FORMS = {

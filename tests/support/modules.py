@@ -16,8 +16,8 @@ def module_list(resp):
 def without_modules(reply):
     """A reply with exactly these modules, or their ACL categories, taken out."""
     categories = b"$4\r\njson\r\n$6\r\nsearch\r\n$5\r\nbloom\r\n"
-    categories += b"$6\r\ncuckoo\r\n$3\r\ncms\r\n$4\r\ntopk\r\n$10\r\ntimeseries\r\n"
-    categories += b"$9\r\nvectorset\r\n"
-    if reply.startswith(b"*29\r\n") and reply.endswith(categories):
+    categories += b"$6\r\ncuckoo\r\n$3\r\ncms\r\n$4\r\ntopk\r\n$7\r\ntdigest\r\n"
+    categories += b"$10\r\ntimeseries\r\n$9\r\nvectorset\r\n"
+    if reply.startswith(b"*30\r\n") and reply.endswith(categories):
         return b"*21" + reply[3:].removesuffix(categories)
     return reply.replace(module_list(2), b"*0\r\n").replace(module_list(3), b"*0\r\n")

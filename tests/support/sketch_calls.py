@@ -1,4 +1,4 @@
-"""Seeded CF.*, CMS.* and TOPK.* calls, and the replies that RedisBloom gave to them.
+"""Seeded CF.*, CMS.*, TOPK.* and TDIGEST.* calls, and the replies that RedisBloom gave to them.
 
 `python -m tests.support.sketch_calls PORT` records them, and flushes the server on that local port.
 Top-K decays always or never here, since RedisBloom's random numbers cannot be repeated.
@@ -61,6 +61,32 @@ def top_k_calls(draw, key, items):
     ]
 
 
+def t_digest_calls(draw, key, _):
+    """The keys share a slot, because a merge across shards compresses all of them."""
+    key, names = ("s" if key == "s" else f"{{t}}{key}"), ["{t}a", "{t}a", "{t}b", "{t}b", "{t}c"]
+    values = [
+        draw.choice([draw.randrange(12), round(draw.gauss(5, 30), 3)])
+        for _ in range(draw.choice([2, 3, 40, 150]))
+    ]
+    bad = draw.choice([[]] * 12 + [["x"], ["nan"], ["inf"], [-1]])
+    compression = draw.choice([[], *(["COMPRESSION", n] for n in (1, 10, 20, 50, 0, "x"))])
+    options = *compression, *draw.choice([[], ["OVERRIDE"]]), *bad
+    fractions = [draw.choice([0, 1, 0.5, *[round(draw.random(), 3)] * 5]) for _ in range(3)]
+    target, count = names[-1] if key == "s" else key, draw.choice([2, 2, 2, 2, 0])
+    ranks = [draw.randrange(10 ** draw.randint(0, 4)) for _ in range(3)]
+    return [
+        *[("TDIGEST.CREATE", key, *compression)] * 2,
+        *[("TDIGEST.ADD", key, *values, *bad)] * 6,
+        ("TDIGEST.MERGE", target, count, *draw.choices(names, k=2), *options),
+        (f"TDIGEST.{draw.choice(['MIN', 'MAX', 'MIN', 'MAX', 'RESET'])}", key),
+        ("TDIGEST.INFO", key),
+        ("TDIGEST.QUANTILE", key, *fractions, *bad),
+        ("TDIGEST.TRIMMED_MEAN", key, *sorted(fractions[:2])),
+        *[(f"TDIGEST.{name}", key, *values[:3], *bad) for name in ("CDF", "RANK", "REVRANK")],
+        *[(f"TDIGEST.{name}", key, *ranks, *bad) for name in ("BYRANK", "BYREVRANK")],
+    ]
+
+
 def calls(family, draw, count):
     for _ in range(count):
         key = draw.choice("aaaabbbbs")
@@ -70,7 +96,7 @@ def calls(family, draw, count):
 
 def transcript(call, seed):
     """A line for each call, with long replies abbreviated."""
-    for family in (cuckoo_calls, count_min_calls, top_k_calls):
+    for family in (cuckoo_calls, count_min_calls, top_k_calls, t_digest_calls):
         call("FLUSHALL")
         call("SET", "s", "text")
         for words in calls(family, Random(seed), 300):

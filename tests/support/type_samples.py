@@ -150,6 +150,16 @@ SAMPLES = {
         "",
         untested=("TOPK.RESERVE",),
     ),
+    "TDIS-TYPE": Sample(
+        lambda key, size: [
+            ["TDIGEST.CREATE", key, "COMPRESSION", size],
+            ["TDIGEST.ADD", key, *(n * n / 7 for n in range(size))],
+            ["TDIGEST.MERGE", key, 1, key],
+        ],
+        "TDIGEST.ADD {k} {u}; TDIGEST.ADD {k} {n} -0.{n} 7",
+        "",
+        untested=("TDIGEST.CREATE", "TDIGEST.RESET", "TDIGEST.MERGE"),
+    ),
     "TSDB-TYPE": Sample(
         lambda key, size: [
             ["TS.CREATE", key, "DUPLICATE_POLICY", "SUM", "CHUNK_SIZE", 512, "LABELS", "a", "b"],

@@ -1,0 +1,1 @@
+"""t-digests and the TDIGEST.* commands."""
