@@ -21,6 +21,7 @@ UNSEQUENCED: Final = b"#ERA 0 - -"
 DATA_BYTES_MAX: Final = 720
 """Per #DATA line, so that it stays under 1,024 bytes in base64."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+HEAD_BYTES: Final = 64
 PARTICIPANT_BITS: Final = 12
 FIRST_RANDOM_ID: Final = 1 << 62
 
@@ -69,6 +70,13 @@ class Generation(NamedTuple):
             yield b"#CHECKPOINT %d %d %d" % (shard, *position)
         yield b"#MAP %d %d" % stamps
         yield b"#LOG 4 %d %d %d %d" % (self.number, self.id, sequence, self.is_start)
+
+
+def has_header(path: Path) -> bool:
+    """Whether an incr file was begun as one of several shards'. Raises OSError."""
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+    return head.startswith(b"#") and b"#CHECKPOINT 0 " in head
 
 
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:

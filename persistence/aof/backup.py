@@ -34,13 +34,14 @@ from persistence.aof.log_layout import (
 from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, path_of, write
 from persistence.aof.parts import LogError, first_after, whole_until
 from persistence.aof.recency import ENDED
-from persistence.aof.recovery import plan_rewind, scan_all
+from persistence.aof.recovery import plan_rewind, plan_sole, scan_all
 from persistence.aof.repair import apply_repairs
 from persistence.aof.signpost import has_only_signposts
 from persistence.aof.stored import MANIFEST_ENDING, AofName, choose_name, unfinished_change
 from persistence.aof.zero_tail import written_sizes
 from persistence.files.copying import clone_file
 from persistence.files.disk import truncate_to
+from persistence.files.durable import replace_file
 from persistence.files.group_file import GROUP_FILE
 from persistence.files.layout import LayoutError, is_number, shard_folders
 from persistence.files.mode_file import MODE_FILE
@@ -50,7 +51,9 @@ from persistence.files.slot_files import (
     MOVED_SLOTS,
     SLOT_MAP,
     go_back,
+    read_slot_map,
     restore_logged_map,
+    slot_map,
 )
 from persistence.rdb.merging import MergeError, verify
 
@@ -218,18 +221,39 @@ def cut_at(directory: Path, second: int) -> None:
     The slot map is rolled back too, and cross-shard transactions stay atomic. Raises BackupError,
     OSError.
     """
-    logs = logs_in(directory)
     try:
+        go_back(directory, second)
+        _drop_later_shards(directory, second)
+        logs = logs_in(directory)
         for log, manifest in logs:
             _cut(log, manifest, second)
         if len(logs) > 1:
             _make_consistent(directory, logs)
+        elif plan_sole(directory, *logs[0]).conflicts:  # the slot history may be gone
+            raise LayoutError("some slots belonged to a shard that has been removed")
     except LogError as error:
         raise BackupError(f"The backup is corrupt: {error}") from None
-    try:
-        go_back(directory, second)
     except LayoutError as error:
         raise BackupError(f"The backup does not go back that far: {error}") from None
+
+
+def _drop_later_shards(directory: Path, second: int) -> None:
+    """Remove the shards that were added too late to own slots in the rolled-back map."""
+    logs, slots = logs_in(directory), read_slot_map(directory) or ()
+    count = len(slots)
+    if count != len(logs):
+        return
+    while count > 1 and not slots[count - 1] and _begun(*logs[count - 1]) >= second:
+        count -= 1
+    if count < len(logs):
+        replace_file(directory / SLOT_MAP, slot_map(slots[:count], began=len(logs)))
+        for log, _ in logs[count:]:
+            shutil.rmtree(log)
+        prepare_for_start(directory)
+
+
+def _begun(log: Path, manifest: Manifest) -> int:
+    return created(log / manifest.base.name) if manifest.base is not None else 0
 
 
 def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None:
@@ -243,8 +267,7 @@ def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None
 
 
 def _cut(log: Path, manifest: Manifest, second: int) -> None:
-    begun = created(log / manifest.base.name) if manifest.base is not None else 0
-    if begun > second:
+    if (begun := _begun(log, manifest)) > second:
         when = datetime.fromtimestamp(begun).isoformat()
         raise BackupError(f"The backup only goes back to {when}. Use an older backup")
     stamped = False

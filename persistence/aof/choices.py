@@ -75,7 +75,9 @@ def _with_map(root: Path, repairs: list[Repair], stamps: Sequence[int]) -> Choic
     if not wanted or stored_slot_map(root, len(repairs)).checksum in wanted:
         return Choice(repairs)
     slots = find_map(root, len(repairs), wanted)
-    return Choice(repairs, slots, has_map=slots is not None)
+    if slots is None or any(shard >= len(repairs) for _, _, shard in slots):  # before a merge
+        return Choice(repairs, has_map=False)
+    return Choice(repairs, slots)
 
 
 def find_map(root: Path, shards: int, checksums: Container[int]) -> Slots | None:

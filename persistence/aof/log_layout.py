@@ -330,7 +330,8 @@ def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -
         return
     shards = len(slots)
     source, target = (log_directory(directory, folder, 0, count) for count in (began, shards))
-    if source != target and source.is_dir():
+    # The saved map of a disabled AOF still has `began` after an earlier start has renamed it.
+    if source != target and source.is_dir() and not has_only_signposts(source):
         retire(directory, target)  # left over from an earlier server
         _move(source, target)
     for log in (place / folder for place in shard_folders(directory)):
@@ -348,7 +349,7 @@ def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -
             manifest.owner = owner_of(index, shards, groups)
             write(log, manifest)
     replace_file(directory / SLOT_MAP, slot_map(slots))
-    if began == 1:  # last, or a repeat would take it for the AOF
+    if began == 1:
         leave_signpost(source, target)
 
 

@@ -19,12 +19,13 @@ from typing import Final
 
 from persistence.aof import log_layout, manifest
 from persistence.aof.recency import ENDED
-from persistence.aof.signpost import SIGNPOST, is_signpost
+from persistence.aof.repair import FOLDER_PREFIX
+from persistence.aof.signpost import NESTED_SIGNPOST, is_signpost
 from persistence.aof.stored import AofName
 from persistence.files.disk import make_directory, replace_file
 from persistence.files.durable import put_in_place, sync_directory
-from persistence.files.layout import shard_folders
-from persistence.files.mode_file import remember_mode
+from persistence.files.layout import LayoutError, shard_folders
+from persistence.files.mode_file import MODE_FILE, remember_mode
 from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP
 
 STATE: Final = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, ENDED, log_layout.BEGINS, log_layout.BEGUN)
@@ -53,8 +54,11 @@ def nest(directory: Path, name: AofName) -> None:
         if files := _files_of(log, name):
             make_directory(staged / name.folder)
             _link(files, staged / name.folder)
-        _link([path for one in STATE if (path := directory / one).exists()], staged)
+        for one in STATE:  # not linked, because appendonlydir may be another mount
+            if (directory / one).exists():
+                replace_file(staged / one, (directory / one).read_bytes())
         remember_mode(staged)
+        sync_directory(staged)
         put_in_place(staged, root)
     except OSError:
         shutil.rmtree(staged, ignore_errors=True)
@@ -62,11 +66,37 @@ def nest(directory: Path, name: AofName) -> None:
     seal(directory, name)
 
 
+def nest_copy(directory: Path, name: AofName) -> Path:
+    """Nest a scratch copy of several shards' AOFs, and return the root. Raises OSError."""
+    root = log_layout.nested_root(directory, name.folder)
+    root.mkdir(parents=True)
+    for path in (*shard_folders(directory), *(directory / one for one in STATE)):
+        if path.exists():
+            path.rename(root / path.name)
+    shutil.copy(directory / MODE_FILE, root)
+    seal(directory, name)
+    log_layout.note_nested(directory, name.folder)
+    return root
+
+
 def seal(directory: Path, name: AofName) -> None:
     """Put the nested root in force, in place of any other AOF in `directory`. Raises OSError."""
     for folder in shard_folders(directory):
         log_layout.retire(directory, folder / name.folder)
-    replace_file(manifest.path_of(directory / name.folder, name.file), SIGNPOST)
+    replace_file(manifest.path_of(directory / name.folder, name.file), NESTED_SIGNPOST)
+
+
+def require_root(directory: Path, name: AofName) -> None:
+    """Refuse a copy of appendonlydir that lacks its subdirectory. Raises LayoutError, OSError."""
+    path = manifest.path_of(directory / name.folder, name.file)
+    root = log_layout.nested_root(directory, name.folder)
+    if root.is_dir() or log_layout.has_shard_logs(directory, name.folder):
+        return
+    if is_signpost(path) and path.read_bytes() == NESTED_SIGNPOST:
+        raise LayoutError(
+            f"{root} is missing, and contained the AOF. Restore {path.parent} with its "
+            "subdirectories, or move it away to start empty"
+        )
 
 
 def tidy(directory: Path, name: AofName) -> None:
@@ -94,6 +124,9 @@ def unnest(directory: Path, name: AofName) -> None:
     _link(parts, log)
     replace_file(log / source.name, source.read_bytes())
     log_layout.forget_place(directory)
+    for kept in (*root.glob(log_layout.BEFORE), *root.glob(f"{FOLDER_PREFIX}*")):
+        shutil.rmtree(directory / kept.name, ignore_errors=True)
+        shutil.move(kept, directory)
     shutil.rmtree(root, ignore_errors=True)
 
 

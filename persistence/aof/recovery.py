@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from persistence.aof.annotations import Position, map_checksum
+from persistence.aof.annotations import Position, has_header, map_checksum
 from persistence.aof.conflicts import (
     Conflict,
     SlotMapFile,
@@ -159,6 +159,19 @@ def plan_recovery(
     plan.maps = fitting_maps(logs, [repair.end for repair in plan.repairs])
     if slot_map is not None:
         plan.conflicts += map_conflicts(logs, plan.maps, slot_map)
+    return plan
+
+
+def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
+    """The only AOF must not end at a time when other shards had slots, as it lacks their keys.
+
+    Raises LayoutError, LogError, OSError.
+    """
+    plan = Plan([], [], [])
+    if any(has_header(directory / part.name) for part in manifest.increments):
+        logs = [ScannedLog(directory, manifest, 1)]
+        stamps = fitting_maps(logs, [logs[0].end])
+        plan.conflicts += map_conflicts(logs, stamps, stored_slot_map(root, 1))
     return plan
 
 

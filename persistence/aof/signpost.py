@@ -20,6 +20,12 @@ SIGNPOST: Final = b"#".ljust(LINE_BYTES_MAX) + (
     b"new directory with appendonly off. After a conversion at startup, the original AOF is in "
     b"before-resharding/old.\n"
 )
+NESTED_SIGNPOST: Final = b"#".ljust(LINE_BYTES_MAX) + (
+    b"shardis has moved this AOF to the subdirectory shards. To return to Redis with the current "
+    b"data, run `shardctl export FILE` while shardis is running, and start Redis on that file in a "
+    b"new directory with appendonly off.\n"
+)
+"""For persistence/aof/nesting. Unlike the other, it proves that there is an AOF."""
 
 
 def leave_signpost(log: Path, moved_to: Path) -> None:

@@ -154,13 +154,11 @@ def go_back(directory: Path, second: int) -> None:
             owners[first : last + 1] = [shard] * (last + 1 - first)
     moved = _read_moved(path)
     while moved and moved[-1][0] > second:
-        _, shard, ranges, line = moved.pop()
-        if shard >= len(slots):
-            raise LayoutError(
-                f"slots {line.split()[2]} belonged to shard {shard}, which has been removed"
-            )
+        _, shard, ranges, _ = moved.pop()
         for first, last in ranges:
             owners[first : last + 1] = [shard] * (last + 1 - first)
+    if (last_owner := max(owners)) >= len(slots):
+        raise LayoutError(f"some slots belonged to shard {last_owner}, which has been removed")
     masks = [bytes(owner == shard for owner in owners) for shard in range(len(slots))]
     replace_file(directory / SLOT_MAP, slot_map([ranges_in(mask) for mask in masks]))
     path.write_text("".join(line for _, _, _, line in moved), "ascii")

@@ -211,9 +211,11 @@ def restore(
     shard count may differ from the backup's. To repair a running server or group, use `undo`.
     """
     from persistence.aof.backup import STATE_FILES, files_of_logs, rename_aof
-    from persistence.aof.log_layout import ELSEWHERE, nested_root
+    from persistence.aof.log_layout import ELSEWHERE, has_shard_logs, nested_root
+    from persistence.aof.nesting import can_nest, nest_copy
     from persistence.aof.stored import AofName, choose_name, stored_names
     from persistence.files import layout, replacement, unloaded
+    from persistence.files.mode_file import read_mode
     from shardctl.storage.point_in_time import is_archive
 
     for given in (appenddirname, appendfilename):
@@ -236,9 +238,12 @@ def restore(
             original = choose_name(staged, AofName())
         name = choose_name(directory, original, appenddirname, appendfilename)
         rename_aof(staged, name)
-        unloaded.DataFiles(staged, unloaded.AOF, name.folder).mark()
+        root = staged
+        if read_mode(staged) and has_shard_logs(staged, name.folder) and can_nest(directory, name):
+            root = nest_copy(staged, name)
+        unloaded.DataFiles(root, unloaded.AOF, name.folder).mark()
         old = [*files_of_logs(directory, *name), nested_root(directory, name.folder)]
-        states = *STATE_FILES, layout.MEMBER_FILE
+        states = *STATE_FILES, layout.MEMBER_FILE, unloaded.MARKER
         replacement.commit(directory, [*old, *(directory / one for one in states)])
     if summary:
         click.echo(summary)

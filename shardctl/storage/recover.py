@@ -32,7 +32,7 @@ def recover(directory: Path, rewind: bool, keep_all: bool, as_json: bool) -> Non
     from persistence.aof.backup import BackupError, logs_in, prepare_for_start
     from persistence.aof.log_layout import place_of
     from persistence.aof.parts import LogError
-    from persistence.aof.recovery import plan_recovery, scan_all, stored_slot_map
+    from persistence.aof.recovery import plan_recovery, plan_sole, scan_all, stored_slot_map
     from persistence.aof.repair import resume_repairs
     from persistence.files.layout import LayoutError
 
@@ -52,7 +52,9 @@ def recover(directory: Path, rewind: bool, keep_all: bool, as_json: bool) -> Non
         logs = scan_all(found)
         if len(logs) > 1:
             plan = plan_recovery(logs, stored_slot_map(directory, len(logs)))
-            report["conflicts"] = [conflict.text for conflict in plan.conflicts]
+        else:
+            plan = plan_sole(directory, *found[0])
+        report["conflicts"] = [conflict.text for conflict in plan.conflicts]
         if report["conflicts"]:
             offered = {
                 "rewind": choices.rewind(directory, logs),

@@ -30,7 +30,7 @@ from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecord
 from actors.ipc.mailbox import Link
 from persistence.aof import manifest as manifests
-from persistence.aof.annotations import Generation, Position
+from persistence.aof.annotations import Generation, Position, has_header
 from persistence.aof.commands import commands_of
 from persistence.aof.log import Log, preallocate, release_preallocated
 from persistence.aof.log_layout import (
@@ -58,7 +58,7 @@ from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import MISCONF_AOF
 from protocol.key_groups import KeyGroups
 from protocol.slots import active_groups
-from shards.durability.log_history import LogHistory, has_header
+from shards.durability.log_history import LogHistory
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
 from shards.durability.log_recovery import LogRecovery, Recovered
 from shards.durability.peer_sync import PeerSync

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Final
 
 from actors.ipc.aof_board import AofBoard
 from persistence.aof.annotations import (
@@ -22,8 +20,6 @@ from persistence.commit.debts import Debt, debts_in
 from shards.durability.log_recovery import Recovered
 from shards.execution.batch.replay import run_part
 from shards.execution.call.runner import Runner
-
-HEAD_BYTES: Final = 64
 
 logger = logging.getLogger("shardis")
 
@@ -92,13 +88,6 @@ class LogHistory:
         for debt in recovered.owed:
             _redo(runner, debt, debt.number)
         recovered.unpaid, recovered.owed = [], []
-
-
-def has_header(path: Path) -> bool:
-    """Whether an incr file was begun as one of several shards'. Raises OSError."""
-    with path.open("rb") as file:
-        head = file.read(HEAD_BYTES)
-    return head.startswith(b"#") and b"#CHECKPOINT 0 " in head
 
 
 def _redo(runner: Runner, debt: Debt, number: int) -> None:

@@ -2,13 +2,14 @@
 
 import itertools
 import shutil
+import time
 
 import pytest
 
 from tests.support.faulty_disk import copy_live
 from tests.support.patience import until
 from tests.support.replicas import OK, await_info, call, info
-from tests.support.servers import Configuration, Oracle, Shardis
+from tests.support.servers import Configuration, Oracle, ServerError, Shardis
 from tests.support.shapes import reshape, restart, summary
 from tests.support.shardctl import shardctl
 
@@ -112,6 +113,9 @@ def test_backup_and_restore_keep_the_mode_and_the_shape(started, tmp_path):
         assert done.returncode == 0, done
         server.start()
         assert (call(server, "DEBUG", "DIGEST"), summary(server)) == (digest, ("auto", count))
+        digest = write(server, "restored")
+        copy = started(auto(*AOF), server.directory / "appendonlydir")
+        assert (call(copy, "DEBUG", "DIGEST"), summary(copy)) == (digest, ("auto", count))
 
 
 def test_an_explicit_count_converts_the_aof_where_it_is(started):
@@ -135,3 +139,87 @@ def test_a_copy_taken_during_writes_loads_after_a_rewind(started):
     done = shardctl(None, "recover", copy.directory, "--rewind")
     assert done.returncode == 0, done
     assert call(started(copy), "EXISTS", *(f"before:{at}" for at in range(300))) == b":300\r\n"
+
+
+def test_an_aof_enabled_after_a_merge_is_in_appendonlydir(started):
+    server = started(auto("--save", "3600 1"))
+    reshape(server, 2)
+    restart(server)
+    reshape(server, 1)
+    assert call(server, "CONFIG", "SET", "appendonly", "yes") == OK
+    await_info(server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+    digest = write(server, "merged")
+    copy = started(auto(*AOF), server.directory / "appendonlydir")
+    assert call(copy, "DEBUG", "DIGEST") == digest
+
+
+def test_a_split_aof_survives_a_start_without_it(started):
+    server = started(auto(*AOF))
+    reshape(server, 2)
+    digest = write(server, "split")
+    restart(server, extra=())
+    restart(server, extra=AOF)
+    assert call(server, "DEBUG", "DIGEST") == digest
+
+
+def test_a_copy_without_the_subdirectory_does_not_start_empty(started):
+    server, copy = started(auto(*AOF)), auto(*AOF)
+    write(server, "before")
+    reshape(server, 2)
+    log = "appendonlydir"
+    shutil.copytree(server.directory / log, copy.directory / log, ignore=lambda *_: ["shards"])
+    with pytest.raises(ServerError, match="appendonlydir/shards is missing"):
+        started(copy)
+
+
+def test_a_copy_taken_during_a_merge_does_not_load_half_the_keys(started):
+    server, copy = started(auto(*AOF)), auto(*AOF)
+    digest = write(server, "before")
+    reshape(server, 2)
+    write(server, "split")
+    source, target = (one.directory / "appendonlydir/shards" for one in (server, copy))
+    shutil.copytree(source / "appendonlydir", target / "appendonlydir")
+    reshape(server, 1)
+    shutil.copy(source / "shards.slots", target)
+    with pytest.raises(ServerError, match="do not describe one point in time"):
+        started(copy)
+    done = shardctl(None, "recover", copy.directory, "--rewind")
+    assert done.returncode == 0, done
+    assert call(copy.start(), "DEBUG", "DIGEST") == digest
+
+
+def test_moving_the_aof_back_keeps_what_a_conversion_set_aside(started):
+    server = started(auto(*AOF))
+    reshape(server, 2)
+    write(server, "split")
+    for _ in range(2):
+        restart(server, shards=1)
+    assert list(server.directory.glob("before-resharding/old/shard-1/*/*.manifest"))
+
+
+def test_restore_at_goes_back_past_a_split_and_never_restores_half_the_keys(started, tmp_path):
+    def moment(name):
+        digest, second = write(server, name), int(time.time())
+        until(lambda: time.time() > second + 1)
+        return second, digest
+
+    def restore(backup, second):
+        copy = auto(*AOF)
+        done = shardctl(None, "restore", tmp_path / backup, copy.directory, "--at", second)
+        assert done.returncode == 0 or "does not go back that far" in done.stderr, done
+        digest = call(started(copy), "DEBUG", "DIGEST")
+        copy.kill()
+        return None if done.returncode else digest
+
+    server = started(auto(*AOF, "--aof-timestamp-enabled", "yes"))
+    before, digest = moment("before")
+    reshape(server, 3)
+    between, _ = moment("split")
+    assert shardctl(server, "backup", tmp_path / "split").returncode == 0
+    reshape(server, 1)
+    assert shardctl(server, "backup", tmp_path / "merged").returncode == 0
+    restart(server)
+    assert shardctl(server, "backup", tmp_path / "restarted").returncode == 0
+    assert restore("restarted", between) is None
+    assert restore("merged", between) is None
+    assert [restore(name, before) for name in ("split", "merged", "restarted")] == [digest] * 3

@@ -181,6 +181,7 @@ class LogPlace:
         settle_copy(Path(self._config["dir"]), str(self._config["dbfilename"]))
         if self.is_loaded:
             self._find_elsewhere()
+            nesting.require_root(self.base, self._name)
         self._find_nested(self.base)
         log_layout.finish_beginning(self.path)
         if self.is_loaded:
@@ -236,8 +237,9 @@ class LogPlace:
         if skipped.is_marked():
             is_wanted = True
         else:
-            with contextlib.suppress(OSError):
-                (directory / MARKER).unlink()
+            for place in {directory, self.home}:
+                with contextlib.suppress(OSError):
+                    (place / MARKER).unlink()
         self._unloaded = (skipped, skipped.fingerprint()) if is_wanted else None
         if is_wanted:
             _log.warning(NOT_LOADED[skipped.kind], directory)

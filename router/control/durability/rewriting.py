@@ -168,7 +168,8 @@ class Rewriter:
         switched, second = self._switched, int(time.time())
         self._supervisor.plan.locate_files()
         try:
-            if len(self._supervisor.shards) > 1:
+            # After a merge, the AOF is still named for the count at startup.
+            if max(len(self._supervisor.shards), self._supervisor.plan.shards) > 1:
                 await self.nest(is_required=False)
             directory = self._target = self.place.home if self.has_base else self._directory
             if not self.has_base or directory != self._directory:

@@ -9,7 +9,9 @@ from pathlib import Path
 
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
-from persistence.directory import Names, validate
+from persistence.aof.parts import LogError
+from persistence.aof.recovery import plan_sole
+from persistence.directory import Names, expected_logs, validate
 from persistence.files import snapshot_set
 from persistence.files.layout import LayoutError
 from persistence.files.rdb_header import HEAD_BYTES, Position, read_position
@@ -31,6 +33,20 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     with contextlib.suppress(manifests.ManifestError):  # the shard reports it, in Redis's words
         for warning in validate(root, names, aof=logged, shards=shards):
             _log.warning("%s", warning)
+        if logged and len(found := expected_logs(logs, names, shards)) == 1:
+            _require_all_slots(logs, found[0], read(found[0]))
+
+
+def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:
+    """Several shards check this in their joint recovery, which one shard does not have."""
+    try:
+        plan = plan_sole(root, log, manifest)
+    except LogError:
+        return  # the shard reports it when it loads
+    try:
+        plan.require_consistent(root)
+    except LogError as error:
+        raise LayoutError(str(error)) from None
 
 
 def saved_position(directory: Path, name: str) -> Position | None:
