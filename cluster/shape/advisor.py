@@ -50,7 +50,9 @@ class Advisor:
         if sample is None:
             self._sampled_ticks, self._window = 0, []
             if load.shards > 1:
-                return self._damp(policy.advise_several(self.machine, load), load.shards, 1)
+                has_learned = may_learn and bool(groups.learned)
+                advice = policy.advise_several(self.machine, load, has_learned=has_learned)
+                return self._damp(advice, load.shards, 1)
             if policy.needs_sample(self.machine, load):
                 return None
             return self._damp(policy.advise_quiet(self.machine), 1, 1)

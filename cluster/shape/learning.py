@@ -38,6 +38,8 @@ KEYS_MAX: Final = 1024
 """The keys in either selection. The router serves nothing else while it learns."""
 CANDIDATES_MAX: Final = 12
 ROUNDS_MAX: Final = 8
+LEARNED_MAX: Final = 24
+"""This leaves some of the rules to the operator."""
 
 Keys = frozenset[bytes]
 Candidate = tuple[Rule, ...]
@@ -60,6 +62,12 @@ def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
     return groups
 
 
+def prune_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
+    """Drop the learned rules whose slot has come to hold most of the data."""
+    kept = (rule for rule in groups.learned if not _gathers_data(groups, (rule.prefix,), sample))
+    return groups.with_learned(kept)
+
+
 def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
     totals = accumulate(len(keys) for keys, _ in requests)
     return dict(compress(requests, (total <= KEYS_MAX for total in totals)))
@@ -76,6 +84,8 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
                 trial = groups.with_learned([*groups.learned, *candidate])
             except RuleError:
                 continue  # too many rules, or too long
+            if len(trial.learned) > LEARNED_MAX:
+                continue
             prefixes = tuple(rule.prefix for rule in candidate)
             gain = sum(
                 count * ((keys in apart) - _spans(trial, keys))

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.shape.forecast import COMMAND_US, DEPENDENT_US, EXEC_US, Forecast
-from cluster.shape.learning import learn_groups
+from cluster.shape.learning import learn_groups, prune_groups
 from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import KeyGroups
 from protocol.knobs import knob
@@ -46,6 +46,9 @@ MERGE_COORDINATION_MIN: Final = 0.02
 MERGE_WORK_MAX: Final = 0.9
 MERGE_KEYS_MAX: Final = 20_000_000
 MERGE_BYTES_MAX: Final = 16 << 30
+SKEW_SHARE: Final = 0.9
+SKEW_KEYS_MIN: Final = 100_000
+"""A shard with this share and number of the keys suggests that a learned rule was wrong."""
 
 MERGE_OUTLOOK: Final = "It merges if cross-shard scripts and transactions cost more than they gain"
 
@@ -73,11 +76,17 @@ class Load:
     cross_commands: float = 0.0
     keys: int = 0
     data_bytes: int = 0
+    fullest_keys: int = 0
+    """The keys of the shard that has most."""
 
     @property
     def coordination(self) -> float:
         prices = self.dependent * DEPENDENT_US + self.execs * EXEC_US
         return (prices + self.cross_commands * COMMAND_US) / 1e6
+
+    @property
+    def can_merge(self) -> bool:
+        return self.keys <= MERGE_KEYS_MAX and self.data_bytes <= MERGE_BYTES_MAX
 
     @property
     def is_large(self) -> bool:
@@ -124,6 +133,7 @@ def advise_split(
     """Advise a server with one shard. O(sample)"""
     if not needs_sample(machine, load):
         return advise_quiet(machine)
+    groups = prune_groups(sample, groups) if may_learn else groups
     forecasts = [Forecast(sample, groups)]
     if may_learn and (learned := learn_groups(sample, groups)) != groups:
         forecasts.insert(0, Forecast(sample, learned))
@@ -181,7 +191,7 @@ def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
     return Advice(1, reason, "It splits once other keys have more of the load and the data")
 
 
-def advise_several(machine: Machine, load: Load) -> Advice:
+def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -> Advice:
     """Advise a server with several shards, from what its cross-shard requests really cost."""
     shards = load.shards
     if shards > machine.shards_max:
@@ -191,10 +201,13 @@ def advise_several(machine: Machine, load: Load) -> Advice:
         remedy = "'shardctl doctor' names the keys that need a hash tag or a key group"
         if load.work > MERGE_WORK_MAX:
             return Advice(shards, f"{rate}, but one shard could not take the load", remedy)
-        if load.keys > MERGE_KEYS_MAX or load.data_bytes > MERGE_BYTES_MAX:
+        if not load.can_merge:
             reason = f"{rate}, but the data is too large to merge automatically"
             return Advice(shards, reason, remedy, is_stuck=True)
         return Advice(1, f"{rate}, and one shard can take the load", "")
+    is_skewed = load.fullest_keys >= max(SKEW_SHARE * load.keys, SKEW_KEYS_MIN)
+    if has_learned and is_skewed and load.work <= MERGE_WORK_MAX and load.can_merge:
+        return Advice(1, "a learned key group holds most of the keys, and must be reviewed", "")
     limit, _ = allowance(machine, load)
     is_saturated = load.work >= SATURATED_WORK * shards
     if is_saturated and limit > shards and load.coordination <= EARLY_OVERHEAD_MAX * load.work:

@@ -19,6 +19,9 @@ from router.control.topology.regrouping import RegroupError, Regrouping
 
 TICK_MS: Final = knob("shape-tick-ms", 1000, lowest=20)
 RETRY_SECONDS: Final = 60.0
+THINKING_SECONDS: Final = 0.1
+REST_FACTOR: Final = 50
+"""After a decision, the policy rests for this multiple of its CPU time beyond THINKING_SECONDS."""
 
 
 class Driver:
@@ -60,11 +63,14 @@ class Driver:
             sample = await self._meter.sample(load, TICK_MS / 1000)
             if sample is None:
                 return
+        began = time.thread_time()
         advice = advisor.step(load, sample, active_groups(), may_learn=self._regrouping.may_learn)
+        excess_seconds = time.thread_time() - began - THINKING_SECONDS
         if advice is None or reshaper.obstacle() or reshaper.shards != load.shards:
             return
         if advice.shards == load.shards:
             self._explain(advice)
+            await asyncio.sleep(max(excess_seconds, 0) * REST_FACTOR)
             return
         if await self._regroup(advice) and reshaper.obstacle() is None:
             await reshaper.resize(advice.shards, advice.reason)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from statistics import median
 from typing import Any, Final
 
@@ -37,11 +38,17 @@ class Meter:
         """The load since the last call. None if a process was replaced, reset or silent."""
         supervisor, page = self._supervisor, self._supervisor.plan.page
         shards, workers = list(supervisor.shards), list(supervisor.workers)
-        keys, data_bytes = page.total("keys"), page.total("used_memory")
+        keys = [page.shard(shard.index, "keys") for shard in shards]
+        idle = Load(
+            len(shards),
+            keys=sum(keys),
+            fullest_keys=max(keys),
+            data_bytes=page.total("used_memory"),
+        )
         before, self._activity = self._activity, page.total("commands")
         if self._is_idle and before == self._activity:  # an idle server's processes may sleep on
             self._read_at = time.monotonic()
-            return Load(len(shards), keys=keys, data_bytes=data_bytes)
+            return idle
         answers = await supervisor.ask([*shards, *workers], {"op": "load"}, patient=False)
         totals = []
         if None not in answers:
@@ -53,8 +60,8 @@ class Meter:
         commands, command_us, reads, worker_time, dependent, execs, cross_commands = rates
         self._unmeasured_us = COMMAND_US + ROUND_TRIP_US * min(reads / max(commands, 1), 1)
         work = (command_us + self._unmeasured_us * commands) / 1e6
-        return Load(
-            len(shards),
+        return replace(
+            idle,
             commands=commands,
             round_trips=reads,
             work=work,
@@ -62,8 +69,6 @@ class Meter:
             dependent=dependent,
             execs=execs,
             cross_commands=cross_commands,
-            keys=keys,
-            data_bytes=data_bytes,
         )
 
     def _rates(self, totals: list[float], processes: list[int]) -> list[float]:

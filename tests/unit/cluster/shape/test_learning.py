@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from cluster.shape import learning
-from cluster.shape.learning import SMALL_BYTES, SUPPORT_MIN, learn_groups
+from cluster.shape.learning import LEARNED_MAX, SMALL_BYTES, SUPPORT_MIN, learn_groups
 from cluster.shape.traffic import Kind, Request
-from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups
+from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule
 from tests.support.traffic import cache, flow, names, sample, script, stored
 
 
@@ -54,6 +54,12 @@ def test_separate_queues_keep_separate_slots():
     flows = [f"app:{name}:wait app:{name}:job:@a" for name in ("mail", "video")]
     groups = learn_groups(sample(*map(script, flows)), NO_GROUPS)
     assert [slots(groups, one) for one in flows] == [{b"app:mail"}, {b"app:video"}]
+
+
+@pytest.mark.parametrize("count", [LEARNED_MAX - 1, LEARNED_MAX])
+def test_some_rules_are_left_to_the_operator(count):
+    known = NO_GROUPS.with_learned(Rule(b"old%d:" % number, 1) for number in range(count))
+    assert len(learn_groups(sample(script("q:a q:b")), known).learned) == LEARNED_MAX
 
 
 def test_a_rule_leaves_alone_families_that_the_sample_lacks():

@@ -9,7 +9,7 @@ from cluster.shape.advisor import BACKOFF, RECENT_TICKS, REST_TICKS, STEADY_TICK
 from cluster.shape.forecast import Forecast
 from cluster.shape.policy import Load, Machine, advise_several, advise_split
 from cluster.shape.traffic import Kind, Request, kind_of, needs_every_shard
-from protocol.key_groups import NO_GROUPS
+from protocol.key_groups import NO_GROUPS, Rule
 from router.table import full_table
 from tests.support.traffic import cache, flow, sample, script, stored
 
@@ -149,6 +149,21 @@ def test_costly_coordination_merges():
 def test_other_coordination_does_not(change, is_stuck):
     advice = advise_several(LARGE, replace(COORDINATING, **change))
     assert (advice.shards, advice.is_stuck) == (11, is_stuck)
+
+
+@pytest.mark.parametrize(
+    ("fullest_keys", "has_learned", "shards"),
+    [(180_000, True, 1), (179_999, True, 4), (200_000, False, 4)],
+)
+def test_a_learned_rule_that_gathers_the_keys_causes_a_merge(fullest_keys, has_learned, shards):
+    load = Load(4, keys=200_000, fullest_keys=fullest_keys)
+    assert advise_several(LARGE, load, has_learned=has_learned).shards == shards
+
+
+def test_the_next_split_drops_that_rule_and_keeps_the_others():
+    groups = NO_GROUPS.with_learned([Rule(b"k:", 1), Rule(b"q:", 1)])
+    advice = advise_split(LARGE, BUSY, sample(cache()), groups, may_learn=True)
+    assert (advice.shards, str(advice.groups)) == (11, "q: 1")
 
 
 def test_saturated_shards_grow_and_a_smaller_machine_shrinks():
