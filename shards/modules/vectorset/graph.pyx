@@ -390,6 +390,7 @@ cdef void rejoin(Pool *pool, VectorSet *vectors, const uint32_t *group, uint32_t
                  uint8_t layer) noexcept:
     """Link the former neighbours of an element to each other, to replace the links they lost."""
     cdef uint32_t degrees[REPAIR_GROUP]
+    cdef bint lacks[REPAIR_GROUP]
     cdef uint32_t i, j, partner
     for i in range(count):
         degrees[i] = degree(vectors, group[i], layer)
@@ -398,19 +399,22 @@ cdef void rejoin(Pool *pool, VectorSet *vectors, const uint32_t *group, uint32_t
                 measure(vectors, &vectors.elements[group[i]].vector, group[j]))
     span(pool, vectors, group, count, layer)
     for i in range(count):
-        if degree(vectors, group[i], layer) > degrees[i]:
+        lacks[i] = degree(vectors, group[i], layer) == degrees[i] < links_wanted(vectors, layer)
+    for i in range(count):
+        if not lacks[i]:
             continue
         partner = NOBODY
         for j in range(count):
-            if (j != i and (partner == NOBODY or gaps[i][j] < gaps[i][partner])
-                    and degree(vectors, group[j], layer) == degrees[j]
+            if (j != i and lacks[j] and (partner == NOBODY or gaps[i][j] < gaps[i][partner])
                     and can_link(vectors, group[i], group[j], layer)):
                 partner = j
         if partner != NOBODY:
             add_edge(pool, vectors, group[i], group[partner], layer)
+            lacks[i] = lacks[partner] = False
     for i in range(count):
         for _ in range(degrees[i] + 1, degree(vectors, group[i], layer)):
-            trim(pool, vectors, group[i], layer)
+            if degree(vectors, group[i], layer) > links_wanted(vectors, layer) + vectors.m:
+                trim(pool, vectors, group[i], layer)
 
 
 cdef uint32_t start_without(const VectorSet *vectors, uint32_t number) noexcept:
@@ -425,6 +429,17 @@ cdef uint32_t start_without(const VectorSet *vectors, uint32_t number) noexcept:
     return number == 0
 
 
+cdef void prefetch_neighbours(const VectorSet *vectors, uint32_t number, uint8_t layer) noexcept:
+    cdef const uint32_t *links = links_of(vectors, number, layer)
+    cdef uint32_t i
+    for i in range(1, links[0] + 1):
+        prefetch(vectors.elements[links[i]])
+        prefetch_vector(vectors, links[i])
+    for i in range(1, links[0] + 1):
+        prefetch(vectors.elements[links[i]].links)
+        prefetch(vectors.elements[links[i]].links + 16)
+
+
 cdef void detach(Pool *pool, VectorSet *vectors, uint32_t number, uint32_t start) noexcept:
     cdef Buffer copy = Buffer(NULL, 0, 0)
     cdef const uint32_t *former
@@ -435,6 +450,7 @@ cdef void detach(Pool *pool, VectorSet *vectors, uint32_t number, uint32_t start
         copy.used = 0
         buffer_append(&copy, links_of(vectors, number, layer) + 1, count * sizeof(uint32_t))
         former = <const uint32_t *>copy.data
+        prefetch_neighbours(vectors, number, layer)
         for i in range(count):
             drop_edge(pool, vectors, number, former[i], layer)
         i = 0
@@ -482,4 +498,5 @@ cdef void update(Pool *pool, VectorSet *vectors, Element *element, const Vector 
 cdef void remove(Pool *pool, VectorSet *vectors, Element *element) noexcept:
     if vectors.count > 1:
         detach(pool, vectors, element.number, start_without(vectors, element.number))
+    prefetch_neighbours(vectors, vectors.count - 1, 0)      # which will be renumbered
     drop_element(pool, vectors, element.number)
