@@ -65,6 +65,7 @@ def load_program(config: Config) -> Program:
     from replication.process.replicator import replicator_main
     from router.control.commands.info_sections import InfoSections
     from router.control.commands.membership import routed_to_bus
+    from router.control.commands.sharing import routed_to_group
     from router.table import as_before_8, as_of_74, full_table
     from router.worker.worker import worker_main
     from shards.process.main import shard_main
@@ -76,9 +77,12 @@ def load_program(config: Config) -> Program:
         table = CommandTable(map(as_before_8, table))
     if is_cluster_node(config.values):
         table = routed_to_bus(table)
-    native = NativeTable(table)
+    native = for_clients = NativeTable(table)
+    if config["sentinel-group"]:
+        table = routed_to_group(table)
+        for_clients = NativeTable(table)
     return Program(
-        partial(worker_main, table=native),
+        partial(worker_main, table=for_clients),
         partial(shard_main, table=native),
         table,
         partial(replicator_main, table=native),

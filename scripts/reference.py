@@ -12,6 +12,7 @@ from pathlib import Path
 from protocol.command_docs import Docs, docs_of
 from protocol.commands import Command, F
 from router.config.directives import BY_NAME, OWN, Mark
+from router.config.scopes import SHARED
 from router.table import full_table
 
 FOLDER = Path(__file__).parents[1] / "docs" / "reference"
@@ -60,6 +61,8 @@ def directive_row(row: re.Match[str]) -> str:
         default = f"`{directive.default}`" if directive.default else ""
         notes += ["startup"] * (Mark.IMMUTABLE in directive.marks)
         notes += ["protected"] * (Mark.PROTECTED in directive.marks)
+        if Mark.IMMUTABLE not in directive.marks:
+            notes.append("shared" if directive.name in SHARED else "local")
         notes += ["shardis only"] * (directive in OWN)
         notes += [f"alias `{directive.alias}`"] * bool(directive.alias)
     cells = (f"`{name}`", description, default, ", ".join(notes))

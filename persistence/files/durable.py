@@ -30,10 +30,10 @@ def replace_file(path: Path, text: str) -> None:
     put_in_place(write_beside(path, text), path)
 
 
-def write_beside(path: Path, text: str) -> Path:
+def write_beside(path: Path, text: str, mode: int = 0o666) -> Path:
     """Write and fsync a file's replacement under a temporary name. Raises OSError."""
     temporary = path.with_name(f"temp-{path.name}")
-    with temporary.open("wb") as file:
+    with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
         file.write(text.encode())
         file.flush()
         _fsync(file.fileno())

@@ -29,6 +29,8 @@ from protocol.slots import SLOTS
 MANIFEST: Final = "shards.manifest"
 MEMBER_FILE: Final = "shardis-member.json"
 """Present in the directory of a server with sentinel-group."""
+SHARED_FILE: Final = "shardis-shared.json"
+"""The ACL users, settings and scripts that such a server shares with its group."""
 FOR_SUCCESSOR: Final = "temp-successor.rdb"
 """The file that a restarting shard writes for its replacement, which deletes it."""
 NO_SLOTS: Final = "-"

@@ -217,6 +217,12 @@ class Acl:
                 f"Error loading ACLs, opening file '{path}': {error.strerror}"
             ) from None
 
+    def definitions_in(self, content: bytes) -> dict[bytes, list[str]]:
+        """The rules of the users that loading this ACL file would leave; none if it is invalid."""
+        users, errors = self._parse(content, b"")
+        users.setdefault(DEFAULT_USER, self._open_user())
+        return {} if errors else {name: user.definition() for name, user in users.items()}
+
     def load_file(self, content: bytes | None = None) -> dict[str, Any]:
         """Replace all users with the ACL file's. Raises UsersError, leaving them unchanged."""
         content = self.read_file() if content is None else content

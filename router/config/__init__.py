@@ -5,6 +5,7 @@
     key_groups  the value of `key-group`
     directives  the table: every directive of Redis 7.2, and our own
     pending     directives without effect, and whether they are rejected
+    scopes      which directives the members of a group share
     newer       aliases and directives of Redis 7.4, Redis 8 and Valkey
     reader      files to lines, with Redis's errors
     values      Config: the values, loading, CONFIG GET and SET

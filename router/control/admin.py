@@ -8,10 +8,12 @@ handlers are in router/control/commands.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -27,14 +29,18 @@ from protocol.commands import Command, CommandTable, F
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
 from protocol.histogram import Histograms
 from protocol.reply import Reply
+from protocol.words import text_of
 from replication.status import SyncStats
 from router.acl.users import Acl
 from router.config import Config, SetError, is_sensitive, set_failed
+from router.config.directives import lookup
+from router.config.scopes import SHARED
 from router.config.sizing import AUTO, note_shards
 from router.control.clients.feed import MonitorFeed
 from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
+from router.control.group.sharing import Sharing
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
@@ -103,6 +109,10 @@ _waits: ContextVar[Waits] = ContextVar("waits")
 """The wait timer of the current command."""
 
 
+def command_waits() -> Waits:
+    return _waits.get(Waits())
+
+
 class Rates:
     """Per-second rates, averaged over the last 1.6 seconds as in Redis."""
 
@@ -140,6 +150,7 @@ class Admin:
     resync: Resync
     failover: Failover
     elections: Elections | None = None  # with sentinel-group
+    sharing: Sharing | None = None  # likewise
     reshaper: Reshaper
     bus: Bus | None = None  # with cluster-member server
     supervised_by: str = "no"  # or the init system that answered at startup
@@ -257,7 +268,7 @@ class Admin:
         return [answer for answer in answers if answer is not None]
 
     async def _ask(self, processes: Sequence[Child], request: Message) -> list[Any]:
-        with _waits.get(Waits()):
+        with command_waits():
             return await self.supervisor.ask(processes, request, ASK_SECONDS_MAX, patient=False)
 
     async def broadcast(self, request: Message, *, patient: bool = False) -> None:
@@ -268,7 +279,41 @@ class Admin:
         """
         await self.supervisor.ask(self.supervisor.everyone, request, patient=patient)
 
-    async def tell_users(self, message: Message) -> None:
+    def group_change(
+        self, caller: Caller, settings: Collection[str] = (), passwords: Iterable[bytes] = ()
+    ) -> AbstractAsyncContextManager[None]:
+        """In a group, the change made in this context reaches all members. Raises CommandError."""
+        if self.sharing is None:
+            return contextlib.nullcontext()
+        return self.sharing.change(caller["id"], settings, passwords)
+
+    def writing_files(self) -> AbstractAsyncContextManager[None]:
+        """The context in which to write the config file or the ACL file."""
+        return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
+
+    async def set_directives(
+        self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
+    ) -> None:
+        """Run a client's CONFIG SET. Raises CommandError, SetError."""
+        in_exec = bool(caller.get("exec"))
+        named = ((lookup(text_of(name).lower()), value) for name, value in pairs)
+        shared = {one.name: value for one, value in named if one and one.name in SHARED}
+        if self.sharing is None or not shared:
+            await self.change(pairs, local, in_exec)
+            return
+        self.config.prepare(pairs, local)  # reject bad input without waiting for the group
+        passwords = [shared["requirepass"]] if "requirepass" in shared else []
+        async with self.group_change(caller, shared, passwords):
+            await self.change(pairs, local, in_exec)
+
+    async def tell_users(self, message: Message, named: Iterable[bytes] = ()) -> None:
+        """Publish a command's ACL change. `named` are users that only other members may have."""
+        if self.sharing is not None:
+            self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])
+        if message["changed"] or message["removed"]:
+            await self.send_users(message)
+
+    async def send_users(self, message: Message) -> None:
         """Send an ACL change to all processes. On return, the old permissions apply nowhere.
 
         A stuck worker could resume with the old permissions, so it is killed.
@@ -280,18 +325,24 @@ class Admin:
                 self.supervisor.kill_child(worker)
 
     async def change(
-        self, pairs: list[tuple[bytes, bytes]], local: bool = False, in_exec: bool = False
+        self,
+        pairs: list[tuple[bytes, bytes]],
+        local: bool = False,
+        in_exec: bool = False,
+        *,
+        keeps_users: bool = False,
     ) -> None:
         """Run CONFIG SET atomically. The caller may reply +OK on return. Raises SetError.
 
         Changes are serialized, so all processes see them in the same order. `local`: the client is
-        on this machine. `in_exec`: the client's EXEC is holding locks.
+        on this machine. `in_exec`: the client's EXEC is holding locks. `keeps_users`: requirepass
+        does not change the default user.
         """
         for may_wait in (True, False):
             async with self.configuring:
                 changes = self._check(pairs, local, in_exec)
                 if not (may_wait and self.growth.has_to_wait(changes)):
-                    await self._change(changes, in_exec)
+                    await self._change(changes, in_exec, keeps_users)
                     return
             async with self.saver.busy:  # wait without blocking other CONFIG SETs
                 pass
@@ -340,7 +391,9 @@ class Admin:
             self.bus.check(changes)
         return changes
 
-    async def _change(self, changes: dict[str, Any], in_exec: bool) -> None:
+    async def _change(
+        self, changes: dict[str, Any], in_exec: bool, keeps_users: bool = False
+    ) -> None:
         moves_files = not changes.keys().isdisjoint(("appendonly", "dir"))
         disables_aof = not changes.get("appendonly", True)
         if disables_aof:
@@ -377,7 +430,7 @@ class Admin:
         if self.bus is not None:
             self.bus.configure(changes)
         self.monitor.apply({name: self.config[name] for name in DIRECTIVES})
-        if "requirepass" in changes:
+        if "requirepass" in changes and not keeps_users:
             await self.tell_users(self.acl.set_password(changes["requirepass"]))
         if "shards" in changes:
             await self.reshaper.configured(auto=turns_auto)
@@ -490,17 +543,17 @@ class Admin:
         Renaming SHARDIS disables the aliases, which would otherwise bypass the rename.
         """
         found = resolve_alias(args)
-        if found is None or self._is_renamed("shardis"):
+        if found is None or self.is_renamed("shardis"):
             return None
         return found if _fits(self.table[f"SHARDIS|{found[1].decode()}"], len(found)) else None
 
-    def _is_renamed(self, name: str) -> bool:
+    def is_renamed(self, name: str) -> bool:
         return any(old.lower() == name for old, _ in self.config.lines.get("rename-command", []))
 
     def _rename_refusal(self, name: str) -> bytes | None:
         """The error for a SHARDIS subcommand that would bypass a rename of BGSAVE or SHUTDOWN."""
         former = FORMER_COMMANDS.get(name)
-        if former and self._is_renamed(former) and not self._is_renamed("shardis"):
+        if former and self.is_renamed(former) and not self.is_renamed("shardis"):
             return RENAMED % (name.encode(), former.encode())
         return None
 
@@ -582,7 +635,7 @@ def _fits(command: Command, count: int) -> bool:
 
 def _without_secrets(args: list[bytes]) -> list[bytes]:
     """Redact passwords from the arguments, for the slow log."""
-    if [arg.lower() for arg in args[:2]] == [b"acl", b"setuser"]:
+    if [arg.lower() for arg in args[:2]] in ([b"acl", b"setuser"], [b"shardis", b"share"]):
         return [*args[:2], *[REDACTED] * (len(args) - 2)]
     if [arg.lower() for arg in args[:2]] != [b"config", b"set"]:
         return args

@@ -49,7 +49,7 @@ class Requests:
         if message.get("op") == "resync":
             return supervisor.to_its_end(admin.resync.answer(child, cast("ResyncRequest", message)))
         if message.get("op") == ADMIT and admin.elections is not None:
-            return admin.elections.admit(message)
+            return self._admit(message)
         if message.get("op") == REPORT:
             admin.replication.replicator.receive(message["status"])
             return None
@@ -96,3 +96,10 @@ class Requests:
         if message.get("op") == "log-problem":
             return self.refusals.refuse_writes(f"aof {child.index}", log_failure(message["error"]))
         raise ValueError(f"unknown request {message.get('op')!r} from {child.name}")
+
+    async def _admit(self, request: Message) -> str:
+        admin = self.admin
+        assert admin.elections is not None
+        if admin.sharing is not None and "resync" not in request:
+            await admin.sharing.meet_primary()
+        return await admin.elections.admit(request)

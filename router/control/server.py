@@ -29,7 +29,7 @@ from router.common.directory import PrivateDirectory
 from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
-from router.control.admin import Admin
+from router.control.admin import Admin, command_waits
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.busy_scripts import require_none
 from router.control.clients.refusals import Refusals
@@ -39,6 +39,8 @@ from router.control.durability.log_place import LogPlace
 from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
+from router.control.group.applier import Applier
+from router.control.group.sharing import Sharing
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.succession import GO_ON, Predecessor
@@ -120,6 +122,9 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     except RenameError as error:
         logger.critical("Invalid configuration: %s", error)
         return 1
+    sharing = Sharing(config, acl) if config["sentinel-group"] else None
+    if sharing is not None:
+        await sharing.open(is_upgrade=startup.predecessor.lives)
     use_dataset(stored_dataset(place.path, Path(config["dir"]), Names.of(config.values)))
     shards, workers = config["shards"], config["io-workers"]
     recovery = Recovery(shards)
@@ -294,10 +299,20 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     has_gate = config["sentinel-group"] and config["primary-port"]
     gate = PortGate(replication, set_primary_port, publisher.refresh) if has_gate else None
     replication.member_fields = lambda: fields_without_group(config.values)
-    if config["sentinel-group"]:
+    if sharing is not None:
         set_port = gate.allow if gate else set_primary_port
         member = Member(config, replication, rewriter, supervisor, set_port, publisher.refresh)
-        admin.elections = member.elections
+        admin.elections, admin.sharing = member.elections, sharing
+        configure = partial(admin.change, keeps_users=True)
+        sharing.attach(
+            Applier(sharing.state, supervisor, admin.send_users, configure),
+            replication,
+            member.new_queries(),
+            supervisor.plan.run_id,
+            command_waits,
+            publisher.refresh,
+        )
+        member.shared_fields = partial(getattr, sharing, "fields")
         shutdown.on_leaving = set_leaving
         admin.restarts.step_aside = partial(step_aside, config, replication, member.hand_over)
         shutdown.hand_over = member.hand_over if config["handover-on-sigterm"] else None
@@ -456,7 +471,7 @@ async def _run_until(
             admin.saver.run(),
             admin.replication.run(),
             fence.run(),
-            *(one.run() for one in (member, gate) if one is not None),
+            *(one.run() for one in (member, gate, admin.sharing) if one is not None),
             admin.rewriter.run(),
             admin.endpoint.certificates.run(admin.reload_certificates),
             Rebalancing(config, supervisor, admin.moves).run(),

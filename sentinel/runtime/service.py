@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import itertools
 import os
@@ -136,7 +137,15 @@ class Service(Barriers):
     def aliased(self, args: list[bytes]) -> None:
         """Return None: no sentinel command is an alias of another."""
 
-    async def tell_users(self, message: dict[str, Any]) -> None:
+    sharing = None  # each sentinel has its own users
+
+    def group_change(self, caller: object, passwords: object = ()) -> contextlib.nullcontext[None]:
+        return contextlib.nullcontext()
+
+    def writing_files(self) -> contextlib.nullcontext[None]:
+        return contextlib.nullcontext()
+
+    async def tell_users(self, message: dict[str, Any], named: object = ()) -> None:
         self.dispatcher.change_users(message)
 
     async def ask_client_holders(self, request: dict[str, Any], node: None = None) -> list[Any]:

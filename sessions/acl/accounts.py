@@ -87,6 +87,7 @@ class Accounts:
         self.by_name: dict[bytes, Account] = {DEFAULT_USER: self.default}
         self.by_number: dict[int, Account] = {DEFAULT_NUMBER: self.default}
         self.denials = Denials()
+        self._logins: dict[int, tuple[int, int, bytes]] = {}  # by slot: client, user, password hash
 
     @property
     def password_required(self) -> bool:
@@ -129,6 +130,20 @@ class Accounts:
         if account is None or not account.accepts(password):
             return None
         return account.permissions
+
+    def note_login(self, slot: int, client: int, user: int, password: bytes) -> None:
+        """Remember which password a session has used, for `is_revoked`."""
+        if self.by_number[user].nopass:
+            self._logins.pop(slot, None)
+        else:
+            self._logins[slot] = client, user, sha256(password).hexdigest().encode()
+
+    def is_revoked(self, slot: int, client: int, user: int) -> bool:
+        """Whether a session logged in with a password that its user no longer accepts."""
+        login, account = self._logins.get(slot), self.by_number.get(user)
+        if login is None or account is None or login[:2] != (client, user):
+            return False
+        return not account.nopass and login[2] not in account.passwords
 
     def refuse(self, session: Client, command: Command, verdict: int, subject: bytes) -> bytes:
         """Log the denial of a client's command, and return the error reply."""

@@ -5,6 +5,8 @@ every worker and shard that may hold connections:
 
     {"op": "clients", "kind", "ids"}   -> [[id, line], ...]
     {"op": "kill", filters, "caller"}  -> the number of clients closed
+    {"op": "revoke", "caller"}         close the other clients whose password has been revoked
+                                       -> the IDs of such replicas, which stay connected
     {"op": "unblock", "id", "error"}   -> whether the client was blocked here, and is now unblocked
     {"op": "demoted"}                  disconnect the blocked clients: the primary has changed
     {"op": "pause", "mode", "until"}   -> replies once no command that the pause forbids is running.
@@ -49,7 +51,7 @@ POLL_SECONDS: Final = 0.001
 OPERATIONS: Final = frozenset(
     {
         *("clients", "kill", "pause", "hold-slots", "settle", "leave-shard", "unblock"),
-        *("redirect-to", "demoted", "handover", "regroup"),
+        *("redirect-to", "demoted", "handover", "regroup", "revoke"),
     }
 )
 EXCLUSIVE: Final = "exclusive"
@@ -123,6 +125,18 @@ def kill_clients(dispatcher: Dispatcher, filters: dict[str, Any], caller: int) -
     return killed
 
 
+def close_revoked(dispatcher: Dispatcher, caller: int) -> list[int]:
+    replicas = []
+    for session in list(sessions_of(dispatcher)):
+        login = session.slot, session.id, session.permissions.number
+        if session.id != caller and session.accounts.is_revoked(*login):
+            if session.kind == "replica":
+                replicas.append(session.id)
+            else:
+                session.abort()
+    return replicas
+
+
 def _matches(session: Session, filters: dict[str, Any], caller: int) -> bool:
     if session.id == caller and filters.get("skipme"):
         return False
@@ -190,6 +204,10 @@ class ClientControl:
                 killed = kill_clients(self.dispatcher, message["filters"], message["caller"])
                 self.flush()
                 return killed
+            case "revoke":
+                replicas = close_revoked(self.dispatcher, message["caller"])
+                self.flush()
+                return replicas
             case "unblock":
                 return self._unblock(message["id"], message["error"])
             case "demoted":

@@ -275,6 +275,28 @@ def replicas(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def shared_config(facts: Facts) -> Iterator[Finding]:
+    for name, text in facts.info.items():
+        if name.startswith("shared_config_drift"):
+            if " differs in " in text:
+                remedy = (
+                    "A failover would change this. Set it once on any member, with CONFIG SET, ACL "
+                    "SETUSER or ACL DELUSER. Set a local directive on each member."
+                )
+            else:
+                remedy = (
+                    "Check that all members are up and newer than 0.3.0, that masteruser may run "
+                    "INFO and SHARDIS SHARE, and see their logs. They catch up by themselves."
+                )
+            yield risk(f"The group's configuration has drifted: {text}.", remedy)
+    if users := facts.info.get("shared_config_stale_file"):
+        yield risk(
+            f"This member's files still have a revoked password for {users}.",
+            "It is ignored, unless all members lose their data directories. Update the config "
+            "file or the ACL file, or run CONFIG REWRITE or ACL SAVE.",
+        )
+
+
 def continuous_backup(facts: Facts) -> Iterator[Finding]:
     age = facts.status.replication.backup_age_seconds or 0
     if age > BACKUP_AGE_SECONDS_MAX:
@@ -549,6 +571,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     primary_link,
     field_ttls,
     replicas,
+    shared_config,
     continuous_backup,
     cluster_nodes,
     memory,

@@ -52,6 +52,8 @@ def copy(found: Differences, target: Server) -> dict[str, str]:
 
 def how_to_keep(copied: Mapping[str, str], target: Server) -> str:
     if has_sentinels(target):
+        if "shared_config" in target.optional_info("replication") and "appendonly" not in copied:
+            return "All members of the group now have these values, and keep them."
         return "To keep the values through a failover, add them to every server's config file."
     if target.info("server").get("config_file"):
         return "Run CONFIG REWRITE to keep the values, and remove them from the command line."

@@ -20,6 +20,7 @@ from actors.system.scheduling import apply_scheduling
 from persistence.files import layout
 from persistence.files.disk_watch import watch_disk
 from persistence.rdb.loading import restore_libraries
+from protocol.errors import CommandError
 from protocol.table import NativeTable
 from replication.stream.recording import Recording
 from sessions.acl import accounts, denials
@@ -390,6 +391,8 @@ class ShardProcess:
                 for text, is_evictable in message["scripts"]:
                     self.runner.context.scripts.scripts.add(text, is_evictable)
                 return True
+            case "load-scripts":
+                return self._load_scripts(message["texts"], flush=message["flush"])
             case "purge":
                 trim_memory()
             case operation if operation in slowlog.OPERATIONS:
@@ -472,6 +475,19 @@ class ShardProcess:
             shard for first, last, shard in self.boot.topology.slots if first <= slot <= last
         )
         return self.port.cluster.moved(slot, owner, session)
+
+    def _load_scripts(self, texts: list[bytes], *, flush: bool) -> list[tuple[bytes, bytes]]:
+        """SCRIPT FLUSH and SCRIPT LOAD in a group. Returns each script's digest, or its error."""
+        host, results = self.runner.context.scripts, []
+        if flush:
+            host.scripts.flush()
+            host.reset_json(of_functions=False)
+        for text in texts:
+            try:
+                results.append((host.scripts.load(text), b""))
+            except CommandError as error:
+                results.append((b"", error.message))
+        return results
 
     def _change_users(self, message: dict[str, Any]) -> None:
         if self.port is None:

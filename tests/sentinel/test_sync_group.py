@@ -124,11 +124,13 @@ def test_it_is_turned_on_and_off_while_the_group_runs(fleet):
     group = Group(fleet)
     a, votes = group.primary(), group.sentinel.ask("SENTINEL LEADER-EPOCH main")
     assert not [name for name in info(a) if name.startswith("sync_g") or name == FIELD]
+    loner = group.servers[2]
+    assert loner.ask("ACL SETUSER default -shardis|share") == "OK"  # so that settings stay local
     for server in group.servers[:2]:
         assert server.ask("CONFIG SET min-sync-replicas 1") == "OK"
-    await_reason(group, a, f"{group.servers[2].port} has min-sync-replicas 0")
+    await_reason(group, a, f"{loner.port} has min-sync-replicas 0")
     increment(group, a, 1)
-    assert group.servers[2].ask("CONFIG SET min-sync-replicas 1") == "OK"
+    assert loner.ask("CONFIG SET min-sync-replicas 1") == "OK"
     assert await_active(group)[0] is a
     assert group.sentinel.ask("SENTINEL LEADER-EPOCH main") == votes
 

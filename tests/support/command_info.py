@@ -33,6 +33,7 @@ BEYOND_72 = frozenset(
             "SHARDIS|HELP",
             "SHARDIS|ACCEPT-LOSS",
             "SHARDIS|ELECT",
+            "SHARDIS|SHARE",
             "SHARDIS|FORGET-REPLICAS",
             "SHARDIS|KEY-GROUPS",
             "SHARDIS|MIGRATE-FROM",

@@ -19,6 +19,7 @@ from protocol.errors import (
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.table import NativeTable
+from protocol.words import bytes_of
 from router.acl.log import AclLog
 from router.acl.rules import RuleError, Selector, UnmatchedParenthesis, has_spaces
 from router.acl.users import UsersError
@@ -55,6 +56,10 @@ NOT_SAVED = (
 BAD_BITS = (
     b"ERR ACL GENPASS argument must be the number of bits for the output password, a positive "
     b"number up to %d" % BITS_MAX
+)
+REVOKED = (
+    b"ERR The ACL file gives user '%b' a password or nopass that the group has revoked. Update the "
+    b"file, for example with ACL SAVE, or restore that access with ACL SETUSER"
 )
 NO_USER = b"ERR User '%b' not found"
 NO_COMMAND = b"ERR Command '%b' not found"
@@ -149,13 +154,15 @@ async def acl_setuser(admin: Admin, caller: Caller, args: list[bytes], reply: Re
     """Create or modify a user. The reply is sent once all processes have applied the change."""
     if has_spaces(args[2]):
         raise CommandError(BAD_NAME)
-    try:
-        message = admin.acl.set_user(args[2], args[3:])
-    except UnmatchedParenthesis as error:
-        raise CommandError(UNMATCHED % quoted(error.rule)) from None
-    except RuleError as error:
-        raise CommandError(BAD_RULE % (quoted(error.rule), error.reason)) from None
-    await admin.tell_users({**message, "caller": caller["id"]})
+    passwords = [rule[1:] for rule in args[3:] if rule.startswith(b">")]
+    async with admin.group_change(caller, passwords=passwords):
+        try:
+            message = admin.acl.set_user(args[2], args[3:])
+        except UnmatchedParenthesis as error:
+            raise CommandError(UNMATCHED % quoted(error.rule)) from None
+        except RuleError as error:
+            raise CommandError(BAD_RULE % (quoted(error.rule), error.reason)) from None
+        await admin.tell_users({**message, "caller": caller["id"]})
     reply.ok()
 
 
@@ -164,9 +171,10 @@ async def acl_deluser(admin: Admin, caller: Caller, args: list[bytes], reply: Re
     """Delete users, and disconnect their clients."""
     if DEFAULT_USER in args[2:]:
         raise CommandError(KEEPS_DEFAULT)
-    message = admin.acl.delete(args[2:])
-    if message["removed"]:
-        await admin.tell_users({**message, "caller": caller["id"]})
+    names = [name for name in args[2:] if not has_spaces(name)]
+    async with admin.group_change(caller):
+        message = admin.acl.delete(names)
+        await admin.tell_users({**message, "caller": caller["id"]}, names)
     reply.integer(len(message["removed"]))
 
 
@@ -179,10 +187,17 @@ async def acl_load(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
     if not admin.config["aclfile"]:
         raise CommandError(NO_FILE)
     try:
-        message = admin.acl.load_file(await CONFIG_DISK.run(admin.acl.read_file))
+        content = await CONFIG_DISK.run(admin.acl.read_file)
+        async with admin.group_change(caller):
+            state = None if admin.sharing is None else admin.sharing.state
+            if state and (names := state.revoked_in(admin.acl.definitions_in(content))):
+                raise CommandError(REVOKED % quoted(bytes_of(names[0]), SHOWN_BYTES_MAX))
+            message = admin.acl.load_file(content)
+            if state:
+                state.note_files()
+            await admin.tell_users({**message, "caller": caller["id"]})
     except UsersError as error:
         raise CommandError(b"ERR " + str(error).encode(errors="surrogateescape")) from None
-    await admin.tell_users({**message, "caller": caller["id"]})
     reply.ok()
 
 
@@ -192,7 +207,8 @@ async def acl_save(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
     if not admin.config["aclfile"]:
         raise CommandError(NO_FILE)
     try:
-        await admin.acl.save_file()
+        async with admin.writing_files():
+            await admin.acl.save_file()
     except OSError as error:
         logger.warning("Saving the ACL file failed: %s", error.strerror)
         raise CommandError(NOT_SAVED) from None

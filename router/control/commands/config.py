@@ -73,7 +73,7 @@ async def config_set(admin: Admin, caller: Caller, args: list[bytes], reply: Rep
         raise CommandError(SYNTAX)
     try:
         pairs = list(zip(args[2::2], args[3::2], strict=True))
-        await admin.change(pairs, _is_local(caller), in_exec=bool(caller.get("exec")))
+        await admin.set_directives(caller, pairs, _is_local(caller))
     except SetError as error:
         raise CommandError(str(error).encode("utf-8", "surrogateescape")) from None
     reply.ok()
@@ -112,14 +112,15 @@ async def rewrite_config(admin: Admin, all_values: bool = False) -> None:
     if not admin.config.file:
         raise CommandError(NO_FILE)
     try:
-        # With an ACL file, users are stored only there.
-        users = [] if admin.config["aclfile"] else map(text_of, admin.acl.lines())
-        # Other clients may change both while the file is written.
-        config, definitions = copy.deepcopy(admin.config), admin.acl.definitions()
-        await CONFIG_DISK.run(config.rewrite, all_values, list(users))
-        admin.config.loaded = config.loaded
-        if not admin.config["aclfile"]:
-            admin.acl.loaded = definitions
+        async with admin.writing_files():
+            # With an ACL file, users are stored only there.
+            users = [] if admin.config["aclfile"] else map(text_of, admin.acl.lines())
+            # Other clients may change both while the file is written.
+            config, definitions = copy.deepcopy(admin.config), admin.acl.definitions()
+            await CONFIG_DISK.run(config.rewrite, all_values, list(users))
+            admin.config.loaded = config.loaded
+            if not admin.config["aclfile"]:
+                admin.acl.loaded = definitions
         admin.rewriter.place.keep_start()
     except OSError as error:
         _log.warning("CONFIG REWRITE failed: %s", error.strerror)

@@ -48,6 +48,6 @@ async def _set(admin: Admin, caller: Caller, option: str, value: str) -> None:
         raise CommandError(b"Invalid option")
     pair = name.encode(), bytes_of(directive_value(name, value))
     try:
-        await admin.change([pair], False, in_exec=bool(caller.get("exec")))
+        await admin.set_directives(caller, [pair])
     except SetError as error:
         raise CommandError(bytes_of(str(error))) from None

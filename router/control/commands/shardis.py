@@ -72,6 +72,8 @@ HELP: Final = (
     b"    Let a damaged server serve its remaining data. Its replicas lose the same keys.",
     b"ELECT (CHECK | (PROMISE | FLUSH) <epoch> <leader> | LEAD <epoch> <leader> [YIELD])",
     b"    Used by sentinels to elect a primary with min-sync-replicas.",
+    b"SHARE <group> <request>",
+    b"    Used by the members of a group to exchange ACL users, settings and scripts.",
 )
 
 

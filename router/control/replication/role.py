@@ -47,6 +47,7 @@ DAMAGED: Final = (
     b"'shardctl accept-loss'"
 )
 ASKING: Final = b"NOPRIMARY This server is waiting for the sentinels to assign its role."
+AWAITS_GROUP: Final = b"NOPRIMARY This server is waiting for the configuration of its group."
 UNKNOWN_PRIMARY: Final = ("?", 0)
 """While it asks the sentinels, a server is a replica of this, so its data cannot change."""
 
@@ -88,6 +89,7 @@ class Replication:
         self.on_loss: Callable[[], None] = lambda: None  # data may be gone
         self.on_configure: Callable[[], None] = lambda: None
         self.awaits_catch_up = False  # until then, it does not count in an election
+        self.awaits_group = False  # it may have missed changes to the group's ACL users
         self.crashes = 0  # shard crashes
         self._has_sentinels = bool(config["sentinel-group"])
         self._awaits_sync = self.primary is not None  # since the start or the last demotion
@@ -144,7 +146,8 @@ class Replication:
             return "leaving"
         if self.is_asking:
             return "asking"
-        is_ready = self._has_joined and not (self.awaits_port or self.awaits_catch_up)
+        is_waiting = self.awaits_port or self.awaits_catch_up or self.awaits_group
+        is_ready = self._has_joined and not is_waiting
         return "isolated" if self.is_isolated else "ready" if is_ready else "syncing"
 
     @property
@@ -463,6 +466,8 @@ class Replication:
         elif config["min-replicas-max-lag"]:
             has_enough = self.replicator.status.good_replicas >= config["min-replicas-to-write"]
             writes = b"" if has_enough else NO_REPLICAS
+        if self.awaits_group:
+            writes = data = AWAITS_GROUP
         if self.is_asking:
             writes = data = ping = ASKING
         if self.damaged:

@@ -59,6 +59,7 @@ class Member:
         self._resolver = Resolver(self._look_up)
         queries = partial(Queries, config, supervisor.plan.run_id, self._resolve)
         self._queries = queries()
+        self.new_queries = queries
         self._tracker = Tracker(config, replication, rewriter, queries(), on_change)
         self.elections = Elections(
             config, replication, supervisor, self._tracker, queries(), on_change
@@ -67,6 +68,7 @@ class Member:
         self._logged = ""
         self._chosen: Address | None = None  # the primary that it follows, until it has synced
         self._candidates: list[Address] = []  # the replicas that it shows to the sentinels
+        self.shared_fields: Callable[[], list[tuple[str, str]]] = list
         replication.member_fields = self._fields
 
     async def run(self) -> None:
@@ -90,7 +92,7 @@ class Member:
     def _fields(self) -> list[tuple[str, str]]:
         """Sentinels discover replicas only in the INFO of the server that they name."""
         candidates = self._candidates if self._replication.is_asking else []
-        return [*self._tracker.fields, *self.elections.fields] + [
+        return [*self._tracker.fields, *self.elections.fields, *self.shared_fields()] + [
             (f"slave{index}", f"ip={host},port={port},state=wait_bgsave,offset=0,lag=0")
             for index, (host, port) in enumerate(candidates)
         ]

@@ -24,6 +24,10 @@ class QueryError(Exception):
     """A query got no reply, or an error reply."""
 
 
+class LoginError(QueryError):
+    """The credentials were rejected, or are missing."""
+
+
 class Votes(NamedTuple):
     """A sentinel's part in the elections of min-sync-replicas."""
 
@@ -45,6 +49,7 @@ class Queries:
         self._config = config
         self._run_id = run_id
         self._resolve = resolve
+        self.reply_bytes_max = REPLY_BYTES_MAX
         self.errors: dict[Address, str] = {}  # by sentinel that failed in the last `views`
 
     @property
@@ -93,12 +98,12 @@ class Queries:
         """
         if (info := await self.info(address)) is not None:
             return info.get("run_id") == self._run_id, info
-        return await self._is_announced(address), None
+        return await self.is_announced(address), None
 
     async def is_own(self, address: Address) -> bool | None:
         return (await self.identify(address))[0]
 
-    async def _is_announced(self, address: Address) -> bool | None:
+    async def is_announced(self, address: Address) -> bool | None:
         """Behind NAT, a server may be unable to reach the address that it announces."""
         config, (host, port) = self._config, address
         announced, ports = config["replica-announce-ip"], (config["port"], config["tls-port"])
@@ -133,8 +138,19 @@ class Queries:
 
         `user` and `password` are the names of directives.
         """
-        credentials = filter(None, (self._config[user], self._config[password]))
-        login = [("AUTH", *credentials)] if self._config[password] else []
+        try:
+            return await self._run(address, (self._config[user], self._config[password]), commands)
+        except LoginError:
+            raise LoginError(f"authentication failed, check {password}") from None
+
+    async def call_as(self, server: Address, login: tuple[str, str], *command: str) -> Any:
+        """Run a command with this username and password. Raises QueryError."""
+        return (await self._run(server, login, [command]))[0]
+
+    async def _run(
+        self, address: Address, credentials: tuple[str, str], commands: Sequence[Sequence[str]]
+    ) -> list[Any]:
+        login = [("AUTH", *filter(None, credentials))] if credentials[1] else []
         if not (ip := await self._resolve(address[0])):
             raise QueryError("cannot resolve the hostname")
         try:
@@ -142,12 +158,10 @@ class Queries:
                 replies = await self._exchange((ip, address[1]), [*login, *commands])
         except (OSError, ValueError, TlsError) as error:
             raise QueryError(str(error) or "timed out") from None
-        if login and isinstance(replies.pop(0), QueryError):  # its text may echo the password
-            raise QueryError(f"authentication failed, check {password}")
         for reply in replies:
             if isinstance(reply, QueryError):
-                raise reply
-        return replies
+                raise LoginError if str(reply).startswith("NOAUTH") else reply
+        return replies[len(login) :]
 
     async def _exchange(
         self, address: Address, commands: Sequence[Sequence[str | bytes]]
@@ -159,7 +173,7 @@ class Queries:
             *address, ssl=tls, local_addr=(source, 0) if source else None
         )
         parser = ReplyReader(
-            text_of, lambda text: QueryError(text_of(text)), REPLY_BYTES_MAX, REPLY_DEPTH_MAX
+            text_of, lambda text: QueryError(text_of(text)), self.reply_bytes_max, REPLY_DEPTH_MAX
         )
         replies: list[Any] = []
         try:
@@ -168,6 +182,8 @@ class Queries:
                 if not (data := await reader.read(REPLY_BYTES_MAX)):
                     raise QueryError("connection closed")
                 replies += parser.feed(data)
+                if commands[0][0] == "AUTH" and replies and isinstance(replies[0], QueryError):
+                    raise LoginError  # the reply may echo the password
         finally:
             writer.transport.abort()
         return replies[: len(commands)]

@@ -1,0 +1,4 @@
+"""The ACL users, settings and scripts that the members of a group share.
+
+See "Shared configuration" in docs/internals/replication.md.
+"""

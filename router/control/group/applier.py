@@ -1,0 +1,121 @@
+"""Puts the group's changes into effect in this server's processes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from actors.ipc.control import Message
+from protocol.words import bytes_of
+from router.common.log import logger
+from router.config import SetError, scopes
+from router.control.group.state import SharedState
+from router.control.supervisor.supervisor import Supervisor
+
+LINK_SPACING_SECONDS: Final = 1.5
+"""Between disconnecting two replicas, so that the first is back and writes need not stop."""
+ASK_SECONDS_MAX: Final = 5.0
+
+Pairs = list[tuple[bytes, bytes]]
+
+
+class Applier:
+    """`send_users` updates the other processes. `configure` is CONFIG SET, and raises SetError."""
+
+    def __init__(
+        self,
+        state: SharedState,
+        supervisor: Supervisor,
+        send_users: Callable[[Message], Awaitable[None]],
+        configure: Callable[[Pairs], Awaitable[None]],
+    ) -> None:
+        self._state = state
+        self._supervisor = supervisor
+        self._send_users = send_users
+        self.configure = configure
+        self.rejected: set[str] = set()  # the group's settings that this server cannot apply
+        self._settings_lock = asyncio.Lock()
+        self._scripts_lock = asyncio.Lock()
+        self._shards: set[tuple[int, int]] = set()  # index and epoch of those that have the scripts
+        self._dropping: asyncio.Task[None] | None = None
+        self._has_revoked_links = False
+
+    async def apply_users(self, caller: int, *, was_stale: bool) -> None:
+        """`was_stale`: this server may have let anybody in as the changed users."""
+        if (message := self._state.adopt_users()) is None:
+            return
+        await self._send_users({**message, "caller": caller})
+        await self.end_sessions(caller)
+        for _, name, *_ in message["changed"] if was_stale else ():
+            filters = {"user": name, "skipme": True}
+            await self._ask_holders({"op": "kill", "filters": filters, "caller": caller})
+
+    async def end_sessions(self, caller: int) -> list[int]:
+        """Close the clients whose password is revoked, except replicas, which are returned."""
+        answers = await self._ask_holders({"op": "revoke", "caller": caller})
+        links = [client for answer in answers for client in answer or ()]
+        self._has_revoked_links |= bool(links)
+        return links
+
+    def drop_revoked_links(self) -> None:
+        """Start to disconnect those replicas, unless the members could not log in again."""
+        is_idle = self._dropping is None or self._dropping.done()
+        if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):
+            self._has_revoked_links = False
+            self._dropping = asyncio.ensure_future(self._drop_links())
+
+    async def _drop_links(self) -> None:
+        for client in await self.end_sessions(0):
+            await self._ask_holders({"op": "kill", "filters": {"id": client}, "caller": 0})
+            await asyncio.sleep(LINK_SPACING_SECONDS)
+
+    async def _ask_holders(self, request: Message) -> list[list[int] | None]:
+        supervisor = self._supervisor
+        return await supervisor.ask(supervisor.client_holders, request, patient=False)
+
+    async def apply_settings(self) -> None:
+        """A setting that fails stays due, and does not hold up the others."""
+        async with self._settings_lock:
+            due = self._state.due_settings()
+            self.rejected &= due.keys()
+            fresh = {name: text for name, text in due.items() if name not in self.rejected}
+            if fresh and await self._apply(fresh):
+                fresh = {}
+            for name in due.keys() - fresh.keys():
+                if error := await self._apply({name: due[name]}):
+                    if name not in self.rejected:
+                        shown = "" if name in scopes.LOGIN else f": {error}"
+                        logger.warning("Cannot apply the group's value of %s%s", name, shown)
+                    self.rejected.add(name)
+                else:
+                    self.rejected.discard(name)
+
+    async def _apply(self, settings: dict[str, str]) -> str:
+        """Return the error, or "" on success."""
+        try:
+            await self.configure([(bytes_of(a), bytes_of(b)) for a, b in settings.items()])
+        except SetError as error:
+            return str(error)
+        logger.info("Applied the group's value of %s", ", ".join(sorted(settings)))
+        self._state.note_applied(settings)
+        return ""
+
+    async def apply_scripts(self) -> None:
+        """Also gives all scripts to a shard that has been restarted or added."""
+        async with self._scripts_lock:
+            state, supervisor = self._state, self._supervisor
+            due, shards = state.due, [one for one in supervisor.shards if one.ready]
+            running = {(one.index, one.epoch) for one in shards}
+            flush, is_partial = due.flush, not due.flush and running <= self._shards
+            if is_partial and not due.scripts:
+                return
+            texts = [x for key, x in state.scripts.items() if key in due.scripts or not is_partial]
+            due.scripts, due.flush, self._shards = {}, False, running
+            if texts or flush:
+                request = {
+                    "op": "load-scripts",
+                    "flush": flush,
+                    "texts": list(map(bytes_of, texts)),
+                }
+                await supervisor.ask(shards, request, ASK_SECONDS_MAX, patient=False)

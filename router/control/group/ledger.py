@@ -1,0 +1,142 @@
+"""A last-writer-wins map. Copies converge in whatever order they merge. No I/O.
+
+set NAME          a directive's value
+user NAME FACET   one part of an ACL user; see users.py
+login HASH        a masteruser and masterauth that members have used
+script SHA1       a script's text
+flush             the last SCRIPT FLUSH, which removes all earlier scripts
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Mapping
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+SETTING: Final = "set "
+USER: Final = "user "
+LOGIN: Final = "login "
+SCRIPT: Final = "script "
+FLUSH: Final = "flush"
+
+REMOVED: Final = "~"
+"""A tombstone. It sorts after the values of a user's facets, and so wins a tie."""
+EXPENDABLE: Final = "~~"
+"""The tombstone of a user that is in no file, and so cannot return at a restart."""
+EXISTS: Final = "exists"
+WEAK: Final = 0
+"""The stamp of a value from a file, which loses to every change."""
+
+STAMP_MAX: Final = 1 << 53
+LOGINS_MAX: Final = 8
+DELETED_USERS_MAX: Final = 2000
+SCRIPTS_MAX: Final = 2000
+SCRIPT_CHARACTERS_MAX: Final = 4 << 20
+"""For all scripts together. Beyond these limits, the oldest entries are dropped."""
+
+
+class Entry(NamedTuple):
+    stamp: int
+    value: str
+
+
+Entries = dict[str, Entry]
+
+
+def fingerprint(value: object) -> str:
+    return sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
+
+
+def parse_entries(data: object) -> Entries:
+    """Validate entries that were decoded from JSON. Raises ValueError."""
+    if not isinstance(data, dict):
+        raise ValueError("invalid entries")
+    entries = {}
+    for key, item in data.items():
+        match item:
+            case [int(stamp), str(value)] if 0 <= stamp < STAMP_MAX:
+                if key.startswith(USER) and key.count(" ") != 2:
+                    raise ValueError("invalid key")
+                entries[key] = Entry(stamp, value)
+            case _:
+                raise ValueError("invalid entry")
+    return entries
+
+
+class Ledger:
+    """`clock` returns seconds. It only orders changes that were made unaware of each other."""
+
+    def __init__(self, clock: Callable[[], float], entries: Mapping[str, Entry]) -> None:
+        self._clock = clock
+        self.entries: Entries = {}
+        self._highest = WEAK
+        self._digest = ""
+        self.merge(entries)
+
+    def copy(self) -> Ledger:
+        return Ledger(self._clock, self.entries)
+
+    @property
+    def digest(self) -> str:
+        self._digest = self._digest or fingerprint(self.entries)
+        return self._digest
+
+    def put(self, key: str, value: str) -> None:
+        """Override everything that this copy has seen. Call `trim` afterwards."""
+        self._highest = max(self._highest + 1, int(1000 * self._clock()))
+        self.entries[key], self._digest = Entry(self._highest, value), ""
+
+    def suggest(self, key: str, value: str) -> None:
+        """Set a value that loses to any change, even one that this copy has not seen."""
+        if key not in self.entries:
+            self.entries[key], self._digest = Entry(WEAK, value), ""
+
+    def merge(self, entries: Mapping[str, Entry]) -> None:
+        for key, entry in entries.items():
+            if key not in self.entries or entry > self.entries[key]:
+                self.entries[key], self._digest = entry, ""
+                self._highest = max(self._highest, entry.stamp)
+        self.trim()
+
+    def newest_first(self, prefix: str) -> list[tuple[str, Entry]]:
+        found = [(entry, key) for key, entry in self.entries.items() if key.startswith(prefix)]
+        return [(key, entry) for entry, key in sorted(found, reverse=True)]
+
+    def index(self) -> Entries:
+        """The entries, with fingerprints in place of their values."""
+        return {key: Entry(one.stamp, fingerprint(one.value)) for key, one in self.entries.items()}
+
+    def compare(self, theirs: Mapping[str, Entry]) -> tuple[Entries, list[str]]:
+        """Given another copy's index, return the entries to send it, and the keys to ask for."""
+        ours = self.index()
+        return self.select(_ahead(ours, theirs)), _ahead(theirs, ours)
+
+    def select(self, keys: Iterable[str]) -> Entries:
+        return {key: self.entries[key] for key in keys if key in self.entries}
+
+    def trim(self) -> None:
+        """Enforce the limits, and drop flushed scripts. Every copy makes the same choice."""
+        dropped = [key for key, _ in self.newest_first(LOGIN)[LOGINS_MAX:]]
+        flushed = self.entries.get(FLUSH, Entry(WEAK, "")).stamp
+        count, room = 0, SCRIPT_CHARACTERS_MAX
+        for key, (stamp, text) in self.newest_first(SCRIPT):
+            if stamp <= flushed or count == SCRIPTS_MAX or len(text) > room:
+                dropped.append(key)
+            else:
+                count, room = count + 1, room - len(text)
+        users = self.newest_first(USER)
+        deleted = [key.split(" ")[1] for key, entry in users if entry.value == EXPENDABLE]
+        if forgotten := set(deleted[DELETED_USERS_MAX:]):
+            dropped += [key for key, _ in users if key.split(" ")[1] in forgotten]
+        for key in dropped:
+            del self.entries[key]
+            self._digest = ""
+
+
+def _ahead(first: Mapping[str, Entry], second: Mapping[str, Entry]) -> list[str]:
+    return [
+        key
+        for key, one in first.items()
+        if key not in second or (one != second[key] and one.stamp >= second[key].stamp)
+    ]

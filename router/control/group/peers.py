@@ -1,0 +1,207 @@
+"""Exchanges the ledger with the other members, through SHARDIS SHARE.
+
+Requests and replies are JSON objects. The first request of an exchange has only the digests of the
+ledger and of the view. Where they differ, the reply has the index or the view, and a second request
+then sends `entries` and lists the keys that it `wants`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Any, Final
+
+from router.control.group.ledger import USER, Entries, fingerprint, parse_entries
+from router.control.group.state import SharedState
+from router.control.sentinels.decision import Address, info_fields
+from router.control.sentinels.queries import LoginError, Queries, QueryError
+
+FIELD: Final = "shared_config"
+"""The INFO field of a member that has SHARDIS SHARE. No other server is sent that command."""
+REPLY_BYTES_MAX: Final = 60 << 20
+GRACE_SECONDS: Final = 1.0
+"""How long a change waits for a member that it does not need."""
+WAIT_SECONDS_MAX: Final = 4.0
+DENIALS: Final = ("NOPERM", "ERR unknown", "ERR 'shardis|share'", "ERR This server is not")
+
+
+class Kind(Enum):
+    UNKNOWN = auto()
+    OWN = auto()  # this server
+    MEMBER = auto()
+    UNABLE = auto()  # it answers, but is an older version or denies the command
+    STRANGER = auto()  # it has no sentinel-group
+
+
+@dataclass(slots=True)
+class Peer:
+    """`tried`, `answered` and `stored` are the last rounds in which it did so."""
+
+    address: Address
+    kind: Kind = Kind.UNKNOWN
+    tried: int = 0
+    answered: int = 0
+    stored: int = 0
+    stored_digest: str = ""  # of this member's ledger in that round
+    is_primary: bool = False
+    is_slow: bool = False
+    error: str = ""
+    differences: list[str] = field(default_factory=list)  # keys of the view
+    task: asyncio.Task[None] | None = None
+
+    @property
+    def name(self) -> str:
+        return "{}:{}".format(*self.address)
+
+
+class Peers:
+    """A *round* is an exchange with every other member that begins after the round was started."""
+
+    def __init__(
+        self,
+        state: SharedState,
+        queries: Queries,
+        identity: tuple[str, str],
+        receive: Callable[[Entries], Awaitable[None]],
+        is_changing: Callable[[], bool],
+    ) -> None:
+        self._state = state
+        self._queries = queries
+        queries.reply_bytes_max = REPLY_BYTES_MAX
+        self._group, self._run_id = identity
+        self._receive = receive
+        self._is_changing = is_changing
+        self._peers: dict[Address, Peer] = {}
+        self._progress = asyncio.Event()
+        self.round = 0
+        self.on_progress: Callable[[], None] = lambda: None
+
+    def set_addresses(self, addresses: Iterable[Address]) -> None:
+        self._peers = {one: self._peers.get(one) or Peer(one) for one in addresses}
+
+    @property
+    def others(self) -> list[Peer]:
+        return [one for one in self._peers.values() if one.kind is not Kind.OWN]
+
+    @property
+    def size(self) -> int:
+        """The number of other members, even before this server has recognized its own address."""
+        others = self.others
+        has_own = len(others) == len(self._peers) and not all(one.answered for one in others)
+        return len(others) - has_own
+
+    def begin_round(self) -> int:
+        self.round += 1
+        for peer in self.others:
+            if peer.task is None or peer.task.done():
+                peer.task = asyncio.ensure_future(self._keep_visiting(peer))
+        return self.round
+
+    def cancel(self) -> None:
+        for peer in self._peers.values():
+            if peer.task is not None:
+                peer.task.cancel()
+
+    async def wait(self, round: int, is_done: Callable[[], bool], seconds: float) -> None:
+        """Wait for a condition, or until all members have been tried in this round."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not is_done() and any(one.tried < round for one in self.others):
+                    self._progress.clear()
+                    await self._progress.wait()
+
+    async def run_round(self, is_enough: Callable[[int], bool]) -> int:
+        """Wait until `is_enough(round)`, and briefly for the other responsive members."""
+        round, started = self.begin_round(), time.monotonic()
+
+        def awaited() -> list[Peer]:
+            return [one for one in self.others if one.tried < round and not one.is_slow]
+
+        await self.wait(round, lambda: is_enough(round), WAIT_SECONDS_MAX)
+        await self.wait(round, lambda: not awaited(), started + GRACE_SECONDS - time.monotonic())
+        for peer in awaited():
+            peer.is_slow = True
+        return round
+
+    async def _keep_visiting(self, peer: Peer) -> None:
+        while peer.tried < self.round and peer.kind is not Kind.OWN:
+            round, had_answered = self.round, not peer.error
+            await self._visit(peer, round)
+            if peer.error and had_answered:  # a revocation may have closed the connection
+                await self._visit(peer, round)
+            peer.tried = round
+            self.on_progress()
+            self._progress.set()
+
+    async def _visit(self, peer: Peer, round: int) -> None:
+        try:
+            if (peer.kind is Kind.MEMBER and not peer.error) or await self._identify(peer):
+                digest = self._state.ledger.digest
+                if await self._exchange(peer):
+                    peer.stored, peer.stored_digest, peer.error = round, digest, ""
+                else:
+                    peer.error = "it cannot store them"
+                peer.kind = Kind.MEMBER
+        except QueryError as error:
+            peer.differences = []
+            if not str(error).startswith(DENIALS):
+                peer.error = (
+                    "it rejects masterauth" if isinstance(error, LoginError) else "no reply"
+                )
+                if peer.kind is Kind.UNKNOWN and await self._queries.is_announced(peer.address):
+                    peer.kind = Kind.OWN
+                return
+            peer.kind, peer.error = Kind.UNABLE, "it denies INFO or SHARDIS SHARE to masteruser"
+        except (KeyError, TypeError, ValueError):
+            peer.error = "unexpected reply"
+            return
+        peer.answered, peer.is_slow = round, False
+
+    async def _identify(self, peer: Peer) -> bool:
+        """Return whether this is another member that has SHARDIS SHARE."""
+        info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
+        peer.is_primary = info.get("role") == "master"
+        if info.get("run_id") == self._run_id:
+            peer.kind, peer.error = Kind.OWN, ""
+        elif FIELD in info:
+            return True
+        elif "sentinel_state" in info:
+            peer.kind, peer.error = Kind.UNABLE, "it is an older version"
+        else:
+            peer.kind, peer.error = Kind.STRANGER, "it is Redis, or has no sentinel-group"
+        return False
+
+    async def _exchange(self, peer: Peer) -> bool:
+        """Return whether the member has stored all that the ledger had at the start."""
+        state, ledger = self._state, self._state.ledger
+        digest, view, was_changing = ledger.digest, state.view(), self._is_changing()
+        reply = await self._share(peer, {"digest": digest, "view": fingerprint(view)})
+        peer.is_primary = bool(reply["is_primary"])
+        if "index" in reply:
+            entries, wants = ledger.compare(parse_entries(reply["index"]))
+            reply = await self._share(peer, {"entries": entries, "wants": wants})
+            await self._receive(parse_entries(reply["entries"]))
+            peer.differences = []
+        elif not (was_changing or reply["is_changing"]):
+            theirs = dict(reply.get("view", view))
+            # Another version may have other directives.
+            keys = {key for key in view.keys() ^ theirs.keys() if key.startswith(USER)}
+            keys.update(key for key in view.keys() & theirs.keys() if view[key] != theirs[key])
+            peer.differences = sorted(keys)
+        return bool(reply["is_stored"])
+
+    async def _share(self, peer: Peer, request: dict[str, Any]) -> dict[str, Any]:
+        text = await self._call(peer, "SHARDIS", "SHARE", self._group, json.dumps(request))
+        return dict(json.loads(text))
+
+    async def _call(self, peer: Peer, *command: str) -> Any:
+        *logins, last = self._state.logins()
+        for login in logins:
+            with contextlib.suppress(LoginError):
+                return await self._queries.call_as(peer.address, login, *command)
+        return await self._queries.call_as(peer.address, last, *command)

@@ -1,0 +1,55 @@
+"""A member's stored copy of the ledger, and what it last saw in its own config and ACL files."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from persistence.files import durable
+from router.control.group.ledger import Entries, parse_entries
+
+FORMAT: Final = 1
+MODE: Final = 0o600
+
+View = dict[str, str]
+"""Users and settings under their keys in the ledger. Settings at their default are left out."""
+
+
+@dataclass(slots=True)
+class Record:
+    """The views tell an operator's edit from a file that is merely out of date."""
+
+    monitors: Sequence[str]  # the group's name at each of its sentinels
+    entries: Entries = field(default_factory=dict)
+    at_start: View = field(default_factory=dict)  # a deployment may regenerate these files
+    current: View = field(default_factory=dict)  # as last loaded or written
+    writing: View | None = None  # while CONFIG REWRITE or ACL SAVE is in flight
+
+    def encode(self) -> str:
+        fields = {name: getattr(self, name) for name in self.__slots__}
+        return json.dumps({"format": FORMAT, **fields}) + "\n"
+
+    @classmethod
+    def decode(cls, data: bytes) -> Record:
+        """Raises ValueError."""
+        match json.loads(data):
+            case {
+                "format": 1,
+                "monitors": list(monitors),
+                "entries": entries,
+                "at_start": dict(at_start),
+                "current": dict(current),
+                "writing": dict() | None as writing,
+            }:
+                return cls(
+                    list(map(str, monitors)), parse_entries(entries), at_start, current, writing
+                )
+        raise ValueError("unexpected contents")
+
+
+def write(path: Path, text: str) -> None:
+    """Replace the file, which holds passwords. Raises OSError."""
+    durable.put_in_place(durable.write_beside(path, text, MODE), path)

@@ -1,0 +1,407 @@
+"""Makes a group one server: commands change the ledger, and all members store and apply it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import socket
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable
+from contextlib import AbstractContextManager, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from actors.system.diagnosis import apply_diagnosis
+from actors.system.disk_queue import CONFIG_DISK
+from persistence.files.layout import SHARED_FILE
+from protocol.errors import CommandError
+from protocol.words import bytes_of, text_of
+from router.acl.users import Acl
+from router.common.log import logger
+from router.config import Config, SetError, scopes
+from router.config.endpoints import endpoints_of
+from router.config.rewriter import MARK
+from router.control.group import record
+from router.control.group.applier import Applier
+from router.control.group.ledger import SETTING, USER, Entries, fingerprint, parse_entries
+from router.control.group.peers import FIELD, Kind, Peer, Peers
+from router.control.group.state import SharedState, labels, monitors_of
+from router.control.replication.role import Replication
+from router.control.sentinels.queries import Queries
+
+TICK_SECONDS: Final = 0.1
+ROUND_SECONDS: Final = 2.0
+URGENT_ROUND_SECONDS: Final = 0.5
+"""While this member or another is out of date."""
+DISCOVERY_SECONDS: Final = 5.0
+START_SECONDS_MAX: Final = 1.0
+MEETING_SECONDS_MAX: Final = 2.0
+APPLY_SECONDS_MAX: Final = 1.0
+NEED_CHECKS: Final = frozenset({"maxclients", "save"})
+"""These claim descriptors or the data directory, so they wait until the server runs."""
+
+CUT_OFF: Final = b"NOREPLICAS This change needs another member of the group, and too few answer"
+UNCONFIRMED: Final = (
+    b"NOREPLICAS The change is in effect on this member, but two members have not stored it. "
+    b"Retry it"
+)
+MALFORMED: Final = b"ERR Invalid request"
+
+
+class Sharing:
+    """Create it and await `open` before the first fork. Call `attach` before serving clients."""
+
+    _applier: Applier
+    _replication: Replication
+    peers: Peers
+
+    def __init__(self, config: Config, acl: Acl) -> None:
+        self._config = config
+        stored = self._read()
+        self._had_record = stored is not None
+        self.state = SharedState(config, acl, stored, time.time, is_rewritten=_has_mark(config))
+        self._is_informed = False  # it has learnt what the group changed while it was down
+        self._joined_in = 0  # the first round after it got a role
+        self._changes = 0  # in flight
+        self._stored: tuple[Path, object] | None = None
+        self._store_error = ""
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._on_change: Callable[[], None] = lambda: None
+        self._waits: Callable[[], AbstractContextManager[object]] = contextlib.nullcontext
+        self.fields: list[tuple[str, str]] = [(FIELD, "syncing")]
+
+    # Start
+
+    async def open(self, *, is_upgrade: bool) -> None:
+        """Apply the stored changes, and those of any member that answers at once."""
+        config, state = self._config, self.state
+
+        async def receive(entries: Entries) -> None:
+            state.merge(entries)
+
+        self._is_informed = is_upgrade
+        self._apply_at_start()
+        if not is_upgrade:
+            resolve = partial(_resolve_blocking, time.monotonic() + START_SECONDS_MAX)
+            self._connect(Queries(config, "", resolve), "", receive)
+            round = self.peers.begin_round()
+            await self.peers.wait(round, self._has_heard_enough, START_SECONDS_MAX)
+            self._is_informed = self._has_heard_enough()
+            self.peers.cancel()
+            self._apply_at_start()
+        apply_diagnosis(config.values)
+        await self._store()
+
+    def _apply_at_start(self) -> None:
+        config, state = self._config, self.state
+        state.adopt_users()
+        due = {name: x for name, x in state.due_settings().items() if name not in NEED_CHECKS}
+        for name, text in due.items():
+            with contextlib.suppress(SetError):  # it stays due, and is reported later
+                config.commit(config.prepare([(name.encode(), bytes_of(text))], upgrading=True))
+        if due:
+            logger.info("The group's settings override the config file: %s", labels(due))
+
+    def _connect(
+        self, queries: Queries, run_id: str, receive: Callable[[Entries], Awaitable[None]]
+    ) -> None:
+        identity = self._config["sentinel-group"], run_id
+        self._queries = queries
+        self.peers = Peers(self.state, queries, identity, receive, lambda: self._is_changing)
+        self.peers.set_addresses(endpoints_of(self._config["sentinel-servers"]))
+
+    def attach(
+        self,
+        applier: Applier,
+        replication: Replication,
+        queries: Queries,
+        run_id: str,
+        waits: Callable[[], AbstractContextManager[object]],
+        on_change: Callable[[], None],
+    ) -> None:
+        """`waits` excludes time from a command's duration. `on_change`: `fields` has changed."""
+        self._applier, self._replication = applier, replication
+        self._waits, self._on_change = waits, on_change
+        self._connect(queries, run_id, self._receive)
+        self.peers.on_progress = self._review
+        replication.awaits_group = not self._is_informed or bool(self.state.due.scripts)
+
+    async def run(self) -> None:
+        """Call whenever the dataset has been loaded."""
+        state, replication, next_round = self.state, self._replication, 0.0
+        if not self._config["sentinel-servers"]:
+            self._spawn(self._discover())
+        try:
+            while True:
+                if self._has_role and not self._joined_in:
+                    self._joined_in, next_round = self.peers.round + 1, 0.0
+                if self._has_role and self._is_informed and state.has_edits:
+                    state.commit_edits()
+                    next_round = 0.0
+                if time.monotonic() >= next_round:
+                    await self._apply(0)
+                    await self._store()
+                    self.peers.begin_round()
+                    is_urgent = any(
+                        one.error and one.kind is not Kind.UNABLE for one in self._members
+                    )
+                    pause = ROUND_SECONDS if self._is_informed and not is_urgent else None
+                    next_round = time.monotonic() + (pause or URGENT_ROUND_SECONDS)
+                    self._review()
+                was_informed = self._is_informed
+                await self._applier.apply_scripts()
+                if was_informed and replication.awaits_group:
+                    replication.awaits_group = False
+                    replication.update_refusals()
+                    self._on_change()
+                if not self._changes:
+                    self._applier.drop_revoked_links()
+                await asyncio.sleep(TICK_SECONDS)
+        finally:
+            self.peers.cancel()
+            for task in self._tasks:
+                task.cancel()
+
+    async def _discover(self) -> None:
+        while True:
+            if views := (await self._queries.views()).values():
+                self.peers.set_addresses({x for one in views for x in (one.primary, *one.replicas)})
+            await asyncio.sleep(DISCOVERY_SECONDS if self._is_informed else URGENT_ROUND_SECONDS)
+
+    @property
+    def _has_role(self) -> bool:
+        return self._replication.primary is None or self._replication.is_link_up
+
+    @property
+    def _members(self) -> list[Peer]:
+        """The sentinels also know replicas that are not members."""
+        is_listed = bool(self._config["sentinel-servers"])
+        return [one for one in self.peers.others if is_listed or one.kind is not Kind.STRANGER]
+
+    @property
+    def _is_changing(self) -> bool:
+        return bool(self._changes)
+
+    def _has_heard_enough(self) -> bool:
+        """A confirmed change is on two members, of which this is one only if it kept its record."""
+        heard = [one for one in self.peers.others if one.answered]
+        if any(one.is_primary for one in heard):
+            return True
+        return len(heard) >= max(self.peers.size - self._had_record, 1)
+
+    def _review(self) -> None:
+        has_tried_all = all(one.tried >= self._joined_in for one in self.peers.others)
+        self._is_informed |= self._has_heard_enough() or bool(self._joined_in and has_tried_all)
+        drift = list(self._drift())
+        status = "syncing" if not self._is_informed else "drift" if drift else "ok"
+        fields = [(FIELD, status), *((f"{FIELD}_drift{n}", x) for n, x in enumerate(drift))]
+        if stale := self.state.stale_users:
+            fields.append((f"{FIELD}_stale_file", labels(USER + name for name in stale)))
+        if fields != self.fields:
+            self.fields = fields
+            self._on_change()
+
+    def _drift(self) -> Iterable[str]:
+        state = self.state
+        if self._store_error:
+            yield f"this member cannot store the shared configuration: {self._store_error}"
+        if rejected := self._applier.rejected:
+            yield f"this member cannot apply {labels(SETTING + name for name in rejected)}"
+        if not state.accepts(state.login):
+            yield "the ACL users reject this member's masteruser and masterauth"
+        for peer in self._members:
+            if peer.error:
+                yield f"changes do not reach {peer.name}: {peer.error}"
+            elif peer.differences:
+                yield f"{peer.name} differs in {labels(peer.differences)}"
+
+    # Commands
+
+    @property
+    def _is_strict(self) -> bool:
+        """A group with a member that cannot share must still be able to repair that."""
+        config = self._config
+        is_able = not any(one.kind in (Kind.UNABLE, Kind.STRANGER) for one in self._members)
+        has_others = config["sentinel-servers"] and self.peers.size
+        return bool(config["min-sync-replicas"] and has_others and is_able)
+
+    def _answers(self, round: int) -> int:
+        return sum(one.answered >= round for one in self._members)
+
+    def _is_current(self, round: int) -> bool:
+        return self._is_informed and self._answers(round) >= max(self.peers.size - 1, 1)
+
+    def _copies(self, round: int) -> int:
+        return (not self._store_error) + sum(one.stored >= round for one in self._members)
+
+    @asynccontextmanager
+    async def change(
+        self, caller: int, settings: Collection[str] = (), passwords: Iterable[bytes] = ()
+    ) -> AsyncIterator[None]:
+        """Catch up, let a command make its change, then spread it. Raises CommandError.
+
+        `settings` are the shared directives that it sets. If it revokes masterauth, the members
+        switch to one of its `passwords`.
+        """
+        state, peers = self.state, self.peers
+        is_override = bool(settings) and scopes.OVERRIDES.issuperset(settings)
+        with self._waits():
+            round = await peers.run_round(lambda at: not self._is_strict or self._is_current(at))
+        is_strict = self._is_strict
+        is_cut_off = not self._is_current(round) if is_strict else not self._answers(round)
+        if is_cut_off and is_strict and not is_override:
+            raise CommandError(CUT_OFF)
+        state.commit_edits()
+        login, was_valid = state.login, state.accepts(state.login)
+        self._changes += 1
+        try:
+            yield
+            if not (is_cut_off and is_override):
+                state.record_settings(settings)
+            with self._waits():
+                if was_valid and state.login == login and not state.accepts(login):
+                    await self._replace_login(passwords)
+                if state.login != login or not was_valid or set(settings) & set(scopes.LOGIN):
+                    state.record_login()
+                await self._applier.end_sessions(caller)
+                await self._apply(caller)
+                await self._store()
+                is_strict &= not is_cut_off
+                round = await peers.run_round(lambda at: not is_strict or self._copies(at) > 1)
+        finally:
+            self._changes -= 1
+        if is_strict and self._is_strict and self._copies(round) < 2:
+            raise CommandError(UNCONFIRMED)
+
+    async def _replace_login(self, passwords: Iterable[bytes]) -> None:
+        name = self.state.login[0]
+        for password in passwords:
+            if self.state.accepts((name, text_of(password))):
+                logger.info("The password in masterauth was revoked; switching to the new one")
+                await self._applier.configure([(b"masterauth", password)])
+                return
+        logger.warning("The ACL users now reject masterauth, so members cannot connect. Set it")
+
+    def has_confirmed(self, key: str) -> bool:
+        """Whether the ledger has this key, and another member has stored it too."""
+        ledger = self.state.ledger
+        has_copy = any(one.stored_digest == ledger.digest for one in self._members)
+        return key in ledger.entries and has_copy and not (self._store_error or self._changes)
+
+    @asynccontextmanager
+    async def writing_files(self) -> AsyncIterator[None]:
+        """Keep the next start from taking CONFIG REWRITE or ACL SAVE for an operator's edit."""
+        self.state.begin_writing()
+        await self._store()
+        try:
+            yield
+        finally:
+            self.state.note_files()
+            await self._store()
+
+    # Other members
+
+    async def meet_primary(self) -> None:
+        """Call before PSYNC: a new primary must have the confirmed changes before it can serve."""
+        peers = self.peers
+        round = peers.begin_round()
+
+        def has_met() -> bool:
+            return any(one.is_primary and one.answered >= round for one in peers.others)
+
+        await peers.wait(round, has_met, MEETING_SECONDS_MAX)
+
+    async def answer(self, data: bytes, caller: int) -> bytes:
+        """Answer SHARDIS SHARE. Raises CommandError."""
+        state, reply = self.state, dict[str, Any]()
+        try:
+            request = dict(json.loads(data))
+            entries = parse_entries(request.get("entries", {}))
+            reply["entries"] = state.ledger.select(request.get("wants", ()))
+        except (RecursionError, TypeError, ValueError):
+            raise CommandError(MALFORMED) from None
+        with self._waits():
+            await self._receive(entries, caller)
+        if request.get("digest", state.ledger.digest) != state.ledger.digest:
+            reply["index"] = state.ledger.index()
+        elif "view" in request and request["view"] != fingerprint(view := state.view()):
+            reply["view"] = view
+        reply["is_primary"] = self._replication.primary is None and self._is_informed
+        reply["is_changing"] = self._is_changing
+        reply["is_stored"] = not self._store_error
+        return json.dumps(reply).encode()
+
+    async def _receive(self, entries: Entries, caller: int = 0) -> None:
+        self.state.merge(entries)
+        if entries:
+            await self._apply(caller)
+        await self._store()
+
+    async def _apply(self, caller: int) -> None:
+        """Users change before the first await, so no command sees them lag behind the ledger."""
+        applier = self._applier
+        self._changes += 1
+        try:
+            await applier.apply_users(caller, was_stale=not self._is_informed)
+            rest = self._spawn(applier.apply_settings()), self._spawn(applier.apply_scripts())
+            await asyncio.wait(rest, timeout=APPLY_SECONDS_MAX)  # an EXEC may hold them up
+        finally:
+            self._changes -= 1
+
+    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.ensure_future(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    # The file
+
+    @property
+    def _path(self) -> Path:
+        return Path(self._config["dir"]).absolute() / SHARED_FILE
+
+    def _read(self) -> record.Record | None:
+        try:
+            stored = record.Record.decode(self._path.read_bytes())
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError) as error:
+            logger.warning("Ignoring %s: %s", self._path, getattr(error, "strerror", "invalid"))
+            return None
+        if set(monitors_of(self._config)).isdisjoint(stored.monitors):
+            logger.warning("Ignoring %s: it belongs to another group", self._path)
+            return None
+        return stored
+
+    async def _store(self) -> None:
+        state, path, files = self.state, self._path, self.state.record
+        version = path, (state.ledger.digest, files.at_start, files.current, files.writing)
+        if version == self._stored:
+            return
+        self._stored = None
+        try:
+            await CONFIG_DISK.run(record.write, path, state.encode())
+        except OSError as error:
+            if str(error.strerror) != self._store_error:
+                logger.warning("Cannot store the shared configuration in %s: %s", path, error)
+            self._stored, self._store_error = None, str(error.strerror)
+        else:
+            self._stored, self._store_error = version, ""
+
+
+def _has_mark(config: Config) -> bool:
+    try:
+        return bool(config.file) and MARK.encode() in Path(config.file).read_bytes()
+    except OSError:
+        return False
+
+
+async def _resolve_blocking(deadline: float, host: str) -> str:
+    """Before the first fork there is no worker to ask, and the router must not start threads."""
+    with contextlib.suppress(OSError, ValueError):
+        if time.monotonic() < deadline:
+            found = socket.getaddrinfo(host.encode(), 0, type=socket.SOCK_STREAM)
+            return min((family, str(address[0])) for family, *_, address in found)[1]
+    return ""

@@ -1,0 +1,375 @@
+"""Connects a member's ledger with its ACL users and its configuration. No I/O."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from actors.ipc.control import Message
+from protocol.words import bytes_of, text_of
+from router.acl.rules import RuleError, hashed
+from router.acl.users import Acl
+from router.common.log import logger
+from router.config import BY_NAME, Config, scopes
+from router.control.group import users
+from router.control.group.ledger import (
+    FLUSH,
+    LOGIN,
+    SCRIPT,
+    SETTING,
+    USER,
+    WEAK,
+    Entries,
+    Ledger,
+    fingerprint,
+)
+from router.control.group.record import Record, View
+from router.control.lifecycle.runtime_state import as_text
+
+SETTINGS: Final = scopes.SHARED.difference(scopes.LOGIN)
+DEFAULTS: Final = {name: as_text(name, BY_NAME[name].default_value()) for name in SETTINGS}
+
+Login = tuple[str, str]
+"""masteruser and masterauth."""
+
+
+@dataclass(slots=True)
+class Due:
+    """What has changed in the ledger, and has yet to take effect."""
+
+    users: set[str] = field(default_factory=set)
+    settings: dict[str, str] = field(default_factory=dict)
+    scripts: dict[str, str] = field(default_factory=dict)
+    flush: bool = False
+    login: bool = False
+
+
+class SharedState:
+    """`stored` is the member's record, if it has one.
+
+    `is_rewritten`: the config file descends from a CONFIG REWRITE, and so was not regenerated.
+
+    Edits to the files take effect on this member at once, but enter the ledger only in
+    `commit_edits`. So an edit that keeps a member from joining does not spread.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        acl: Acl,
+        stored: Record | None,
+        clock: Callable[[], float],
+        *,
+        is_rewritten: bool = False,
+    ) -> None:
+        self._config = config
+        self._acl = acl
+        self.ledger = Ledger(clock, stored.entries if stored else {})
+        self.due = Due()
+        self._files = self._file_view()
+        self._edits = self._find_edits(stored, is_rewritten) if stored else set()
+        self._original = stored.at_start if stored and is_rewritten else self._files
+        self.record = stored if stored and self._edits else self._new_record()
+        self._definitions = acl.definitions()  # before the command that is being recorded
+        self._adopted: Entries = {}
+        self._view: dict[str, str] | None = None
+        self._stale_users: list[str] = []
+        if not self._edits and self.accepts(self.login):
+            self.ledger.suggest(*_login_entry(self.login))
+        self._refresh()
+        self.due.flush = False
+
+    # The files
+
+    def _new_record(self) -> Record:
+        return Record(monitors_of(self._config), {}, self._original, self._files)
+
+    def _file_view(self) -> View:
+        return _view_of(self._config.loaded, self._acl.loaded)
+
+    def _find_edits(self, stored: Record, is_rewritten: bool) -> set[str]:
+        def is_edited(key: str) -> bool:
+            is_kept = self._config["aclfile"] if key.startswith(USER) else False
+            views = (
+                stored.current,
+                stored.writing,
+                None if is_kept or is_rewritten else stored.at_start,
+            )
+            return all(view is None or view.get(key) != self._files.get(key) for view in views)
+
+        return set(filter(is_edited, self._files.keys() | stored.current.keys()))
+
+    def _write_edits(self, ledger: Ledger) -> list[str]:
+        """Return the users whose edited passwords were ignored."""
+        known, ignored = users.users_in(ledger), []
+        old, new = (users.by_user(view.items()) for view in (self.record.current, self._files))
+        for name, edited in users.by_user((key, "") for key in sorted(self._edits)).items():
+            facets = (one.get(name, {}) for one in (known, old, new))
+            if not users.record_edit(
+                ledger, name, next(facets), next(facets), next(facets), edited
+            ):
+                ignored.append(name)
+        for key in sorted(self._edits):
+            name = key.removeprefix(SETTING)
+            if name in SETTINGS and not (name == "requirepass" and "default" in ignored):
+                ledger.put(key, self._files.get(key, DEFAULTS[name]))
+            elif key.startswith(LOGIN) and key in self._files:
+                ledger.put(key, self._files[key])
+        ledger.trim()
+        return ignored
+
+    @property
+    def has_edits(self) -> bool:
+        return bool(self._edits)
+
+    def commit_edits(self) -> None:
+        """Make the edits to this member's files a change of the group."""
+        if not self._edits:
+            return
+        logger.info("Sharing the edits to the config files with the group: %s", labels(self._edits))
+        for name in self._write_edits(self.ledger):
+            logger.warning(
+                "Ignoring the edited passwords of ACL user %r: a file cannot restore a revoked "
+                "password, or remove the last one. Use ACL SETUSER",
+                name,
+            )
+        self._edits, self.record = set(), self._new_record()
+        self._refresh()
+
+    def begin_writing(self) -> None:
+        """Call before CONFIG REWRITE or ACL SAVE, and store the record."""
+        self.commit_edits()
+        config = self._config
+        values = {name: config.requested(name) for name in scopes.SHARED}
+        self.record.writing = _view_of(values, self._acl.definitions())
+
+    def note_files(self) -> None:
+        """Call after CONFIG REWRITE, ACL SAVE or ACL LOAD, even if it failed."""
+        self._files = self.record.current = self._file_view()
+        self.record.writing, self._view = None, None
+
+    def revoked_in(self, definitions: Mapping[bytes, Sequence[str]]) -> list[str]:
+        """The users to whom these definitions would give a revoked password."""
+        known = users.users_in(self.ledger)
+        return [
+            name
+            for name, definition in sorted((text_of(a), b) for a, b in definitions.items())
+            if users.has_revoked(known.get(name, {}), definition)
+        ]
+
+    def encode(self) -> str:
+        self.record.entries = self.ledger.entries
+        return self.record.encode()
+
+    # Changes made here
+
+    def record_users(self, names: Iterable[bytes]) -> None:
+        """Call right after a command has changed these users, or deleted any."""
+        self.commit_edits()
+        known, acl = users.users_in(self.ledger), self._acl
+        in_files = {key.split(" ")[1] for key in (*self._files, *self.record.at_start)}
+        for raw in sorted({*names, *(self._definitions.keys() - acl.users.keys())}):
+            name, before = text_of(raw), users.facets_of(self._definitions.pop(raw, None))
+            if raw in acl.users:
+                self._definitions[raw] = acl.users[raw].definition()
+            after = users.facets_of(self._definitions.get(raw))
+            users.record_change(
+                self.ledger, name, known.get(name, {}), before, after, is_in_file=name in in_files
+            )
+        self._refresh(is_in_effect=True)
+
+    def record_settings(self, names: Iterable[str]) -> None:
+        self.commit_edits()
+        for name in sorted(SETTINGS.intersection(names)):
+            self.ledger.put(SETTING + name, self.setting(name))
+            self.due.settings.pop(name, None)
+        self._refresh(is_in_effect=True)
+
+    def record_login(self) -> None:
+        """Share masteruser and masterauth, unless they would lock the other members out."""
+        if self.accepts(self.login):
+            self.commit_edits()
+            self.ledger.put(*_login_entry(self.login))
+            self._refresh(is_in_effect=True)
+
+    def record_script(self, digest: str, text: str) -> None:
+        self.ledger.put(SCRIPT + digest, text)
+        self._refresh()
+
+    def record_flush(self) -> None:
+        self.ledger.put(FLUSH, "")
+        self._refresh()
+
+    # Changes made elsewhere
+
+    def merge(self, entries: Entries) -> None:
+        if entries:
+            self.ledger.merge(entries)
+            self._refresh()
+
+    def _refresh(self, *, is_in_effect: bool = False) -> None:
+        self.ledger.trim()
+        shown, due, self._view = self.ledger, self.due, None
+        if self._edits:
+            self._write_edits(shown := shown.copy())
+        adopted, self._adopted = self._adopted, dict(shown.entries)
+        if is_in_effect:
+            return
+        for key, entry in shown.entries.items():
+            if adopted.get(key) == entry:
+                continue
+            due.login |= key.startswith((USER, LOGIN))
+            due.flush |= key == FLUSH
+            if key.startswith(USER):
+                due.users.add(key.split(" ")[1])
+            elif key.startswith(SCRIPT):
+                due.scripts[key] = entry.value
+            elif key.startswith(SETTING) and key.removeprefix(SETTING) in SETTINGS:
+                due.settings[key.removeprefix(SETTING)] = entry.value
+
+    @property
+    def scripts(self) -> dict[str, str]:
+        return {key: entry.value for key, entry in self.ledger.newest_first(SCRIPT)}
+
+    def adopt_users(self) -> Message | None:
+        """Apply the users that are due. Return the update for the other processes, if any."""
+        due, messages = self.due, []
+        if due.users:
+            known = users.by_user((key, entry.value) for key, entry in self._adopted.items())
+            changes = (self._adopt_user(name, known[name]) for name in due.users if name in known)
+            messages = list(filter(None, changes))
+            due.users, self._view = set(), None
+        if due.login:
+            due.login = False
+            shared = (one for one, stamp in self._logins() if stamp != WEAK)
+            if login := next(filter(self.accepts, shared), None):
+                due.settings |= zip(scopes.LOGIN, login, strict=True)
+        if not messages:
+            return None
+        lists = {
+            part: [x for one in messages for x in one[part]] for part in ("changed", "removed")
+        }
+        return {**messages[0], **lists}
+
+    def _adopt_user(self, name: str, facets: users.Facets) -> Message | None:
+        acl, raw = self._acl, bytes_of(name)
+        present = users.facets_of(self._definitions.get(raw))
+        if users.live(facets) == present:
+            return None
+        # If this version rejects the permissions, revocations must still apply.
+        for one in facets, {**facets, users.RULES: present.get(users.RULES, "[]")}:
+            try:
+                if (definition := users.definition_of(one)) is not None:
+                    message = acl.set_user(raw, [b"reset", *map(bytes_of, definition)])
+                    self._definitions[raw] = acl.users[raw].definition()
+                    return message
+            except (RuleError, ValueError):
+                logger.warning("Cannot apply the group's rules for ACL user %r", name)
+            else:
+                if name != "default" and raw in self._definitions:
+                    del self._definitions[raw]
+                    return acl.delete([raw])
+                break
+        return None
+
+    def due_settings(self) -> dict[str, str]:
+        """The settings that differ from the group's. Each stays due until `note_applied`."""
+        due = self.due
+        due.settings = {name: x for name, x in due.settings.items() if x != self.setting(name)}
+        return dict(due.settings)
+
+    def note_applied(self, applied: Mapping[str, str]) -> None:
+        for name, text in applied.items():
+            newest = self._adopted.get(SETTING + name)
+            if newest is not None and newest.value != text:  # it has changed again meanwhile
+                self.due.settings[name] = newest.value
+            elif self.due.settings.get(name) == text:
+                del self.due.settings[name]
+
+    def setting(self, name: str) -> str:
+        return as_text(name, self._config.requested(name))
+
+    # Logging in to other members
+
+    @property
+    def login(self) -> Login:
+        return self._config["masteruser"], self._config["masterauth"]
+
+    def accepts(self, login: Login) -> bool:
+        name, password = login
+        user = self._acl.users.get(bytes_of(name if name and password else "default"))
+        if user is None or not user.enabled:
+            return False
+        if user.nopass:
+            return bool(name) or not password
+        return bool(password) and hashed(bytes_of(password)) in user.passwords
+
+    def logins(self) -> list[Login]:
+        """The current login, then former ones, which a member that has missed a rotation needs."""
+        loaded = self._config.loaded
+        in_file = loaded["masteruser"], loaded["masterauth"]
+        return list(dict.fromkeys([self.login, *(one for one, _ in self._logins()), in_file]))
+
+    def _logins(self) -> list[tuple[Login, int]]:
+        found = []
+        for key, (stamp, value) in self._adopted.items():
+            with contextlib.suppress(TypeError, ValueError):
+                if key.startswith(LOGIN):
+                    name, password = json.loads(value)
+                    found.append(((str(name), str(password)), stamp))
+        return sorted(found, key=lambda one: (one[1], one[0]), reverse=True)
+
+    # Drift
+
+    def view(self) -> dict[str, str]:
+        """Fingerprints of what is in effect here, to compare with another member's."""
+        if self._view is None:
+            self._view = {
+                USER + text_of(name): fingerprint(users.facets_of(definition))
+                for name, definition in self._definitions.items()
+            }
+            self._stale_users = self.revoked_in(self._acl.loaded)
+        names = SETTINGS | scopes.COMPARED
+        return self._view | {SETTING + name: fingerprint(self.setting(name)) for name in names}
+
+    @property
+    def stale_users(self) -> list[str]:
+        """The users that have a revoked password in this member's files."""
+        if self._view is None:
+            self.view()
+        return self._stale_users
+
+
+def monitors_of(config: Config) -> list[str]:
+    sentinels = config["sentinel-addresses"].lower().split()
+    return [f"{config['sentinel-group']} at {one}" for one in sentinels]
+
+
+def labels(keys: Iterable[str], count_max: int = 10) -> str:
+    """Name the settings and users behind these keys, without any value."""
+
+    def label(key: str) -> str:
+        if key.startswith(USER):
+            return f"user {key.split(' ')[1][:64]!a}"
+        return "masterauth" if key.startswith(LOGIN) else ascii(key.removeprefix(SETTING))[1:-1]
+
+    names = sorted(set(map(label, keys)))
+    rest = f" and {len(names) - count_max} more" * (len(names) > count_max)
+    return ", ".join(names[:count_max]) + rest
+
+
+def _login_entry(login: Login) -> tuple[str, str]:
+    return LOGIN + fingerprint(login), json.dumps(login)
+
+
+def _view_of(values: Mapping[str, Any], definitions: Mapping[bytes, Sequence[str]]) -> View:
+    texts = {name: as_text(name, values[name]) for name in SETTINGS}
+    view = {SETTING + name: text for name, text in texts.items() if text != DEFAULTS[name]}
+    view.update([_login_entry((values["masteruser"], values["masterauth"]))])
+    for name, definition in definitions.items():
+        for facet, value in users.facets_of(definition).items():
+            view[users.key_of(text_of(name), facet)] = value
+    return view

@@ -1,0 +1,118 @@
+"""ACL users in the ledger. No I/O.
+
+A user is stored as *facets*: its existence, its on/off flag, its permissions and each password. A
+change writes only the facets that it alters, so one made on a stale copy cannot undo a revocation.
+A user that has any entry is defined by the ledger alone.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final
+
+from router.control.group.ledger import EXISTS, EXPENDABLE, REMOVED, USER, Ledger
+
+ENABLED: Final = "enabled"
+RULES: Final = "rules"
+NOPASS: Final = "nopass"
+YES: Final = "yes"
+
+Facets = dict[str, str]
+
+
+def is_credential(facet: str) -> bool:
+    return facet == NOPASS or facet.startswith("#")
+
+
+def facets_of(definition: Sequence[str] | None) -> Facets:
+    """Split the result of `User.definition`."""
+    if definition is None:
+        return {}
+    state, *words = definition
+    rules = json.dumps([word for word in words if not is_credential(word)])
+    credentials = dict.fromkeys(filter(is_credential, words), YES)
+    return {EXISTS: YES, ENABLED: state, RULES: rules, **credentials}
+
+
+def definition_of(facets: Facets) -> list[str] | None:
+    """The rules that recreate a user, or None if it was deleted. Raises ValueError."""
+    facets = live(facets)
+    if EXISTS not in facets:
+        return None
+    passwords = [facet for facet in facets if facet.startswith("#")]
+    rules = json.loads(facets.get(RULES, "[]"))
+    if not isinstance(rules, list):
+        raise ValueError("invalid rules")
+    credentials = passwords or [NOPASS] * (NOPASS in facets)
+    return [facets.get(ENABLED, "off"), *credentials, *map(str, rules)]
+
+
+def live(facets: Facets) -> Facets:
+    return {facet: value for facet, value in facets.items() if not value.startswith(REMOVED)}
+
+
+def key_of(name: str, facet: str) -> str:
+    return f"{USER}{name} {facet}"
+
+
+def by_user(items: Iterable[tuple[str, str]]) -> dict[str, Facets]:
+    users: dict[str, Facets] = {}
+    for key, value in items:
+        if key.startswith(USER):
+            _, name, facet = key.split(" ")
+            users.setdefault(name, {})[facet] = value
+    return users
+
+
+def users_in(ledger: Ledger) -> dict[str, Facets]:
+    """The facets of every user in the ledger, with tombstones."""
+    return by_user((key, entry.value) for key, entry in ledger.entries.items())
+
+
+def has_revoked(known: Facets, facets: Iterable[str]) -> bool:
+    return any(is_credential(facet) and known.get(facet) == REMOVED for facet in facets)
+
+
+def record_change(
+    ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, *, is_in_file: bool
+) -> None:
+    """Record a command's effect on a user. `known` is what the ledger has for it."""
+    old = live(known) if known else before
+    for facet, value in old.items():
+        ledger.suggest(key_of(name, facet), value)
+    for facet in sorted(old.keys() | after.keys()):
+        if old.get(facet) != after.get(facet):
+            ledger.put(key_of(name, facet), after.get(facet, REMOVED))
+    if not after and (old or not known):
+        ledger.put(key_of(name, EXISTS), REMOVED if is_in_file else EXPENDABLE)
+
+
+def record_edit(
+    ledger: Ledger,
+    name: str,
+    known: Facets,
+    before: Facets,
+    after: Mapping[str, str],
+    edited: Collection[str],
+) -> bool:
+    """Record the `edited` facets of a user in a file. Return False if its passwords were ignored.
+
+    They are if the edit would restore a revoked password, or remove the need for one.
+    """
+    if not after:
+        if EXISTS in edited:
+            record_change(ledger, name, known, before, {}, is_in_file=True)
+        return True
+    old = live(known) if known else before
+    added = [facet for facet in edited if is_credential(facet) and facet in after]
+    would_open = NOPASS in added and any(facet.startswith("#") for facet in old)
+    is_allowed = not (would_open or has_revoked(known, added))
+    for facet, value in (old if known or before else after).items():
+        ledger.suggest(key_of(name, facet), value)
+    for facet in sorted(edited):
+        if old.get(facet) == after.get(facet) or (is_credential(facet) and not is_allowed):
+            continue
+        write = ledger.suggest if facet in added else ledger.put
+        write(key_of(name, facet), after.get(facet, REMOVED))
+    return is_allowed

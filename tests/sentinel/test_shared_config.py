@@ -1,0 +1,207 @@
+"""ACL users, settings and scripts among the real servers of a group."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import stat
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from persistence.files.layout import SHARED_FILE
+from tests.sentinel.fleet import Fleet
+from tests.sentinel.groups import Group, wipe
+from tests.support.resp_client import RespClient
+from tests.support.servers import free_ports
+
+pytestmark = pytest.mark.distributed
+ON = ("min-sync-replicas 1",)
+OK = b"+OK\r\n"
+
+
+@pytest.fixture
+def fleet():
+    with Fleet() as fleet:
+        yield fleet
+
+
+def info(server):
+    return dict(line.partition(":")[::2] for line in server.ask("INFO replication").split("\r\n"))
+
+
+def settle(group):
+    """Returns the primary, then the replicas."""
+    wanted = {"sentinel_state": "ready", "sync_guarantee": "active"}
+    group.until(lambda: all(wanted.items() <= info(one).items() for one in group.servers))
+    group.until(lambda: group.sentinel.healthy("replicas") == 2)
+    return sorted(group.servers, key=lambda one: info(one)["role"])
+
+
+def logs_in(server, *credentials):
+    with server.client() as client:
+        return client.call("AUTH", *credentials) == OK
+
+
+def restart(group, server):
+    server.start(wait=False)
+    group.until(lambda: server.ask("PING"))
+
+
+def doctor(server):
+    command = sys.executable, "-m", "shardctl", "-p", str(server.port), "doctor", "--json"
+    found = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+    return " ".join(one["what"] for one in found["findings"])
+
+
+def test_changes_reach_every_member_and_survive_failures(fleet):
+    common = *ON, "user app on >first ~* +@all", "slowlog-log-slower-than 0"
+    group = Group(fleet, lines=[common, common, (*common, "hz 20")])
+    a, b, c = settle(group)
+    group.until(lambda: "differs in hz" in str(info(a)))
+    assert "differs in hz" in doctor(a)
+    outsider = fleet.add("redis", f"replicaof 127.0.0.1 {a.port}", "replica-priority 0")
+    group.until(lambda: info(outsider)["master_link_status"] == "up")
+
+    with a.client() as revoked, b.client() as also_revoked, b.client() as kept:
+        assert c.ask("ACL SETUSER app >second") == "OK"  # any member takes a change
+        for client, password in (revoked, "first"), (also_revoked, "first"), (kept, "second"):
+            assert client.call("AUTH", "app", password) == OK
+        c.crash()
+        assert a.ask("ACL SETUSER app <first") == "OK"
+        assert revoked.read_to_end() == also_revoked.read_to_end() == b""
+        assert kept.call("PING") == b"+PONG\r\n"
+    assert a.ask("CONFIG SET hz 30 notify-keyspace-events KEA replica-priority 7") == "OK"
+    flushed = a.ask("SCRIPT LOAD return(1)")
+    assert b.ask(f"EVALSHA {flushed} 0") == "1"
+    assert b.ask("SCRIPT FLUSH") == "OK"
+    assert "Error compiling" in a.ask("SCRIPT LOAD return(")
+    with a.client() as client:
+        block = [["MULTI"], ["SCRIPT", "LOAD", "return(2)"], ["ACL", "SETUSER", "x"], ["EXEC"]]
+        script = client.pipeline(block)[-1].split()[2].decode()
+    assert b.ask("CONFIG GET replica-priority")[1] == "100"
+    assert b.ask("ACL SETUSER limited on nopass +@all -config") == "OK"
+    with b.client() as client:
+        client.call("AUTH", "limited", "x")
+        assert client.call("SHARDIS", "SHARE", "main", "{}").startswith(b"-NOPERM")
+    assert b.ask("SHARDIS SHARE main [1]") == "ERR Invalid request"
+
+    def check(server):
+        assert (logs_in(server, "app", "first"), logs_in(server, "app", "second")) == (False, True)
+        assert server.ask("CONFIG GET hz")[1] == "30"
+        assert server.ask("CONFIG GET notify-keyspace-events")[1] == "AKE"
+        assert server.ask(f"SCRIPT EXISTS {flushed} {script}") == ["0", "1"]
+
+    assert "digest" not in str(b.ask("SLOWLOG GET -1"))
+    assert stat.S_IMODE((b.directory / SHARED_FILE).stat().st_mode) == 0o600
+    assert outsider.ask("ACL USERS") == ["default"]
+    assert "errorstat" not in outsider.ask("INFO errorstats")
+    outsider.crash()
+
+    a.crash()
+    assert b.ask("ACL DELUSER app").startswith("NOREPLICAS")
+    assert "do not reach" in doctor(b)
+    wipe(c)
+    for one in c, a:
+        restart(group, one)
+        assert not logs_in(one, "app", "first")
+    for one in settle(group):
+        check(one)
+
+    for one in group.servers:
+        one.crash()
+    b.file.write_text(b.file.read_text() + "\ntimeout 500\n")
+    for one in group.servers:
+        one.start(wait=False)
+    for one in settle(group):
+        check(one)
+    group.until(lambda: all(one.ask("CONFIG GET timeout")[1] == "500" for one in group.servers))
+    group.until(lambda: all(info(one)["shared_config"] == "ok" for one in group.servers))
+
+
+def test_acl_load_spreads_but_restores_no_revoked_password(fleet, tmp_path):
+    files = [tmp_path / f"{number}.acl" for number in range(3)]
+    for file in files:
+        file.write_text("user app on >first\nuser gone on >x\n")
+    group = Group(fleet, lines=[(*ON, f"aclfile {file}") for file in files])
+    settle(group)
+    a, b, _ = group.servers
+    files[0].write_text("user app on >second\n")
+    assert a.ask("ACL LOAD") == "OK"
+    assert b.ask("ACL USERS") == ["app", "default"]
+    assert "has revoked" in b.ask("ACL LOAD")
+    assert (logs_in(b, "app", "first"), logs_in(b, "app", "second")) == (False, True)
+    assert b.ask("ACL SAVE") == b.ask("ACL LOAD") == "OK"
+
+
+def test_the_password_is_rotated_without_an_outage(fleet):
+    front = free_ports(3)
+    group = Group(fleet, lines=[(*ON, f"primary-port {front + number}") for number in range(3)])
+    a, b, c = settle(group)
+    sentinel, errors, counts, done = group.sentinel, [], [], threading.Event()
+
+    def use(password):
+        for one in fleet.processes:
+            one.password = password
+
+    def run(server, *lines):
+        assert [server.ask(line) for line in lines] == ["OK"] * len(lines)
+
+    run(a, "CONFIG SET requirepass old-secret sentinel-auth-pass old-secret")
+    run(sentinel, "SENTINEL SET main auth-pass old-secret", "ACL SETUSER default >old-secret")
+    use("old-secret")
+    assert c.ask("CONFIG GET masterauth")[1] == "old-secret"
+    assert a.ask("CLIENT KILL TYPE replica") == "2"  # they connected without a password
+    group.until(lambda: info(a)["connected_slaves"] == "2")
+    settle(group)
+    for one in group.servers:
+        run(one, "CONFIG REWRITE")
+
+    def write(relayed):
+        with relayed:
+            try:
+                while not done.wait(0.01):
+                    reply = relayed.call("INCR", "n")
+                    (counts if reply.startswith(b":") else errors).append(reply)
+            except (OSError, EOFError) as error:
+                errors.append(error)
+
+    def link_ids():
+        return {line.split()[0] for line in a.ask("CLIENT LIST TYPE replica").splitlines()}
+
+    def rotate(old, new, links):
+        run(a, f"ACL SETUSER default >{new}")
+        run(sentinel, f"ACL SETUSER default >{new}")
+        use(new)
+        relayed = RespClient(front + group.servers.index(b))
+        assert relayed.call("AUTH", new) == OK
+        done.clear()
+        writer = threading.Thread(target=write, args=[relayed])
+        writer.start()
+        with contextlib.ExitStack() as stack:
+            stack.callback(writer.join)
+            stack.callback(done.set)
+            run(a, f"CONFIG SET masterauth {new} sentinel-auth-pass {new}")
+            run(sentinel, f"SENTINEL SET main auth-pass {new}")
+            run(sentinel, f"SENTINEL CONFIG SET sentinel-pass {new}")
+            before = link_ids()
+            run(a, f"CONFIG SET requirepass {new}")
+            run(sentinel, f"ACL SETUSER default <{old}", "SENTINEL FLUSHCONFIG")
+            group.until(lambda: len(link_ids() - before) == links)
+            count = len(counts)
+            group.until(lambda: errors or len(counts) > count + 20)
+        assert not errors
+
+    rotate("old-secret", "mid-secret", 2)
+    c.crash()
+    rotate("mid-secret", "new-secret", 1)
+    c.start(wait=False)
+    group.until(lambda: logs_in(c, "new-secret"))
+    assert settle(group)[0] is a
+    a.crash()
+    group.until(lambda: any(one.ask("INCR n") == str(len(counts) + 1) for one in (b, c)))
+    for one in b, c:
+        assert not any(logs_in(one, password) for password in ("old-secret", "mid-secret"))
+    assert not [one for one in fleet.processes if "-secret" in one.log(10_000)]

@@ -1,0 +1,314 @@
+"""The shared configuration of a group, among members without processes."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from pathlib import Path
+
+import pytest
+
+from router.acl.rules import hashed
+from router.acl.users import Acl
+from router.command_line import read_command_line
+from router.config import DIRECTIVES, Mark, scopes
+from router.config.rewriter import MARK
+from router.control.group import ledger
+from router.control.group.ledger import Entry, Ledger, parse_entries
+from router.control.group.record import Record
+from router.control.group.state import DEFAULTS, SharedState
+from router.table import full_table
+
+TABLE = full_table()
+FILE = "requirepass old\nmasterauth old\nuser app on >a1 ~* +get\nhz 20\n"
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+class Member:
+    ticks = itertools.count(1000)
+
+    def __init__(self, name, text=FILE, skew=0):
+        self.file, self.skew, self.state = Path(f"{name}.conf"), skew, None
+        self.restart(text)
+
+    def restart(self, text=None, *, wipe=False, joins=True):
+        stored = Record.decode(self.state.encode()) if self.state and not wipe else None
+        if text is not None:
+            self.file.write_text(text)
+        self.config = read_command_line([str(self.file)])
+        self.acl = Acl(self.config, TABLE)
+        self.state = SharedState(
+            self.config,
+            self.acl,
+            stored,
+            lambda: next(self.ticks) + self.skew,
+            is_rewritten=MARK in self.file.read_text(),
+        )
+        if joins:
+            self.state.commit_edits()
+        self.apply()
+
+    def apply(self):
+        self.state.adopt_users()
+        due = self.state.due_settings()
+        self.config.commit(self.config.prepare([(a.encode(), b.encode()) for a, b in due.items()]))
+        self.state.note_applied(due)
+
+    def set_user(self, name, rules):
+        self.acl.set_user(name.encode(), rules.encode().split())
+        self.state.record_users([name.encode()])
+
+    def delete(self, name):
+        self.acl.delete([name.encode()])
+        self.state.record_users([name.encode()])
+
+    def set(self, name, value):
+        self.config.commit(self.config.prepare([(name.encode(), value.encode())]))
+        self.state.record_login() if name in scopes.LOGIN else self.state.record_settings([name])
+
+    def rewrite(self, *, crashes=False):
+        self.state.begin_writing()
+        self.config.rewrite(users=[line.decode() for line in self.acl.lines()])
+        if not crashes:
+            self.acl.mark_saved()
+            self.state.note_files()
+
+    def accepts(self, name, password):
+        user = self.acl.users.get(name.encode())
+        return bool(
+            user and user.enabled and (user.nopass or hashed(password.encode()) in user.passwords)
+        )
+
+
+def meet(*members):
+    for a, b in itertools.combinations(members, 2):
+        entries, wants = a.state.ledger.compare(b.state.ledger.index())
+        wanted = b.state.ledger.select(wants)
+        for member, news in (b, entries), (a, wanted):
+            member.state.merge(news)
+            member.apply()
+
+
+def test_every_directive_is_shared_or_local():
+    mutable = {one.name for one in DIRECTIVES if Mark.IMMUTABLE not in one.marks}
+    assert mutable - scopes.SHARED - scopes.LOCAL == set(), "list them in router/config/scopes.py"
+    assert mutable >= scopes.SHARED | scopes.LOCAL
+    assert not scopes.SHARED & (scopes.LOCAL | scopes.COMPARED)
+    assert scopes.OVERRIDES <= scopes.SHARED
+    assert not [
+        one for one in DIRECTIVES if one.name in scopes.SHARED and Mark.PROTECTED in one.marks
+    ]
+
+
+def test_every_shared_setting_survives_the_trip():
+    a, b = Member("a"), Member("b")
+    for name, text in DEFAULTS.items():
+        a.set(name, text)
+    a.set("save", "")
+    a.set("notify-keyspace-events", "KEA")
+    a.set("maxmemory-clients", "5%")
+    a.set("client-output-buffer-limit", "pubsub 1mb 0 0")
+    meet(a, b)
+    assert {x: b.config[x] for x in DEFAULTS} == {x: a.config[x] for x in DEFAULTS}
+    assert b.config["hz"] == 10
+
+
+@pytest.mark.parametrize("revoke", ["<a1", "resetpass >a2", "off", "reset", None])
+def test_a_later_change_on_a_stale_member_does_not_undo_a_revocation(revoke):
+    a, b = Member("a"), Member("b", skew=10**6)
+    a.set_user("app", revoke) if revoke else a.delete("app")
+    b.set_user("app", "+set")
+    meet(a, b)
+    assert not a.accepts("app", "a1")
+    assert a.state.view() == b.state.view()
+
+
+def test_a_change_overrides_all_that_its_member_has_seen_whatever_the_clocks():
+    a, b = Member("a", skew=10**6), Member("b")
+    a.set("hz", "30")
+    meet(a, b)
+    b.set("hz", "40")
+    meet(a, b)
+    assert a.config["hz"] == 40
+
+
+def test_files_that_disagree_stay_in_effect_until_the_first_change():
+    a, b = Member("a"), Member("b", FILE.replace("20", "25").replace("a1", "other") + "user x on")
+    meet(a, b)
+    assert {key for key, _ in b.state.view().items() - a.state.view().items()} == {
+        *("set hz", "user app", "user x")
+    }
+    a.set("hz", "20")
+    a.set_user("app", "on")
+    a.delete("x")
+    meet(a, b)
+    assert a.state.view() == b.state.view()
+    assert not b.accepts("app", "other")
+
+
+@pytest.mark.parametrize("rewrites", ["no", "yes", "crashes"])
+@pytest.mark.parametrize("regenerated", [None, FILE])
+def test_a_file_that_is_out_of_date_changes_nothing(rewrites, regenerated):
+    a, b = Member("a"), Member("b")
+    a.set_user("app", "<a1 >a2")
+    a.set_user("new", "on >n")
+    a.set("hz", "30")
+    if rewrites != "no":
+        a.rewrite(crashes=rewrites == "crashes")
+    meet(a, b)
+    b.set_user("app", "<a2 >a3")
+    b.set("hz", "40")
+    a.restart(regenerated)
+    assert (a.config["hz"], a.accepts("app", "a1")) == (30, False)
+    meet(a, b)
+    assert [x for x in ("a1", "a2", "a3") if a.accepts("app", x)] == ["a3"]
+    assert (a.config["hz"], a.accepts("new", "n")) == (40, True)
+    assert a.state.stale_users == ["app"]
+
+
+def test_an_edit_changes_only_what_was_edited_and_spreads_once_the_member_has_joined():
+    a, b = Member("a"), Member("b")
+    a.set_user("app", "<a1 >a2")
+    a.set("hz", "30")
+    a.set("timeout", "7")
+    meet(a, b)
+    edited = FILE.replace("+get", "+get +set").replace("20", "50") + "user new on >n\n"
+    a.restart(edited, joins=False)
+    meet(a, b)
+    assert (a.config["hz"], b.config["hz"]) == (50, 30)
+    a.restart(FILE)  # a rollback
+    assert a.config["hz"] == 30
+    a.restart(edited)
+    meet(a, b)
+    assert (b.config["hz"], b.config["timeout"], b.accepts("new", "n")) == (50, 7, True)
+    assert b.acl.permits(b"app", [b"SET", b"k", b"v"])
+    assert (b.accepts("app", "a1"), b.accepts("app", "a2")) == (False, True)
+    a.restart(edited.replace("user new on >n\n", "").replace("hz 50", ""))
+    meet(a, b)
+    assert (b.config["hz"], b"new" in b.acl.users) == (10, False)
+
+
+def test_a_rewritten_file_can_be_edited_back():
+    a = Member("a")
+    a.set("hz", "30")
+    a.set_user("new", "on >n")
+    a.rewrite()
+    lines = a.file.read_text().replace("hz 30", "hz 20").splitlines(keepends=True)
+    a.restart("".join(line for line in lines if not line.startswith("user new")))
+    assert (a.config["hz"], a.accepts("new", "n")) == (20, False)
+
+
+@pytest.mark.parametrize("rollback", [FILE, "hz 20"])
+def test_an_edit_cannot_restore_a_revoked_password_or_open_the_group(rollback):
+    a, b = Member("a"), Member("b")
+    a.restart(FILE.replace("old", "new"))
+    a.restart(rollback)
+    meet(a, b)
+    for one in a, b:
+        assert (one.accepts("default", "old"), one.accepts("default", "new")) == (False, True)
+        assert (one.config["requirepass"], one.config["masterauth"]) == ("new", "new")
+    assert ("", "old") in a.state.logins()
+
+
+def test_a_login_that_the_users_reject_stays_local():
+    a, b = Member("a"), Member("b")
+    a.set("masterauth", "typo")
+    meet(a, b)
+    assert (a.config["masterauth"], b.config["masterauth"]) == ("typo", "old")
+
+
+def test_a_revocation_applies_even_if_the_permissions_are_of_a_newer_version():
+    a, b = Member("a"), Member("b")
+    a.set_user("app", "<a1")
+    a.state.ledger.put("user app rules", '["+futurecommand"]')
+    meet(a, b)
+    assert not b.accepts("app", "a1")
+    assert b.acl.permits(b"app", [b"GET", b"k"])
+
+
+def test_names_and_patterns_may_be_binary():
+    a, b = Member("a"), Member("b")
+    a.acl.set_user(b'\xff"', [b"on", b">\0 \xfe", b"~\xfd#", b"(%R~a &b +get)"])
+    a.state.record_users([b'\xff"'])
+    a.restart()
+    meet(a, b)
+    assert b.acl.lines() == a.acl.lines()
+    assert len(b.acl.users) == 3
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_members_converge_and_no_revoked_password_returns(seed):
+    rng = random.Random(seed)
+    members = [Member(name, skew=rng.randrange(-500, 500)) for name in "abc"]
+    granted, revoked = {"a1"}, set()
+    for step in range(40):
+        one, other = rng.sample(members, 2)
+        before = {x for x in granted if one.accepts("app", x)}
+        match rng.randrange(8):
+            case 0 | 1:
+                granted.add(f"p{step}")
+                one.set_user("app", f"on {rng.choice(['', 'resetpass'])} >p{step}")
+            case 2:
+                one.delete("app")
+            case 3:
+                one.set_user("app", rng.choice(["+set", "-set"]))
+                one.set("hz", str(step + 1))
+            case 4:
+                one.rewrite(crashes=rng.random() < 0.5)
+                one.restart(rng.choice([None, FILE]))
+            case 5:
+                meet(one, other)
+                one.restart(FILE, wipe=True)
+                meet(one, other)
+                continue
+            case _:
+                meet(one, other)
+                continue
+        revoked |= {x for x in before if not one.accepts("app", x)}
+    meet(*members)
+    assert members[0].state.view() == members[1].state.view() == members[2].state.view()
+    assert revoked
+    assert not [x for x in revoked if members[0].accepts("app", x)]
+
+
+def test_a_flush_removes_earlier_scripts_and_the_limits_drop_the_oldest(monkeypatch):
+    monkeypatch.setattr(ledger, "SCRIPTS_MAX", 2)
+    monkeypatch.setattr(ledger, "SCRIPT_CHARACTERS_MAX", 10)
+    a, b = Member("a"), Member("b")
+    a.state.record_script("1", "x")
+    b.state.record_flush()
+    meet(a, b)
+    assert (a.state.scripts, a.state.due.flush) == ({}, True)
+    for name, text in ("2", "x"), ("3", "x" * 9), ("4", "x"), ("5", "x" * 11):
+        a.state.record_script(name, text)
+    meet(a, b)
+    assert list(b.state.scripts) == ["script 4", "script 3"]
+
+
+def test_only_deleted_users_that_are_in_no_file_are_forgotten(monkeypatch):
+    monkeypatch.setattr(ledger, "DELETED_USERS_MAX", 1)
+    a = Member("a")
+    a.delete("app")
+    for name in "xy":
+        a.set_user(name, "on >p")
+        a.delete(name)
+    assert {key.split()[1] for key, _ in a.state.ledger.newest_first("user ")} == {"app", "y"}
+
+
+def test_a_tie_goes_to_the_revocation():
+    granted, revoked = {"user a #1": Entry(5, "yes")}, {"user a #1": Entry(5, ledger.REMOVED)}
+    one = Ledger(float, granted)
+    assert one.compare(Ledger(float, revoked).index()) == (granted, ["user a #1"])
+    one.merge(revoked)
+    one.merge(granted)
+    assert one.entries == revoked
+
+
+@pytest.mark.parametrize("bad", [[], {"k": 1}, {"k": [-1, ""]}, {"k": [1, 2]}, {"user a": [1, ""]}])
+def test_malformed_entries_are_rejected(bad):
+    with pytest.raises(ValueError, match="invalid"):
+        parse_entries(bad)
