@@ -6,7 +6,7 @@ every worker and shard that may hold connections:
     {"op": "clients", "kind", "ids"}   -> [[id, line], ...]
     {"op": "kill", filters, "caller"}  -> the number of clients closed
     {"op": "revoke", "caller"}         close the other clients whose password has been revoked
-                                       -> the IDs of such replicas, which stay connected
+                                       -> [id, address] of such replicas, which stay connected
     {"op": "unblock", "id", "error"}   -> whether the client was blocked here, and is now unblocked
     {"op": "demoted"}                  disconnect the blocked clients: the primary has changed
     {"op": "pause", "mode", "until"}   -> replies once no command that the pause forbids is running.
@@ -125,13 +125,13 @@ def kill_clients(dispatcher: Dispatcher, filters: dict[str, Any], caller: int) -
     return killed
 
 
-def close_revoked(dispatcher: Dispatcher, caller: int) -> list[int]:
+def close_revoked(dispatcher: Dispatcher, caller: int) -> list[tuple[int, str]]:
     replicas = []
     for session in list(sessions_of(dispatcher)):
         login = session.slot, session.id, session.permissions.number
         if session.id != caller and session.accounts.is_revoked(*login):
             if session.kind == "replica":
-                replicas.append(session.id)
+                replicas.append((session.id, session.address))
             else:
                 session.abort()
     return replicas

@@ -143,7 +143,7 @@ def test_the_password_is_rotated_without_an_outage(fleet):
     sentinel, errors, counts, done = group.sentinel, [], [], threading.Event()
 
     def use(password):
-        for one in fleet.processes:
+        for one in *group.servers, sentinel:
             one.password = password
 
     def run(server, *lines):
@@ -154,7 +154,7 @@ def test_the_password_is_rotated_without_an_outage(fleet):
     use("old-secret")
     assert c.ask("CONFIG GET masterauth")[1] == "old-secret"
     assert a.ask("CLIENT KILL TYPE replica") == "2"  # they connected without a password
-    group.until(lambda: info(a)["connected_slaves"] == "2")
+    group.until(lambda: info(a)["min_slaves_good_slaves"] == "2")
     settle(group)
     for one in group.servers:
         run(one, "CONFIG REWRITE")
@@ -171,7 +171,10 @@ def test_the_password_is_rotated_without_an_outage(fleet):
     def link_ids():
         return {line.split()[0] for line in a.ask("CLIENT LIST TYPE replica").splitlines()}
 
-    def rotate(old, new, links):
+    def rotate(old, new):
+        lines = f"replicaof 127.0.0.1 {a.port}", f"masterauth {old}", "replica-priority 0"
+        members, outsider = link_ids(), fleet.add("redis", *lines)
+        group.until(lambda: info(outsider)["master_link_status"] == "up")
         run(a, f"ACL SETUSER default >{new}")
         run(sentinel, f"ACL SETUSER default >{new}")
         use(new)
@@ -186,17 +189,18 @@ def test_the_password_is_rotated_without_an_outage(fleet):
             run(a, f"CONFIG SET masterauth {new} sentinel-auth-pass {new}")
             run(sentinel, f"SENTINEL SET main auth-pass {new}")
             run(sentinel, f"SENTINEL CONFIG SET sentinel-pass {new}")
-            before = link_ids()
             run(a, f"CONFIG SET requirepass {new}")
             run(sentinel, f"ACL SETUSER default <{old}", "SENTINEL FLUSHCONFIG")
-            group.until(lambda: len(link_ids() - before) == links)
+            group.until(lambda: link_ids() == members)
             count = len(counts)
             group.until(lambda: errors or len(counts) > count + 20)
         assert not errors
+        outsider.crash()
 
-    rotate("old-secret", "mid-secret", 2)
+    rotate("old-secret", "mid-secret")
     c.crash()
-    rotate("mid-secret", "new-secret", 1)
+    group.until(lambda: len(link_ids()) == 1)
+    rotate("mid-secret", "new-secret")
     c.start(wait=False)
     group.until(lambda: logs_in(c, "new-secret"))
     assert settle(group)[0] is a

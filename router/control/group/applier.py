@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any, Final
 
 from actors.ipc.control import Message
 from protocol.words import bytes_of
@@ -51,26 +51,31 @@ class Applier:
             filters = {"user": name, "skipme": True}
             await self._ask_holders({"op": "kill", "filters": filters, "caller": caller})
 
-    async def end_sessions(self, caller: int) -> list[int]:
-        """Close the clients whose password is revoked, except replicas, which are returned."""
+    async def end_sessions(self, caller: int) -> dict[int, str]:
+        """Close the clients whose password is revoked, but return replicas' addresses by ID."""
         answers = await self._ask_holders({"op": "revoke", "caller": caller})
-        links = [client for answer in answers for client in answer or ()]
+        links = {client: address for answer in answers for client, address in answer or ()}
         self._has_revoked_links |= bool(links)
         return links
 
-    def drop_revoked_links(self) -> None:
-        """Start to disconnect those replicas, unless the members could not log in again."""
+    def drop_revoked_links(self, members: Collection[str]) -> None:
+        """Start to disconnect those replicas, other than from these addresses.
+
+        A member behind NAT is not recognized, so this waits until it could log in again.
+        """
         is_idle = self._dropping is None or self._dropping.done()
         if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):
-            self._has_revoked_links = False
-            self._dropping = asyncio.ensure_future(self._drop_links())
+            self._dropping = asyncio.ensure_future(self._drop_links(members))
 
-    async def _drop_links(self) -> None:
-        for client in await self.end_sessions(0):
-            await self._ask_holders({"op": "kill", "filters": {"id": client}, "caller": 0})
-            await asyncio.sleep(LINK_SPACING_SECONDS)
+    async def _drop_links(self, members: Collection[str]) -> None:
+        links = await self.end_sessions(0)
+        self._has_revoked_links = False
+        for client, address in links.items():
+            if address not in members:
+                await self._ask_holders({"op": "kill", "filters": {"id": client}, "caller": 0})
+                await asyncio.sleep(LINK_SPACING_SECONDS)
 
-    async def _ask_holders(self, request: Message) -> list[list[int] | None]:
+    async def _ask_holders(self, request: Message) -> list[Any]:
         supervisor = self._supervisor
         return await supervisor.ask(supervisor.client_holders, request, patient=False)
 

@@ -49,6 +49,7 @@ class Peer:
     stored: int = 0
     stored_digest: str = ""  # of this member's ledger in that round
     is_primary: bool = False
+    link: str = ""  # the source address of its replication link
     is_slow: bool = False
     error: str = ""
     differences: list[str] = field(default_factory=list)  # keys of the view
@@ -181,7 +182,7 @@ class Peers:
         state, ledger = self._state, self._state.ledger
         digest, view, was_changing = ledger.digest, state.view(), self._is_changing()
         reply = await self._share(peer, {"digest": digest, "view": fingerprint(view)})
-        peer.is_primary = bool(reply["is_primary"])
+        peer.is_primary, peer.link = bool(reply["is_primary"]), str(reply["link"])
         if "index" in reply:
             entries, wants = ledger.compare(parse_entries(reply["index"]))
             reply = await self._share(peer, {"entries": entries, "wants": wants})

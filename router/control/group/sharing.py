@@ -157,7 +157,7 @@ class Sharing:
                     replication.update_refusals()
                     self._on_change()
                 if not self._changes:
-                    self._applier.drop_revoked_links()
+                    self._applier.drop_revoked_links([one.link for one in self.peers.others])
                 await asyncio.sleep(TICK_SECONDS)
         finally:
             self.peers.cancel()
@@ -329,6 +329,7 @@ class Sharing:
         elif "view" in request and request["view"] != fingerprint(view := state.view()):
             reply["view"] = view
         reply["is_primary"] = self._replication.primary is None and self._is_informed
+        reply["link"] = self._replication.replicator.status.link.local_address
         reply["is_changing"] = self._is_changing
         reply["is_stored"] = not self._store_error
         return json.dumps(reply).encode()
