@@ -44,6 +44,7 @@ cdef class Attempt:
     # Before and after each command; False: its request cannot run speculatively.
     cdef bint admits(self, const Call *call) except -1
     cdef bint note(self, const Call *call, const char *reply, size_t n) except -1
+    cdef bint end_request(self) except -1       # likewise
     # Whether the running command may use the keys that its SORT patterns refer to.
     cdef bint admits_keys(self, list keys) except -1
     cdef int lock_found(self) except -1

@@ -23,6 +23,7 @@ from shards.execution.call.serving cimport Serving
 from shards.execution.speculation.writes cimport Writes, splits
 from shards.execution.state.locks cimport MODE_CHANGES, Ticket
 from shards.keyspace.keyspace cimport Entry, Key, store_find
+from shards.keyspace.store cimport store_entry_footprint
 from shards.lane.handler cimport key_at
 
 cdef enum:
@@ -32,6 +33,7 @@ cdef enum:
     LACKING_MAX = 8192              # more than batch.FOUND_KEYS_MAX
     FOUND_MAX = 512
     CALL_KEYS_MAX = 1024            # a call with more is cheaper to split than to fetch keys for
+    TEMPORARY_BYTES_MAX = 1 << 20   # of large operands, if the result may never have to be sent
 
 # For more, locking whole shards is cheaper.
 cdef Knob PATTERN_KEYS_MAX = knob("speculation-pattern-keys", 2048, lowest=1)
@@ -71,10 +73,14 @@ cdef class Attempt:
         if unlikely(not call.keyed):    # only a message that any shard may publish
             return spec.channels == CHANNELS_FIRST and not spec.route_at
         if likely(has_one_key(spec)):
-            return reach(self, &call.argv.key, reads(self, call, spec.key_first)) and (
-                spec.strategy != CROSS_IN_PLACE or owns_slot(runner, call.argv.key.slot))
-        if not reach_all(self, call, spec.flags & WRITES and not splits(spec)
-                         and not spec.traits & TRAIT_SELECTIVE):
+            if not reach(self, &call.argv.key, reads(self, call, spec.key_first)) or (
+                    spec.strategy == CROSS_IN_PLACE and not owns_slot(runner, call.argv.key.slot)):
+                return False
+        elif not reach_all(self, call, spec.flags & WRITES and not splits(spec)
+                           and not spec.traits & TRAIT_SELECTIVE):
+            return False
+        if unlikely(len(self.writes.pending)) and not (
+                self.lacking or self.writes.prepare(call, self.local)):
             return False
         if unlikely(spec.traits & TRAIT_MAY_LEAVE_DATABASE):    # only this one has copies
             strategy = runner.table.table.by_id[call.id].cross
@@ -107,6 +113,11 @@ cdef class Attempt:
         self.progress += 1
         return (self.writes.end(call, self.local, reply, n)
                 and not exceeds(self.writes.queue.raw.used, WRITES_BYTES_MAX))
+
+    cdef bint end_request(self) except -1:
+        if not self.writes.pending or self.lacking:
+            return True
+        return self.writes.flush() and not exceeds(self.writes.queue.raw.used, WRITES_BYTES_MAX)
 
     cdef bint is_slow(self, int64_t busy_ms) noexcept:
         cdef int64_t credit_ns = min(self.progress * CALL_NS, <int64_t>SCRIPT_NS_MAX)
@@ -141,7 +152,8 @@ cdef int keys_to_fetch(Attempt attempt, const Call *call, uint32_t count) except
 cdef bint reach_all(Attempt attempt, const Call *call, bint sends_values) except -1:
     """`reach` for each key of a command; sets `local`. Large values cannot be sent."""
     cdef Runner runner = attempt.runner
-    cdef bint ours = True, alike = True, has_large = False
+    cdef bint ours = True, alike = True
+    cdef size_t large_bytes = 0
     cdef Entry *entry
     cdef Key key
     cdef uint32_t i, count = runner.find_keys(call.id, &call.argv)
@@ -154,9 +166,10 @@ cdef bint reach_all(Attempt attempt, const Call *call, bint sends_values) except
         ours = ours and owns_slot(runner, key.slot)
         alike = alike and key.slot == call.argv.key.slot
         entry = store_find(runner.shard.store, &key) if sends_values else NULL
-        has_large |= entry != NULL and parcel_is_large(runner.shard.store, entry)
+        if entry != NULL and parcel_is_large(runner.shard.store, entry):
+            large_bytes += store_entry_footprint(runner.shard.store, entry)
     attempt.local = ours or alike
-    return attempt.local or not has_large
+    return attempt.local or large_bytes <= (TEMPORARY_BYTES_MAX if attempt.writes.may_defer else 0)
 
 
 cdef bint reach(Attempt attempt, const Key *key, bint is_read) except -1:

@@ -29,7 +29,7 @@ from shards.execution.state.waiting cimport Transaction
 from shards.execution.undo.undo cimport Undo
 from shards.keyspace.keyspace cimport Store
 from shards.lane.context cimport Context
-from shards.lane.effects cimport effects_attach, effects_detach
+from shards.lane.effects cimport LISTEN_REPLICAS, effects_attach, effects_detach
 
 cdef enum:
     # A batch is cut after the request that exceeds this.
@@ -151,6 +151,8 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
     cdef uint32_t count = len(headers) // sizeof(CommandHeader)
     cdef bint has_tags = len(roles) > count
     cdef uint64_t tag = 0
+    # Tracking clients and replicas must see each write in its place.
+    cdef bint may_defer = not (has_tags or self.runner.shard.store.listening & LISTEN_REPLICAS)
     cdef Feed feed = self.runner.context.feed
     cdef bint is_monitored = feed is not None and feed.on
     cdef size_t mark = feed.lines.used if is_monitored else 0
@@ -186,7 +188,9 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
         if has_tags:
             memcpy(&tag, role + count + i * sizeof(tag), sizeof(tag))
             call.tracker = tracker_of(self, tag)
-        fits = self.run_command(&call, out)
+        attempt.writes.may_defer = may_defer and (
+            role[i] == in_exec or runner.table.specs[call.id].flags & FLAG_SCRIPT)
+        fits = self.run_command(&call, out) and (role[i] == in_exec or attempt.end_request())
         if has_tags:
             ends.append(writes.count)
         if is_monitored:    # the worker shows them if the batch commits

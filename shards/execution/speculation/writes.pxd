@@ -6,7 +6,9 @@
     a key found expired         a lookup, which expires it on its shard too
     a tracking client's read    a note for the key's shard, which will invalidate it
 
-Replicas get the command in place of such new values; see SHARDIS.PART.
+Replicas get the command in place of such new values; see SHARDIS.PART. Without replicas, a new
+value is *pending* until its EXEC or script ends, or a command that its shard repeats needs it.
+Commands on pending keys add no writes, so a temporary key is sent once, or only deleted.
 
 While keyspace events have subscribers, the writes are applied silently. One shard publishes the
 events that the handlers raised instead, so they arrive in Redis's order.
@@ -30,6 +32,7 @@ cdef class Writes:
     cdef Consumer consumer              # attached by the owner; it fills `events`
     cdef Buffer events                  # of the running command
     cdef CommandQueue queue             # the writes
+    cdef uint32_t database              # logical
     cdef uint16_t home_slot             # routes messages to this shard
     cdef uint32_t announced             # EventClass bits to publish; 0: writes publish their own
     cdef set awaited                    # remote keys that clients are blocked on
@@ -38,9 +41,16 @@ cdef class Writes:
     cdef uint64_t misses
     cdef list referred                  # keys that it has found through patterns; None: none
     cdef bint may_convert               # it may turn its first key into a skiplist
+    cdef bint may_defer                 # its new values; set by the owner
+    cdef bint is_absorbed               # all its keys are pending
+    cdef dict pending                   # key -> its changes, and whether it has been created
+    cdef list large                     # pending keys that had a large value lately
 
     cdef void begin(self, const Call *call) noexcept    # before each command
-    # After it. local: its keys are in one shard. False: its result is too large to send.
+    # local: its keys are in one shard. False, here and below: a value is too large to send.
+    cdef bint prepare(self, const Call *call, bint local) except -1     # if any key is pending
+    cdef bint flush(self) except -1                     # after each request
+    # After each command.
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1
 
 

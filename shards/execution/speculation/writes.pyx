@@ -11,7 +11,7 @@ from persistence.migration.parcel cimport parcel_is_large, parcel_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.cross cimport (
     CROSS_FIRST_NON_EMPTY, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_PER_KEY, CROSS_PER_STREAM,
-    TRAIT_CONVERTS,
+    CROSS_RENAME, TRAIT_CONVERTS,
 )
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
@@ -29,10 +29,16 @@ from shards.lane.effects cimport LISTEN_REPLICAS, event_class, event_name
 from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, EVENT_EXPIRED, EVENT_KEY_MISS, EVENT_NEW, Event,
 )
+from shards.lane.handler cimport Arg
 from shards.lane.keyspace_events cimport KeyspaceEvents
 from shards.views.field_expiry cimport has_due_fields
 
+cdef enum:
+    PENDING_MAX = 64
+    LARGE_PENDING_MAX = 2       # the request is unfit unless it deletes or shrinks them
+
 cdef uint32_t FLAG_WRITE = F.WRITE
+cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint32_t FLAG_READONLY = F.READONLY
 
 
@@ -59,8 +65,11 @@ cdef class Writes:
         self.runner = runner
         self.serving = serving
         self.home_slot = home_slot
+        self.database = runner.shard.database
         self.queue = CommandQueue()
         self.awaited = set()
+        self.pending = {}
+        self.large = []
         self.consumer.owner = &self.events
         self.consumer.wants = LISTEN_CHANGED | LISTEN_LENT
         self.consumer.changed = on_changed
@@ -73,10 +82,32 @@ cdef class Writes:
     cdef void begin(self, const Call *call) noexcept:
         self.may_convert = (self.runner.table.specs[call.id].traits & TRAIT_CONVERTS
                             and not is_skiplist(self, &call.argv.key))
+        self.is_absorbed = False
         self.events.used = 0
         self.referred = None
         self.hits = self.runner.shard.store.hits
         self.misses = self.runner.shard.store.misses
+
+    cdef bint prepare(self, const Call *call, bint local) except -1:
+        cdef const CommandSpec *spec = &self.runner.table.specs[call.id]
+        cdef const Arg *key
+        cdef list names = []
+        if (len(self.pending) > PENDING_MAX or spec.incomplete      # it may read any key
+                or (spec.flags & FLAG_LINKED and spec.strategy != CROSS_RENAME)):
+            return self.flush()
+        cdef uint32_t i, count = self.runner.find_keys(call.id, &call.argv)
+        for i in range(count):
+            key = &call.argv.args[self.runner.key_indexes[i]]
+            name = PyBytes_FromStringAndSize(key.data, key.length)
+            if name in self.pending:
+                names.append(name)
+        self.is_absorbed = count and <uint32_t>len(names) == count
+        if self.is_absorbed or not (local or splits(spec)):
+            return True
+        return put_pending(self, names)
+
+    cdef bint flush(self) except -1:
+        return put_pending(self, list(self.pending))
 
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1:
         if not add_changes(self, call, local, reply, n):
@@ -93,7 +124,7 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     cdef Runner runner = writes.runner
     cdef const CommandSpec *spec = &runner.table.specs[call.id]
     cdef bint is_write = spec.flags & FLAG_WRITE or not call.keyed
-    if (unlikely(writes.may_convert) and not (local and is_write)
+    if (unlikely(writes.may_convert) and not (local and is_write and reply[0] != c"-")
             and is_skiplist(writes, &call.argv.key)):
         runner.shard.store.hits -= 1        # this lookup counts where it is repeated
         source = call.argv.key.data[:call.argv.key.length]
@@ -101,7 +132,8 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     if writes.events.used == 0 and not is_write:
         return True
     # Reading for a consumer group also changes streams without raising events.
-    cdef bint repeats = local or (is_write and spec.strategy == CROSS_PER_STREAM)
+    cdef bint repeats = not writes.is_absorbed and (
+        local or (is_write and spec.strategy == CROSS_PER_STREAM))
     cdef dict changed = None if repeats and spec.strategy != CROSS_NONDETERMINISTIC else {}
     cdef set created = None if changed is None else set()
     if not take_events(writes, changed, created) and not (
@@ -114,7 +146,7 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
             repeat(writes, call)
         else:
             repeat_per_stream(writes, call)
-    elif not splits(spec):
+    elif writes.is_absorbed or not splits(spec):
         return put_all(writes, call, changed, created)
     elif changed:
         split(writes, spec, split_command(call.argv.raw), changed, reply[:n])
@@ -168,26 +200,51 @@ cdef bint take_events(Writes writes, dict changed, set created) except -1:
 
 cdef bint put_all(Writes writes, const Call *call, dict changed, set created) except -1:
     """Add the new values of a command's keys; False if one is large."""
-    cdef list keys = replicated_keys(writes, call, changed), args, head = None
-    cdef bytes whole = None
-    if keys is not None:
-        head = [b"SHARDIS.PART", b"%d" % writes.queue.count]
-        whole = call.argv.raw[:call.argv.raw_length]
+    cdef list keys = replicated_keys(writes, call, changed), args
+    if keys is None:
+        return defer(writes, changed, created)
+    cdef list head = [b"SHARDIS.PART", b"%d" % writes.queue.count]
+    cdef bytes whole = call.argv.raw[:call.argv.raw_length]
     for key, count in changed.items():
-        args = put(writes, key, call.database, count, key in created)
+        args = put(writes, key, count, key in created)
         if args is None:
             return False
-        if keys is None:
-            add(writes, args, 1)
-            continue
         args = [*head, whole if count else b"", *args]
         append(writes, [b"SHARDIS.SILENT", *args] if writes.announced else args,
                key_slot(key, len(key)))
         if count:
             whole = b""
-    if keys is not None:
-        for slot in {key_slot(key, len(key)): None for key in keys if key not in changed}:
-            append(writes, [*head, b""], slot)
+    for slot in {key_slot(key, len(key)): None for key in keys if key not in changed}:
+        append(writes, [*head, b""], slot)
+    return True
+
+
+cdef bint defer(Writes writes, dict changed, set created) except -1:
+    for key, count in changed.items():
+        before, is_new = writes.pending.get(key, (0, False))
+        writes.pending[key] = before + count, is_new or key in created
+    if writes.wakes or not writes.may_defer:    # blocked clients are served in the order of writes
+        return writes.flush()
+    for key in changed:
+        if key not in writes.large and is_large(writes, key):
+            writes.large = [one for one in writes.large if is_large(writes, one)] + [key]
+    return len(writes.large) <= LARGE_PENDING_MAX
+
+
+cdef bint is_large(Writes writes, bytes name) except -1:
+    cdef Key key = writes.runner.keyspace.key(name, writes.database)
+    cdef Entry *entry = store_find(writes.runner.shard.store, &key)
+    return entry != NULL and parcel_is_large(writes.runner.shard.store, entry)
+
+
+cdef bint put_pending(Writes writes, list names) except -1:
+    for name in names:
+        if name in writes.pending:      # else it is repeated
+            changes, is_new = writes.pending.pop(name)
+            args = put(writes, name, changes, is_new)
+            if args is None:
+                return False
+            add(writes, args, 1)
     return True
 
 
@@ -212,12 +269,12 @@ cdef list replicated_keys(Writes writes, const Call *call, dict changed):
     return keys + writes.referred
 
 
-cdef list put(Writes writes, bytes name, uint32_t database, int64_t changes, bint is_new):
+cdef list put(Writes writes, bytes name, int64_t changes, bint is_new):
     """The command that gives a key its new value; None if that is large."""
     cdef Store *store = writes.runner.shard.store
-    cdef Key key = writes.runner.keyspace.key(name, database)
+    cdef Key key = writes.runner.keyspace.key(name, writes.database)
     cdef Entry *entry = store_find(store, &key)
-    cdef Buffer *parcel = &writes.events    # which have been taken
+    cdef Buffer *parcel = &writes.events    # which have been taken, or are yet to be raised
     cdef char digits[24]
     cdef size_t n = format_int64(digits, changes)
     parcel.used = 0
@@ -228,6 +285,7 @@ cdef list put(Writes writes, bytes name, uint32_t database, int64_t changes, bin
     cdef list args = [b"SHARDIS.PUT", name, parcel.data[:parcel.used], digits[:n]]
     if parcel.used and not is_new:
         args.append(b"OVERWRITE")
+    parcel.used = 0
     return args
 
 
