@@ -31,10 +31,8 @@ cdef class Batch(Transaction):
     cdef bint is_cut            # some commands have not run
     cdef list replies           # to the first commands; the rest have not run
     cdef bytes times            # their nanoseconds, a uint64_t each; None: they were not measured
-    cdef set scripts            # their hashes; or None
-    cdef int64_t calls          # of these scripts
     cdef list undeclared        # keys
-    cdef list lacking           # those of them that were not expected
+    cdef set refused            # undeclared keys of the late locks that have failed
     cdef set unread             # keys whose values need not be copied
     cdef list homes             # that large keys have demanded so far
     # Of the current attempt:

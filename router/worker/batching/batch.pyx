@@ -7,7 +7,6 @@ from protocol.probes import (
     AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, OVER_BUDGET, UNKNOWN_SCRIPT,
 )
 from protocol.replies import replies
-from router.worker.batching.sequences import successors
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint16_t, uint64_t
@@ -22,19 +21,19 @@ from router.worker.batching.members cimport (
 from router.worker.batching.observers cimport record_for_monitor, tracking_tags
 from router.worker.dispatch.move_guard cimport publish_write_order, some_move_is_blocked
 from router.worker.transactions.transaction cimport Transaction
-from sessions.buffers.queue cimport CommandQueue, add_command, split_command
+from sessions.buffers.queue cimport CommandQueue, add_command
 from sessions.core.session cimport STATE_CLOSED
 
 ROUNDS_MAX = 16                 # speculative runs per transaction
-ATTEMPTS_MAX = 6                # transactions per batch
-# Added to a running transaction; for more, starting over is cheaper.
+ATTEMPTS_MAX = 8                # transactions per batch
+# That one command adds to a running transaction; for more, starting over is cheaper.
 MORE_KEYS_MAX = knob("batch-more-keys", 512, lowest=0)
 # That one run of a script finds; for more, pipelining its calls is cheaper.
 FOUND_KEYS_MAX = 4096
-SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = knob("batch-undeclared-bytes", 4 << 20, lowest=4)
 # What each request may copy from each shard. Running it outside a batch costs about as much.
 REQUEST_COPY_BYTES = 64 << 10
+SHORT_EXEC_COMMANDS_MAX = 8
 BACKOFF_EXECS = 256
 OUTCOME_TIME_AT = 8             # in a successful reply to SHARDIS.SPECULATE
 
@@ -47,36 +46,32 @@ cdef int require(Batch batch, int32_t shard) except -1:
     return 0
 
 
-cdef list expected_keys(Batch batch):
-    """The undeclared keys whose names follow from the scripts' arguments or earlier batches."""
-    cdef Command command
-    known = batch.hints.wanted
-    if not known:
+cdef set script_names(Batch batch):
+    return {(<Member>one).name for one in batch.members if (<Member>one).has_scripts}
+
+
+cdef list contended_keys(Batch batch):
+    """The undeclared keys that earlier batches of these scripts could not lock late."""
+    if not batch.hints.contended or batch.dispatcher.absence_of(
+            range(batch.dispatcher.shard_count)) is not None:
         return []
-    cdef list calls = [command for member in batch.members
-                       for command in (<Member>member).commands if command.script is not None]
-    batch.calls = len(calls)
-    batch.scripts = {hash(command.script) for command in calls}
-    cdef list keys = batch.hints.sequences.predict(batch.scripts, batch.calls)
-    for script in batch.scripts:
-        for command in calls if script in known and known[script].templates else ():
-            if hash(command.script) == script:
-                keys += known[script].keys(split_command(command.raw))
-    if batch.dispatcher.absence_of(range(batch.dispatcher.shard_count)) is None:
-        return keys
-    return [key for key in keys if not batch.dispatcher.absence(shard_of(batch.dispatcher, key))]
+    return sorted({key for name in script_names(batch) for key in batch.hints.take_contended(name)})
 
 
-cdef list written_keys(bytes headers, const char *raw):
-    """The first key and the id of each command."""
-    cdef const CommandHeader *header = <const CommandHeader *><char *>headers
-    cdef list keys = []
-    cdef size_t i, start, at = 0
-    for i in range(len(headers) // sizeof(CommandHeader)):
-        start = at + header[i].key_offset
-        keys.append((raw[start:start + header[i].key_length], header[i].id))
-        at += header[i].length
-    return keys
+cdef int note_refusal(Batch batch, list lacking, Py_ssize_t known) except -1:
+    """A late lock has failed. Decide whether the retry locks the keys after the `known` ones.
+
+    Their names may depend on data that other batches change first, such as a job counter. The retry
+    would hold them in vain while it waits, and fail the late locks of those batches, whose retries
+    would do the same. So it locks them only if a second attempt has needed one.
+    """
+    cdef set repeated = batch.refused.intersection(lacking)
+    batch.refused.update(lacking)
+    if not repeated:
+        del batch.undeclared[known:]
+    for name in script_names(batch) if repeated else ():
+        batch.hints.found_contended(name, repeated)
+    return 0
 
 
 cdef bint all_have_keys(bytes headers) noexcept:
@@ -131,7 +126,12 @@ cdef list copy_request(Batch batch, int32_t shard, list keys):
     cdef Py_ssize_t i, requests = 0, unread = 0
     cdef Member member
     for member in batch.members:
-        requests += 1 if member.is_exec else len(member.commands)
+        if not member.is_exec:
+            requests += len(member.commands)
+        elif len(member.commands) > SHORT_EXEC_COMMANDS_MAX and member.keys:
+            requests += len(member.keys) // len(set(member.keys))   # each use would need a copy
+        else:
+            requests += 1
     for i in range(len(keys) if batch.unread else 0):
         if keys[i] in batch.unread:
             keys[unread], keys[i] = keys[i], keys[unread]
@@ -297,7 +297,7 @@ def run_independent(Batch batch):
 
 def run_dependent(Batch batch):
     cdef int left
-    batch.undeclared = expected_keys(batch)
+    batch.undeclared = contended_keys(batch)
     batch.unread = unread_keys(batch.members)
     batch.unread.difference_update(batch.undeclared)
     for left in reversed(range(<int>ATTEMPTS_MAX)):
@@ -313,6 +313,7 @@ def attempt(Batch batch, bint explores, bint is_first):
     """One transaction; False if another one is needed."""
     cdef list members = batch.members, answers, outcome, asked
     cdef int left = ROUNDS_MAX - 1
+    cdef Py_ssize_t known = len(batch.undeclared)
     cdef int64_t watched_until_ms = INT64_MAX
     batch.begin()
     # Any name gives keyless scripts a home.
@@ -361,24 +362,19 @@ def attempt(Batch batch, bint explores, bint is_first):
             return True
         _, lacking, read, position = outcome
         batch.undeclared += lacking
-        batch.lacking += lacking
         if len(lacking) > FOUND_KEYS_MAX and command_count(members) == 1:
             batch.expel(members, True)
             return True
         reads_stub = not batch.unread.isdisjoint(read)
         batch.unread.update(lacking)
         batch.unread.difference_update(read)
-        if reads_stub or len(lacking) > MORE_KEYS_MAX:
+        if reads_stub or len(lacking) > MORE_KEYS_MAX * command_count(members):
             return False
         keys = by_shard(batch, lacking, [])
         lock(batch, keys, position)
         yield
         if take_grants(batch, keys, True, is_first) is None:
-            # Other workers' batches go first now. If the keys follow a counter, they advance it.
-            following = successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
-            if not read:
-                batch.unread.update(set(following).difference(batch.undeclared))
-            batch.undeclared += following
+            note_refusal(batch, lacking, known)
             return False
         left -= 1
     return True
@@ -399,9 +395,6 @@ def commit(Batch batch, list members, list outcome):
     batch.is_cut = len(batch.replies) != command_count(batch.members)
     for shard, used in zip(batch.copies, usages):
         batch.participant(shard).used = used
-    if batch.undeclared and batch.scripts:
-        batch.hints.sequences.learn(
-            batch.scripts, batch.calls, batch.lacking, written_keys(headers, raw))
     if blocked:
         owners = [member for member in members for _ in member.commands]
         batch.expel([owners[index] for index in blocked], True)
@@ -433,7 +426,7 @@ cdef class Batch(Transaction):
         self.caller = (<Member>members[0]).caller
         self.replies = []
         self.undeclared = []
-        self.lacking = []
+        self.refused = set()
         self.homes = []
         self.flags, self.copies, self.home = {}, {}, -1
         self.steps = run_independent(self) if self.caller.is_independent else run_dependent(self)

@@ -7,7 +7,9 @@ When enough commands wait for other keys, they start a second batch, which anoth
 
 Members are strangers to each other, and must not suffer for long from each other's keys or shards.
 A batch that takes longer than STALL_SECONDS stops holding up its queue. If it has not committed
-yet, or one of its shards is unavailable, it is split into independent groups.
+yet, or one of its shards is unavailable, it is split into independent groups. Members that need
+its keys still wait here. Their own batches would only lengthen the wait for those keys, until all
+batches stalled and had one member each.
 """
 
 from protocol.commands import F, Place
@@ -90,6 +92,7 @@ cdef class Queue:
 
     cdef bytes kind             # their Caller
     cdef list members
+    cdef list parked            # members that need a key of a stalled batch
     cdef int in_flight
     cdef object linger          # the timer that ends the wait for `expected` members; or None
     cdef Py_ssize_t expected
@@ -195,6 +198,8 @@ cdef class Batcher:
     cdef list arrived
     cdef dict queues            # by kind
     cdef list running           # batches
+    cdef list stalled           # those of them that have no queue, and have not committed
+    cdef set stalled_keys       # None: not collected yet
     cdef Pool pool
     cdef bint has_timer
     cdef bint finds_keys        # the last batch had undeclared keys, so overlaps are unpredictable
@@ -215,6 +220,7 @@ cdef class Batcher:
         self.arrived = []
         self.queues = {}
         self.running = []
+        self.stalled = []
         self.unconfirmed = {}
         self.lookahead = PIPELINED_MAX
         self.pool = host.transactions.pool
@@ -293,6 +299,7 @@ cdef class Batcher:
     def pipelining(self):
         """The sessions whose later commands are in a batch, and may return to their input."""
         cdef list groups = [(<Queue>queue).members for queue in self.queues.values()]
+        groups += [(<Queue>queue).parked for queue in self.queues.values()]
         groups += [(<Batch>batch).members for batch in self.running]
         return {(<Member>one).session for members in groups for one in members
                 if len((<Member>one).commands) > 1 and not (<Member>one).is_exec}
@@ -307,6 +314,8 @@ cdef class Batcher:
                 self._launch_from(queue)
             for batch in self.running[:]:
                 again |= self._step(batch)
+            if self.stalled:
+                again |= self._unpark()
             again |= len(self.arrived) > 0
         if not self.running and not self.queues:
             self.dispatcher.on_flush = None
@@ -347,7 +356,7 @@ cdef class Batcher:
             if queue is None:
                 queue = self.queues[kind] = Queue.__new__(Queue)
                 queue.kind = kind
-                queue.members = []
+                queue.members, queue.parked = [], []
             queue.members.append(member)
         return 0
 
@@ -431,6 +440,8 @@ cdef class Batcher:
             queue.linger = None
         if self.dispatcher.memory_full():       # on their own, they get the OOM error
             queue.members = self._unbatch_flagged(queue.members, FLAG_DENYOOM)
+        if self.stalled and queue.members and not queue.in_flight:
+            self._park(queue)
         while queue.members and queue.in_flight < IN_FLIGHT_MAX:
             taken = count = size = key_bytes = 0
             for member in compatible(queue):
@@ -451,9 +462,41 @@ cdef class Batcher:
             queue.in_flight += 1
             self._launch(queue.members[:taken], queue)
             del queue.members[:taken]
-        if queue.in_flight == 0:
+        if queue.in_flight == 0 and not queue.parked:
             del self.queues[queue.kind]
         return 0
+
+    cdef int _note_stall(self, Batch batch) except -1:
+        self.stalled.append(batch)
+        self.stalled_keys = None
+        return 0
+
+    cdef int _park(self, Queue queue) except -1:
+        cdef list free = []
+        cdef Member member
+        if self.stalled_keys is None:
+            self.stalled_keys = set()
+            for batch in self.stalled:
+                for member in (<Batch>batch).members:
+                    self.stalled_keys.update(member.keys)
+        for member in queue.members:
+            (free if self.stalled_keys.isdisjoint(member.keys) else queue.parked).append(member)
+        queue.members = free
+        return 0
+
+    cdef bint _unpark(self) except -1:
+        """Requeue the parked members if a stall has ended, or they may be due an error."""
+        cdef Queue queue
+        cdef list stalled = []
+        if self.dispatcher.absence_of(range(self.dispatcher.shard_count)) is None:
+            stalled = [one for one in self.stalled
+                       if (<Batch>one).steps is not None and not (<Batch>one).is_committed]
+        if len(stalled) == len(self.stalled):
+            return False
+        self.stalled, self.stalled_keys = stalled, None
+        for queue in self.queues.values():
+            queue.members[:0], queue.parked = queue.parked, []
+        return True
 
     cdef int _launch(self, list members, Queue queue) except -1:
         """Start a batch. Without a queue, it is split from another one."""
@@ -468,6 +511,8 @@ cdef class Batcher:
         batch.is_full = queue is not None and len(members) < len(queue.members)
         batch.started_ns = clock_ns(CLOCK_MONOTONIC)
         self.running.append(batch)
+        if batch.is_split:
+            self._note_stall(batch)
         if not self.has_timer:
             self.has_timer = True
             self.host.loop.call_later(STALL_SECONDS / 2, self._tick)
@@ -503,6 +548,7 @@ cdef class Batcher:
         for batch in self.running:
             batch.age += 1
             if batch.age > 2 and leave_queue(batch) is not None:
+                self._note_stall(batch)
                 if not batch.is_committed and len(independent_groups(batch.members)) > 1:
                     batch.error = CommandError(LOADING)
                 self.host.schedule_flush()
@@ -616,8 +662,6 @@ cdef class Batcher:
         cdef bint reviews = self.with_undeclared % REVIEW_EVERY == 0
         cdef Member member = batch.members[self.with_undeclared % len(batch.members)]
         if reviews or self.sampler.interval == DENSE:
-            if batch.lacking and member.has_scripts and not member.is_exec:
-                self.hints.learn(member.args, batch.lacking, command_count(batch.members) == 1)
             self.sampler.report([*member.keys, *batch.undeclared])
             self.sampler.prefixes.note_script(
                 list(member.keys), batch.undeclared,

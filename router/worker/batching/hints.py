@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final, TypeVar
 
-from router.worker.batching.key_names import Wanted
-from router.worker.batching.sequences import Sequences
-
 REMEMBERED_MAX: Final = 10_000
 BACKOFF_RUNS: Final = 31
+CONTENDED_BATCHES: Final = 64
+CONTENDED_BYTES_MAX: Final = 512  # of a script's key names
 
 V = TypeVar("V")
 
@@ -37,8 +36,7 @@ class Hints:
         self.costly: OrderedDict[int, int] = OrderedDict()  # the same, if they would be alone
         self.ready: OrderedDict[int, None] = OrderedDict()  # blocking commands that found data
         self.streak = 0  # consecutive blocking commands that found data, on any keys
-        self.wanted: OrderedDict[int, Wanted] = OrderedDict()
-        self.sequences = Sequences()
+        self.contended: OrderedDict[int, tuple[set[bytes], int]] = OrderedDict()  # batches left
         self.last_home = -1  # the shard that was last chosen to execute a batch
 
     def found_data(self, first_key: bytes) -> None:
@@ -63,8 +61,15 @@ class Hints:
     def is_costly(self, script: bytes) -> bool:
         return count_down(self.costly, script)
 
-    def learn(self, args: list[bytes], undeclared: list[bytes], alone: bool) -> None:
-        """A script's batch has used these undeclared keys."""
-        wanted = self.wanted.get(hash(args[1])) or Wanted()
-        remember(self.wanted, args[1], wanted)
-        wanted.learn(args, undeclared, alone=alone)
+    def found_contended(self, script: bytes, keys: set[bytes]) -> None:
+        """A batch has repeatedly failed to lock these undeclared keys without waiting."""
+        keys = keys | self.contended.get(hash(script), (set(), 0))[0]
+        if sum(map(len, keys)) <= CONTENDED_BYTES_MAX:
+            remember(self.contended, script, (keys, CONTENDED_BATCHES))
+
+    def take_contended(self, script: bytes) -> set[bytes]:
+        """The undeclared keys that a batch should lock from the start, which counts it."""
+        keys, left = self.contended.pop(hash(script), (set(), 0))
+        if left > 1:
+            self.contended[hash(script)] = keys, left - 1
+        return keys
