@@ -16,6 +16,16 @@ OVER_BUDGET: Final = 8
 COST_SHIFT: Final = 4
 """The remaining bits hold the CPU cost of copying the key, in units of a round trip."""
 
+# SHARDIS.COPIES takes a byte per key: 0, or its group's number times FOLD_KINDS plus one of these.
+# The batch does nothing with the values of a group but combine them in this way.
+FOLD_OR: Final = 1
+FOLD_XOR: Final = 2
+FOLD_REGISTERS: Final = 3
+"""The maximum of each HyperLogLog register."""
+FOLD_KINDS: Final = 4
+FOLDED_TTL_MS_MIN: Final = 10_000
+"""No folded key expires for this long after its lock was granted."""
+
 # SHARDIS.SPECULATE takes one of these per command. A batch is never cut inside an EXEC.
 STANDALONE: Final = 0
 IN_EXEC: Final = 1

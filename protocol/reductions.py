@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from protocol.numbers import parse_int64
+from protocol.probes import FOLD_OR, FOLD_REGISTERS, FOLD_XOR
 
 Args = list[bytes]
 
@@ -52,6 +53,8 @@ class Reduction:
     """Whether the command sums scores. They must be integers, or rounding would depend on order."""
     limit: int = 0
     """The LIMIT of a command that counts common members."""
+    fold: int = 0
+    """How a shard may combine the copies of its sources for a batch: see protocol/probes."""
 
     def partials(self, scratch: bytes, indexes: Sequence[int]) -> list[list[Args]]:
         """Return, for each partial result of these sources, the commands that store it."""
@@ -78,7 +81,8 @@ class Reduction:
 
 def sketches(args: Args, first: int, store: bytes) -> Reduction:
     """Reduce PFCOUNT or PFMERGE."""
-    return Reduction(frozenset({MISSING, SKETCH}), [store], args[:first], args[first:])
+    kinds = frozenset({MISSING, SKETCH})
+    return Reduction(kinds, [store], args[:first], args[first:], fold=FOLD_REGISTERS)
 
 
 def bitmaps(args: Args, first: int) -> Reduction | None:
@@ -89,8 +93,8 @@ def bitmaps(args: Args, first: int) -> Reduction | None:
     if operator == b"ONE":  # the bits that are set at least once, and those set at least twice
         return replace(union, second=[b"BITOP", b"ONE"], remainder=[b"BITOP", b"DIFF1"])
     if operator in (b"AND", b"XOR"):
-        return replace(union, store=[b"BITOP", operator])
-    return union if keeps_first or operator == b"OR" else None
+        return replace(union, store=[b"BITOP", operator], fold=FOLD_XOR * (operator == b"XOR"))
+    return replace(union, fold=FOLD_OR) if keeps_first or operator == b"OR" else None
 
 
 def sets(args: Args, first: int, store: bytes, *, keeps_first: bool = False) -> Reduction:

@@ -30,8 +30,11 @@ cdef class Lent:
 # Whether a key's value goes in pieces. O(1)
 cdef bint parcel_is_large(const Store *store, const Entry *entry) noexcept nogil
 cdef void parcel_write(Buffer *out, const Entry *entry) noexcept nogil          # O(its size)
-# Append one key for `unpack_small`; `entry` may be NULL. A stub has an empty string for a value.
-cdef void parcel_add(Buffer *out, const Key *key, const Entry *entry, bint is_stub) noexcept nogil
+# Append one key for `unpack_small`; `entry` may be NULL.
+cdef void parcel_add(Buffer *out, const Key *key, const Entry *entry) noexcept nogil
+# The same with this string for a value, and the entry's TTL and usage.
+cdef void parcel_add_string(Buffer *out, const Key *key, const Entry *entry, const char *data,
+                            size_t n) noexcept nogil
 # Make the key what the parcel says; no bytes: delete it. O(its size)
 cdef int parcel_put(Store *store, const Key *key, const uint8_t *data, size_t n) except -1
 cdef Contents parcel_contents(const uint8_t *data, size_t n) noexcept nogil     # n > 0

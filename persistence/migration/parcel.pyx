@@ -547,20 +547,35 @@ def pack_small(ctx, list keys not None, list large not None, list fields not Non
         buffer_free(&out)
 
 
-cdef void parcel_add(Buffer *out, const Key *key, const Entry *entry, bint is_stub) noexcept nogil:
+cdef size_t begin_labelled(Buffer *out, const Key *key) noexcept nogil:
     cdef Labelled labelled = Labelled(<uint32_t>key.length, 0)
     cdef size_t at = out.used
-    cdef Label label
     buffer_append(out, &labelled, sizeof(labelled))
     buffer_append(out, key.data, key.length)
-    if is_stub:
-        label = Label(
-            entry_expire_ms(entry), entry_lru(entry), 0, 0, RDB_STRING, ENCODING_EMBSTR, False)
-        buffer_append(out, &label, sizeof(label))
-        encode_length(out, 0)
-    elif entry != NULL:
+    return at
+
+
+cdef void end_labelled(Buffer *out, size_t at) noexcept nogil:
+    cdef Labelled *labelled = <Labelled *>(out.data + at)
+    labelled.number = <uint32_t>(out.used - at - sizeof(Labelled) - labelled.key_length)
+
+
+cdef void parcel_add(Buffer *out, const Key *key, const Entry *entry) noexcept nogil:
+    cdef size_t at = begin_labelled(out, key)
+    if entry != NULL:
         parcel_write(out, entry)
-    (<Labelled *>(out.data + at)).number = <uint32_t>(out.used - at - sizeof(labelled) - key.length)
+    end_labelled(out, at)
+
+
+cdef void parcel_add_string(Buffer *out, const Key *key, const Entry *entry, const char *data,
+                            size_t n) noexcept nogil:
+    cdef size_t at = begin_labelled(out, key)
+    cdef Label label = Label(
+        entry_expire_ms(entry), entry_lru(entry), 0, 0, RDB_STRING, ENCODING_EMBSTR, False)
+    buffer_append(out, &label, sizeof(label))
+    encode_length(out, n)
+    buffer_append(out, data, n)
+    end_labelled(out, at)
 
 
 cdef bytes next_labelled(const char **data, const char *end, uint32_t *number):

@@ -15,7 +15,7 @@ from shards.commands.arguments_native cimport fail
 from shards.commands.common_native cimport reply_wrong_type
 from shards.kernels.hll cimport (
     DENSE, DENSE_BYTES, ESTIMATE_AT, HEADER_BYTES, REGISTER_COUNT, SPARSE, Sketch, dense_get,
-    estimate_of, register_of, sketch_maxima, sketch_new, sketch_raise, sketch_resize,
+    dense_pack, estimate_of, register_of, sketch_maxima, sketch_new, sketch_raise, sketch_resize,
     sketch_to_dense,
 )
 from shards.keyspace.entry cimport (
@@ -197,22 +197,11 @@ cdef int pfcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef void pack_registers(uint8_t *packed, const uint8_t *maxima) noexcept nogil:
-    """Write all registers of a dense sketch, eight at a time. It spills into the padding."""
-    cdef uint64_t word
-    cdef int i
-    for i in range(REGISTER_COUNT // 8):
-        word = load64(maxima + 8 * i)
-        word = word & 0x003F003F003F003FULL | (word & 0x3F003F003F003F00ULL) >> 2
-        word = word & 0x00000FFF00000FFFULL | (word & 0x0FFF00000FFF0000ULL) >> 4
-        store64(packed + 6 * i, word & 0xFFFFFFULL | (word >> 32) << 24)
-
-
 cdef bint merge(Sketch *sketch, const uint8_t *maxima) noexcept nogil:
     """`maxima` includes the sketch's own registers. False: the sketch is corrupted."""
     cdef int first, index
     if is_dense(sketch):
-        pack_registers(sketch.data + HEADER_BYTES, maxima)
+        dense_pack(sketch.data + HEADER_BYTES, maxima)
         return True
     for first in range(0, REGISTER_COUNT, 8):
         if load64(maxima + first):

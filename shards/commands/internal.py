@@ -239,13 +239,14 @@ def run_lent(
         reply.bulk(keys)
 
 
-@command("SHARDIS.COPIES", arity=-4, flags=WRITES, keys=Keys(3, -1, flags="RW ACCESS"))
+@command("SHARDIS.COPIES", arity=-5, flags=WRITES, keys=Keys(4, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return PROBE's flags, followed by copies of the small keys for SPECULATE. O(N)
 
-    Arguments: the bytes after which to stop copying, how many of the first keys are not read, keys.
+    Arguments: the bytes after which to stop copying, how many of the first keys are not read, the
+    groups of keys to fold (protocol/probes), keys.
     """
-    reply.bulk(ctx.scripts.lock_queries.copy(args[3:], int(args[1]), int(args[2])))
+    reply.bulk(ctx.scripts.lock_queries.copy(args[4:], int(args[1]), int(args[2]), args[3]))
 
 
 @command("SHARDIS.GIVE", arity=-3, flags=WRITES, keys=Keys(2, count_at=1, flags="RW ACCESS"))

@@ -34,6 +34,7 @@ cdef struct Run:                # of a sparse one
 # The register an element concerns, and the value it would raise it to.
 cdef int register_of(const uint8_t *data, size_t n, int *value) noexcept nogil
 cdef int dense_get(const uint8_t *registers, int index) noexcept nogil
+cdef void dense_pack(uint8_t *packed, const uint8_t *maxima) noexcept nogil
 # The run at p; False: it does not end before `end`.
 cdef bint run_at(uint8_t *p, const uint8_t *end, Run *run) noexcept nogil
 cdef void sketch_resize(Sketch *sketch, size_t length) noexcept nogil

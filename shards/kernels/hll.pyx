@@ -169,6 +169,17 @@ cdef void dense_maxima(const uint8_t *registers, uint8_t *maxima) noexcept nogil
         store64(maxima + index, (word & mask) | (old & ~mask))
 
 
+cdef void dense_pack(uint8_t *packed, const uint8_t *maxima) noexcept nogil:
+    """Write all registers of a dense sketch, eight at a time. It spills into the padding."""
+    cdef uint64_t word
+    cdef int i
+    for i in range(REGISTER_COUNT // 8):
+        word = load64(maxima + 8 * i)
+        word = word & 0x003F003F003F003FULL | (word & 0x3F003F003F003F00ULL) >> 2
+        word = word & 0x00000FFF00000FFFULL | (word & 0x0FFF00000FFF0000ULL) >> 4
+        store64(packed + 6 * i, word & 0xFFFFFFULL | (word >> 32) << 24)
+
+
 cdef bint sketch_maxima(const Sketch *sketch, uint8_t *maxima) noexcept nogil:
     """Raise registers of one byte each to those of the sketch. False: it is corrupted."""
     cdef uint8_t *p = sketch.data + HEADER_BYTES

@@ -34,9 +34,11 @@ cdef class Batch(Transaction):
     cdef list undeclared        # keys
     cdef set refused            # undeclared keys of the late locks that have failed
     cdef set unread             # keys whose values need not be copied
+    cdef dict folds             # key -> its group, for SHARDIS.COPIES
     cdef list homes             # that large keys have demanded so far
     # Of the current attempt:
     cdef int32_t home           # -1: not chosen yet
+    cdef int64_t first_ms       # the earliest time of a grant
     cdef dict flags             # key -> protocol.probes flags, if it has any
     cdef dict copies            # by shard
     # For the Batcher:

@@ -4,9 +4,10 @@ from protocol.errors import LOADING, CommandError
 from protocol.instants import LOCK_WAIT_MS_MAX
 from protocol.knobs import knob
 from protocol.probes import (
-    AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, OVER_BUDGET, UNKNOWN_SCRIPT,
+    AWAITED, DONE, FOLDED_TTL_MS_MIN, LACKS_KEYS, LARGE, NEEDS_LARGE, OVER_BUDGET, UNKNOWN_SCRIPT,
 )
 from protocol.replies import replies
+from router.worker.batching.folds import fold_groups
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint16_t, uint64_t
@@ -68,6 +69,7 @@ cdef int note_refusal(Batch batch, list lacking, Py_ssize_t known) except -1:
     cdef set repeated = batch.refused.intersection(lacking)
     batch.refused.update(lacking)
     if not repeated:
+        batch.unread.difference_update(batch.undeclared[known:])
         del batch.undeclared[known:]
     for name in script_names(batch) if repeated else ():
         batch.hints.found_contended(name, repeated)
@@ -137,7 +139,8 @@ cdef list copy_request(Batch batch, int32_t shard, list keys):
             keys[unread], keys[i] = keys[i], keys[unread]
             unread += 1
     budget = requests * REQUEST_COPY_BYTES - len(batch.copies.get(shard, b""))
-    return [b"SHARDIS.COPIES", b"%d" % budget, b"%d" % unread, *keys]
+    groups = bytes([batch.folds.get(key, 0) for key in keys]) if batch.folds else b""
+    return [b"SHARDIS.COPIES", b"%d" % budget, b"%d" % unread, groups, *keys]
 
 
 cdef int lock(Batch batch, dict keys, int64_t position) except -1:
@@ -187,6 +190,8 @@ cdef list take_grants(Batch batch, dict keys, bint is_late, bint may_requeue):
         if len(found) > len(some):
             batch.copies[shard] = batch.copies.get(shard, b"") + found[len(some):]
         rest += answers[2:]
+    if not is_late:
+        batch.first_ms = first_ms
     return None if may_requeue and wall_time(batch.time_ms) - first_ms > LOCK_WAIT_MS_MAX else rest
 
 
@@ -298,6 +303,7 @@ def run_independent(Batch batch):
 def run_dependent(Batch batch):
     cdef int left
     batch.undeclared = contended_keys(batch)
+    batch.folds = fold_groups(batch.members)
     batch.unread = unread_keys(batch.members)
     batch.unread.difference_update(batch.undeclared)
     for left in reversed(range(<int>ATTEMPTS_MAX)):
@@ -314,7 +320,7 @@ def attempt(Batch batch, bint explores, bint is_first):
     cdef list members = batch.members, answers, outcome, asked
     cdef int left = ROUNDS_MAX - 1
     cdef Py_ssize_t known = len(batch.undeclared)
-    cdef int64_t watched_until_ms = INT64_MAX
+    cdef int64_t valid_until_ms = INT64_MAX
     batch.begin()
     # Any name gives keyless scripts a home.
     cdef dict keys = (by_shard(batch, batch.undeclared, members)
@@ -334,9 +340,11 @@ def attempt(Batch batch, bint explores, bint is_first):
         return False
     if batch.caller.watches:
         failed = {member for member, unchanged in zip(asked, answers) if not unchanged}
-        watched_until_ms = min(filter(None, answers), default=INT64_MAX)
+        valid_until_ms = min(filter(None, answers), default=INT64_MAX)
         batch.expel([one for one in members
                      if one in failed or not (<Member>one).watches_are_in_place()], False)
+    if batch.folds:
+        valid_until_ms = min(valid_until_ms, batch.first_ms + FOLDED_TTL_MS_MIN)
     if batch.caller.watches or len(keys) > 1:
         members, answers = choose_home(batch), []
     while members:
@@ -348,9 +356,9 @@ def attempt(Batch batch, bint explores, bint is_first):
         if outcome is None:
             raise CommandError(LOADING)
         if outcome[0] == DONE:
-            if expiry_time(outcome[OUTCOME_TIME_AT]) > watched_until_ms:
+            if expiry_time(outcome[OUTCOME_TIME_AT]) > valid_until_ms:
                 discard_speculation(batch)
-                return False        # the next attempt finds that a watched key has expired
+                return False        # a watched or folded key may have expired
             yield from commit(batch, members, outcome)
             return True
         if (outcome[0] == NEEDS_LARGE and not batch.flags[outcome[1]] & OVER_BUDGET

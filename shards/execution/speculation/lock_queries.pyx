@@ -1,11 +1,12 @@
 """Answers a transaction's questions about the keys that it has locked in this shard."""
 
 from protocol.probes import AWAITED, COST_SHIFT, LARGE, OVER_BUDGET, STUB
+from shards.execution.speculation.folding import fold
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t
 
-from persistence.migration.parcel cimport parcel_add, parcel_is_large
+from persistence.migration.parcel cimport parcel_add, parcel_add_string, parcel_is_large
 from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
 from protocol.envelope cimport RUN_INTERNAL
 from protocol.native_knobs cimport Knob, exceeds, knob
@@ -62,7 +63,7 @@ cdef class LockQueries:
             found.append(self.flags_of(&key, store_find(self.runner.shard.store, &key)))
         return bytes(found)
 
-    def copy(self, list keys not None, int64_t budget, size_t unread):
+    def copy(self, list keys not None, int64_t budget, size_t unread, bytes groups not None):
         """See SHARDIS.COPIES. An expired key is copied too, and expires when it is used."""
         cdef Runner runner = self.runner
         cdef Store *store = runner.shard.store
@@ -72,6 +73,8 @@ cdef class LockQueries:
         cdef const Key *key
         cdef Entry *entry
         cdef uint8_t flags
+        cdef dict folded = fold(runner, keys, groups) if groups else None
+        cdef bytes value
         buffer_reserve(&out, count)
         out.used = count
         try:
@@ -81,16 +84,19 @@ cdef class LockQueries:
                 key = &window[i % PREFETCHED_KEYS]
                 entry = store_find(store, key)
                 flags = self.flags_of(key, entry)
-                if entry == NULL:
+                value = folded.get(keys[i]) if folded else None
+                if entry == NULL or value is not None:      # a group must be copied whole
                     pass
                 elif i < unread and exceeds(store_entry_footprint(store, entry), UNREAD_BYTES_MAX):
-                    flags = flags & ~IS_LARGE | IS_STUB
+                    flags, value = flags & ~IS_LARGE | IS_STUB, b""
                 elif not flags & IS_LARGE and (
                         budget <= 0 or exceeds(out.used - count, COPIED_BYTES_MAX)):
                     flags |= IS_LARGE | IS_OVER_BUDGET
                 start = out.used
-                if not flags & IS_LARGE:
-                    parcel_add(&out, key, entry, flags & IS_STUB)
+                if value is not None:
+                    parcel_add_string(&out, key, entry, value, len(value))
+                elif not flags & IS_LARGE:
+                    parcel_add(&out, key, entry)
                 if out.used - start > FREE_COPY_BYTES:
                     budget -= <int64_t>(out.used - start)
                     elements += 0 if flags & IS_STUB else rebuilt_elements(store, entry)

@@ -1,0 +1,3 @@
+from shards.execution.call.runner import Runner
+
+def fold(runner: Runner, keys: list[bytes], groups: bytes) -> dict[bytes, bytes]: ...
