@@ -63,7 +63,9 @@ def test_a_confined_script_is_pipelined_like_a_plain_command(script):
     mixed = [call for key in KEYS for call in ((*script, 1, key), ("DECRBY", key, 3))]
     before = sum(link["messages"] for link in client.statistics())
     assert client.send(*mixed) == ([b":5", b":2"] * len(KEYS), 0)
-    assert sum(link["messages"] for link in client.statistics()) == before + len(client.world.shards)
+    assert sum(link["messages"] for link in client.statistics()) == before + len(
+        client.world.shards
+    )
 
 
 @pytest.mark.parametrize("is_pipelined", [False, True])
