@@ -20,7 +20,7 @@ BYTES_MAX = 30_000  # a fifth of a large value
 M = MEMBERS[0].decode()
 
 # A capital letter is a key of that type, each on its own shard: List, Set, Zset, Geo, X (stream),
-# T (string), JSON.
+# T (string), JSON, E (time series).
 # Those marked with ! are made large, one at a time and then all together.
 CHEAP = [
     *(f"{name} L! L! 1" for name in ("BLPOP", "BRPOP", "BRPOPLPUSH")),
@@ -37,6 +37,8 @@ CHEAP = [
     *("XREAD COUNT 1 STREAMS X! X! 0 0", "XREADGROUP GROUP g c COUNT 1 STREAMS X! X! > >"),
     *(f"{name} S! L!" for name in ("DEL", "UNLINK", "EXISTS", "TOUCH", "MGET", "RENAMENX", "COPY")),
     *("JSON.MGET J! J! $[0]", "JSON.MSET J! $[0] 1 J! $[0] 2"),
+    "TS.MADD E! 99999 1 E! 99999 2",
+    *("TS.CREATERULE E! E! AGGREGATION avg 10", "TS.DELETERULE E! E!"),
     "MSETEX 2 T! 1 S! 2 XX EX 100",
     *("MSET T! 1 S! 2", "MSETNX T! 1 S! 2", "RENAME S L!", "COPY S L! REPLACE", "BITOP OR T! T T"),
 ]
@@ -102,6 +104,8 @@ class OneShard:
             self.run("DEL", "k")
             if kind == "J":
                 self.run("JSON.SET", "k", "$", "[]")
+            if kind == "E":
+                self.run("TS.CREATE", "k", "ENCODING", "UNCOMPRESSED", "CHUNK_SIZE", 1024)
             for n, member in enumerate(MEMBERS if large else [MEMBERS[0], b"other"]):
                 name, *args = {
                     "L": ("RPUSH",),
@@ -111,7 +115,11 @@ class OneShard:
                     "X": ("XADD", n + 1, "f"),
                     "T": ("APPEND",),
                     "J": ("JSON.ARRAPPEND", "$"),
+                    "E": ("TS.MADD",),
                 }[kind]
+                if kind == "E":  # as many bytes as a member
+                    self.run(name, *(w for at in range(25) for w in ("k", 25 * n + at, at)))
+                    continue
                 self.run(name, "k", *args, b'"%b"' % member if kind == "J" else member)
             self.run("XGROUP", "CREATE", "k", "g", 0)
             self.dumps[kind, large] = parse(self.run("DUMP", "k")).value
@@ -121,7 +129,7 @@ class OneShard:
 def cases(line):
     """Each variant's arguments, and the type of each key with whether it is large."""
     words = line.split()
-    places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXTJ")]
+    places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXTJE")]
     names = dict(zip(places, (A, B, C, b"{%b}2" % A), strict=False))
     marked = tuple(at for at in places if words[at].endswith("!"))
     for large in dict.fromkeys([*((at,) for at in marked), marked]):
@@ -148,6 +156,9 @@ def test_a_large_operand_stays_on_its_shard(form):
                 restore = ("RESTORE", key, 0, reference.dump_of(*value), "REPLACE")
                 reference.run(*restore)
                 direct(world, *restore)
+            if args[0] == b"TS.DELETERULE":
+                rule = ("TS.CREATERULE", *keys, "AGGREGATION", "avg", 10)
+                assert world.ask(rule) == reference.run(*rule)
             world.workers[0].host.batcher.hints.backoff.clear()  # no backoff from the last case
             expected = reference.run(*args)
             assert not expected.startswith(b"-"), line
