@@ -410,6 +410,7 @@ def test_every_query_of_the_grafana_dashboard_has_its_metrics(
     # A lone server has no series for links, replicas or a backup.
     replicated = parsed(f"{primary(7)} {UP}150 backup_age_seconds:1")
     known |= {family.name for family in replication_metrics(replicated, "")}
+    known.add("shardis_sync_guarantee_inactive")  # see test_held_replies_are_reported
     wanted = {name for query in queries for name in re.findall(r"\b(?:redis|shardis)_\w+", query)}
     assert wanted <= known, wanted - known
 
@@ -596,6 +597,7 @@ def test_held_replies_are_reported(own_server: Start) -> None:
     lines = Browser(port).wait().request("/metrics").body.splitlines()
     for name in b"held_bytes", b"held_replies_total", b"held_timeouts_total", b"sync_lease":
         assert b"shardis_%b 0.0" % name in lines
+    assert b"shardis_sync_guarantee_inactive 1.0" in lines
 
 
 def test_a_lost_replica_and_a_lost_primary_are_reported(own_server: Start, oracle) -> None:
