@@ -28,7 +28,12 @@ FIRST_SEEDS |= dict.fromkeys(("rate_limits", "locks", "unique_ids", "slow_script
 FIRST_SEEDS |= dict.fromkeys(
     ("shards_auto", "reshape", "reshape_with_follower", "interrupted_reshape"), 200_000
 )
-REPLACED_STEPS = {1058: (slice(8, 9), ["continuous_backup"]), 2552: (slice(7, 9), [])}
+FIRST_SEEDS["policy_split"] = 300_000
+REPLACED_STEPS = {
+    1058: (slice(8, 9), ["continuous_backup"]),
+    2552: (slice(7, 9), []),
+    209465: (slice(3, 4), ["policy_split"]),
+}
 """Gives CI's seeds a newer feature, in place of steps that come after their bug."""
 SETTINGS: dict[str, tuple[Any, ...]] = {
     "shards": (1, 2, 2, 3, 3, 4),
@@ -76,6 +81,9 @@ class Plan:
             span, actions = REPLACED_STEPS[seed]
             model = replace(self.steps[span.start], traffic="steady")
             self.steps[span] = [replace(model, action=action) for action in actions]
+        self.has_eager_policy = self.settings["shards"] == "auto" and any(
+            step.action == "policy_split" for step in self.steps
+        )
         # Whatever has happened, the busy server can still save, and has lost nothing.
         self.steps.append(Step("save", "primary", "surge", tuple(self.workloads), is_verified=True))
 

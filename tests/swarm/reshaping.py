@@ -13,6 +13,7 @@ from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
 from tests.swarm.storage import restored_from_follower
 from tests.swarm.topologies import Group, Standalone
 
+EAGER_POLICY = "shape-tick-ms=200,shape-large-keys=16,shape-early-rate=50"
 INTERRUPTIONS = (faults.full_disk, faults.full_disk, faults.kill_shard, faults.kill_router)
 
 
@@ -32,6 +33,23 @@ def reshape_with_follower(group: Group, node: Node, random: Random) -> None:
     with restored_from_follower(group, random):
         for _ in range(2):
             reshape(group, node, random)
+
+
+@feature
+def policy_split(group: Group, node: Node, random: Random) -> None:
+    """The policy itself samples the traffic and splits, once requests have one key each."""
+    primary = group.primary
+    if EAGER_POLICY not in primary.knobs or primary.report("SHARDS")["shape"]["max"] == 1:
+        reshape(group, node, random)
+        return
+    _prepare(group, random)
+    until("the merge succeeds", lambda: _force(primary, 1), progress=primary.slots_moved)
+    group.load.set(("writes",), surge=True)  # a small sample would only add to the last one
+    with group.load.suspended("maintenance"):
+        primary.configure("shards", "auto")  # DEBUG RESHAPE has suspended the policy
+    until("the policy splits", lambda: primary.shard_count > 1)
+    group.load.end_surge()
+    _await_shape(group)
 
 
 @fault

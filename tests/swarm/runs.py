@@ -15,6 +15,7 @@ from tests.swarm.faults import FAULTS, DataLostError
 from tests.swarm.features import FEATURES
 from tests.swarm.indexes import create_indexes
 from tests.swarm.plans import Plan, Step
+from tests.swarm.reshaping import EAGER_POLICY
 from tests.swarm.topologies import TOPOLOGIES, Group
 from tests.swarm.workloads import WORKLOADS
 
@@ -29,6 +30,8 @@ def run(plan: Plan) -> None:
     print(plan)
     workloads = {name: WORKLOADS[name] for name in plan.workloads}
     setting = knobs.shrunk(plan.seed) if plan.has_knobs else ""
+    if plan.has_eager_policy:
+        setting = f"{setting},{EAGER_POLICY}".lstrip(",")
     print(f"{knobs.VARIABLE}={setting}")
     with TOPOLOGIES[plan.topology](plan.settings, plan.random("shapes"), setting) as group:
         try:

@@ -25,7 +25,7 @@ CI_SEEDS = {
     2957: "RENAME of a large hash evicts data that fits",
     143910: "a power failure loses a write that WAITAOF confirmed",
     150211: "none yet: it runs rate limiters, locks and ID generators beside slow scripts",
-    209465: "none yet: shards auto resizes with the AOF, a replica, a follower and a full disk",
+    209465: "none yet: the policy resizes with the AOF, a replica, a follower and a full disk",
 }
 SEEDS = os.environ.get("SHARDIS_SWARM_SEEDS", "").replace(",", " ").split() or CI_SEEDS
 pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
