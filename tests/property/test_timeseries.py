@@ -12,11 +12,15 @@ from persistence.rdb.dump import as_restore
 from persistence.snapshot.snapshot import Snapshot
 from protocol.links import renew_marks
 from shards.execution.undo.undo import Undo
+from shards.migration.sizing import measure_slot
 from tests.property.test_bloom import damaged
+from tests.property.test_moving_values import Logged, digests
 from tests.property.test_sketches import replay
 from tests.support.datasets import ask
 from tests.support.resp_client import encode
-from tests.support.shard import Shard
+from tests.support.shard import Shard, call_in
+from tests.support.sides import Pair
+from tests.support.slots import slot
 from tests.support.snapshots import digest, load
 from tests.support.soak import scaled
 
@@ -214,3 +218,35 @@ def test_a_rollback_does_not_copy_a_large_series():
     assert shard.keyspace.used_memory < size + int(ask(shard, "MEMORY", "USAGE", "key")) // 10
     undo.put_back()
     assert digest(shard) == before
+
+
+@pytest.mark.parametrize("encoding", ["COMPRESSED", "UNCOMPRESSED"])
+def test_a_large_series_moves_and_is_logged_in_pieces(encoding):
+    pair, log, sizes = Pair(), Logged(), []
+    source, record = pair.source.shard, log.record
+    log.record = lambda *fields: (sizes.append(len(fields[-1])), record(*fields))
+    pair.target.shard.context.effects.attach(log)
+    ask(source, "TS.CREATE", "k", "ENCODING", encoding, "RETENTION", 50_000, "LABELS", "a", "b")
+    ask(source, "TS.CREATE", "{k}sum")
+    replay(source, encode("TS.CREATERULE", "k", "{k}sum", "AGGREGATION", "sum", 1000))
+    replay(source, b"".join(encode("TS.ADD", "k", n, n / 7) for n in range(60_000)))
+    ((size, indivisible),) = measure_slot(source.keyspace, slot(b"k"))
+    assert indivisible < size // 100  # or an automatic resize would give up
+    wanted = digests(pair.source)
+    pair.begin()
+    pair.copy()
+    pair.flip()
+    assert max(sizes) < size // 5
+    assert digests(log.loaded(pair.target, {})) == digests(pair.target) == wanted
+    assert ask(pair.target.shard, "TS.QUERYINDEX", "a=b") == [b"k"]
+    pair.target.shard.keyspace.check()
+
+
+def test_the_largest_chunk_that_can_be_restored_may_still_grow():
+    shard = Shard()
+    shard.context.settings.ts_chunk_size_bytes = size = 4 << 20  # as older Redis allowed
+    ask(shard, "TS.CREATE", "key", "UNCOMPRESSED")
+    add = b"*4\r\n$6\r\nTS.ADD\r\n$3\r\nkey\r\n$7\r\n%d\r\n$1\r\n1\r\n"
+    replay(shard, b"".join(add % (10**6 + n) for n in range(size // 16)))
+    ask(shard, "TS.ADD", "key", 0, 1)
+    assert call_in(shard.context, *as_restore(shard.context, b"key")[:4], "REPLACE") == b"+OK\r\n"

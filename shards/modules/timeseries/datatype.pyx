@@ -2,14 +2,16 @@
 
 from shards.modules.timeseries import peers
 
+cimport cython
 from libc.float cimport DBL_MAX
-from libc.stdint cimport INT64_MAX, UINT32_MAX, int64_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, UINT32_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memset
 
+from persistence.migration.streaming cimport Receiver, register_streaming
 from persistence.rdb.module_io cimport (
     load_double, load_failed, load_string, load_unsigned, save_double, save_string, save_unsigned,
 )
-from persistence.rdb.reader cimport Text, text_free
+from persistence.rdb.reader cimport Reader, Text, read_length, text_free
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport load32
 from shards.memory.allocation cimport Pool
@@ -26,15 +28,16 @@ from shards.modules.timeseries.series cimport (
 from shards.types cimport naming
 from shards.types.datatype cimport DataType, Decoder, Encoder
 from shards.types.kinds cimport EntryEncoding
-from shards.types.registry cimport register_type
+from shards.types.registry cimport VERSION_BITS, register_type
 
 cdef enum:
     OPTION_PLAIN = 1
     OPTION_COMPRESSED = 2
     VERSION_WITH_IGNORE = 8
     VERSION_WITH_NAN = 9
-    CHUNK_BYTES_MIN = 16
-    CHUNK_BYTES_MAX = 4 << 20   # out-of-order samples make a chunk exceed its configured size
+    CHUNK_SIZE_MIN = 16
+    CHUNK_SIZE_MAX = 4 << 20    # of the option
+    CHUNK_BYTES_MAX = 32 << 20  # a rewrite may make a chunk exceed its configured size
     FIELD_BYTES_MAX = 1 << 30
 
 
@@ -286,11 +289,12 @@ cdef int load_one_chunk(Decoder *decoder, Series *series) except -1:
     return 0
 
 
-cdef void *decode(Decoder *decoder) except? NULL:
+cdef Series *load_header(Decoder *decoder, uint64_t *chunks) except NULL:
+    """A series without samples, and the number of chunks that follow."""
     cdef Options options = Options(0, 0, 0, 0, 0, False)
     cdef bytes name = load_bytes(decoder)
     options.retention = load_number(decoder, 0, INT64_MAX)
-    options.chunk_size = load_number(decoder, CHUNK_BYTES_MIN, CHUNK_BYTES_MAX)
+    options.chunk_size = load_number(decoder, CHUNK_SIZE_MIN, CHUNK_SIZE_MAX)
     options.is_plain = load_unsigned(decoder) & OPTION_PLAIN
     load_unsigned(decoder)      # the last sample, and the number of samples
     load_double(decoder)
@@ -301,17 +305,47 @@ cdef void *decode(Decoder *decoder) except? NULL:
         options.ignored_interval = load_number(decoder, 0, INT64_MAX)
         options.ignored_change = load_double(decoder)
     cdef bytes labels = load_labels(decoder), links = load_links(decoder, source)
+    chunks[0] = load_number(decoder, 0, INT64_MAX)
     cdef Series *series = series_new(decoder.pool, &options)
+    set_field(decoder.pool, series, NAME, name, len(name))
+    set_field(decoder.pool, series, LABELS, labels, len(labels))
+    set_field(decoder.pool, series, LINKS, links, len(links))
+    return series
+
+
+cdef void *decode(Decoder *decoder) except? NULL:
+    cdef uint64_t chunks
+    cdef Series *series = load_header(decoder, &chunks)
     try:
-        set_field(decoder.pool, series, NAME, name, len(name))
-        set_field(decoder.pool, series, LABELS, labels, len(labels))
-        set_field(decoder.pool, series, LINKS, links, len(links))
-        for _ in range(load_number(decoder, 0, INT64_MAX)):
+        for _ in range(chunks):
             load_one_chunk(decoder, series)
     except BaseException:
         series_free(decoder.pool, series)
         raise
     return series
+
+
+@cython.final
+@cython.internal
+cdef class PartReceiver(Receiver):
+    """Builds a series from the parts that another shard has encoded."""
+
+    cdef uint64_t chunks_left
+
+    cdef bint read(self, Pool *pool, const char *data, size_t n) except -1:
+        cdef Reader reader
+        cdef Decoder decoder
+        memset(&reader, 0, sizeof(reader))
+        memset(&decoder, 0, sizeof(decoder))
+        reader.p, reader.end = <const uint8_t *>data, <const uint8_t *>data + n
+        decoder.reader, decoder.pool = &reader, pool
+        if self.value == NULL:
+            decoder.version = read_length(&reader) & ((1 << VERSION_BITS) - 1)
+            self.value = load_header(&decoder, &self.chunks_left)
+        while self.chunks_left and reader.p < reader.end:
+            load_one_chunk(&decoder, <Series *>self.value)
+            self.chunks_left -= 1
+        return self.chunks_left != 0
 
 
 # Other hooks
@@ -399,5 +433,6 @@ hooks.revert = series_revert
 hooks.part_count = part_count
 hooks.encode_part = encode_part
 register_type("TSDB-TYPE", &hooks)
+register_streaming(structure.SERIES_TYPE, None, PartReceiver)
 naming.naming_hooks[<int>structure.SERIES_TYPE].stored = stored
 naming.naming_hooks[<int>structure.SERIES_TYPE].renaming = renaming
