@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.datasets import ask
+from tests.support.patience import until
 from tests.support.replicas import await_sync, follow
 from tests.support.servers import Configuration
 
@@ -237,3 +238,18 @@ def test_rules_survive_replication_the_aof_its_rewrite_and_a_resize(own_server, 
         assert ask(client, "DEBUG", "DIGEST") == before
         ask(client, "TS.ADD", SOURCE, 999, 1)
         assert samples(client, FAR)[-1][0] == 250
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_replica_learns_that_a_peer_has_expired_before_the_rules_change(own_server, shards):
+    primary = own_server(shards=shards, extra=("--repl-diskless-sync-delay", "0"))
+    replica = own_server(shards=1)
+    with primary.client() as client, replica.client() as reader:
+        link(client)
+        run(client, "TS.CREATE new; DEBUG SET-ACTIVE-EXPIRE 0")
+        follow(replica, primary)
+        run(client, f"PEXPIRE {SOURCE} 1")
+        until(lambda: run(client, "TS.QUERYINDEX kind=raw") == [])  # which deletes nothing
+        run(client, f"TS.CREATERULE new {FAR} AGGREGATION max 10; TS.MADD new 1 7 new 11 1")
+        await_sync(primary, replica)
+        assert samples(reader, FAR) == [(0, 7)]

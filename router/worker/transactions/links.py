@@ -151,6 +151,8 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
         asks = [[b"SHARDIS.LINKS", peer] for peer in more]
         steps = await _steps(shards, asks, is_write=wrapper == WRITE)
         others.update(shard for shard, _ in steps)
+        if wrapper == WRITE:
+            shards.expire(more)  # a replica counts an expired peer until it gets the DEL
         for peer, links in zip(more, await transaction.look(steps), strict=True):
             given += peer, bulk(links)
     steps = await _steps(shards, list(map(bulks, more)), is_write=True)

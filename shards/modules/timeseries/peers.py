@@ -107,6 +107,8 @@ def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
         return []
     if not _plans:
         admit(ctx, keys)
+        for key in filter(partial(is_here, ctx), keys):
+            ctx.meet(key)  # a replica counts an expired peer until it gets the DEL
         return [local_links(ctx, key) for key in keys]
     given = _plans[-1].given
     if missing := [key for key in keys if key not in given]:
