@@ -6,6 +6,9 @@ def renew_marks() -> None:
 def needs_plan(table: NativeTable, id: int, args: list[bytes]) -> bool:
     """Whether a command may use keys that its own are linked to."""
 
+def appends_need_plan(key: bytes) -> bool:
+    """Whether appends to this key would be transactions with several shards."""
+
 def appends(table: NativeTable, id: int) -> bool:
     """Whether a command only adds to its keys, so that many can share a plan."""
 

@@ -175,6 +175,10 @@ def needs_plan(NativeTable table not None, uint32_t id, list args not None):
     return needs_links(spec, raw)
 
 
+def appends_need_plan(bytes key not None):
+    return bool(shared.links_new_keys or is_marked(hash_of(key, len(key))))
+
+
 def appends(NativeTable table not None, uint32_t id):
     return table.specs[id].flags & <uint32_t>F.LINKED != 0 and is_append(&table.specs[id])
 

@@ -331,7 +331,8 @@ class Worker(Host):
             case "stats":
                 return self.statistics()
             case "load":  # see router/control/shape/meter.py
-                spanning = self.batcher.stats["dependent"], self.sampler.prefixes.execs
+                execs = self.sampler.prefixes.execs + self.linked_appends.count
+                spanning = self.batcher.stats["dependent"], execs
                 return self.reactor.reads, time.thread_time(), *spanning, self.coordinator.commands
             case "resetstat":
                 self.connections.reset_statistics()

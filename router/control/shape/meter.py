@@ -10,8 +10,9 @@ from statistics import median
 from typing import Any, Final
 
 from cluster.shape.policy import Load
-from cluster.shape.traffic import Request, Sample, kind_of, needs_every_shard
-from protocol.commands import CommandTable
+from cluster.shape.traffic import Kind, Request, Sample, kind_of, needs_every_shard
+from protocol.commands import CommandTable, F
+from protocol.links import appends_need_plan
 from router.control.supervisor.supervisor import Supervisor
 
 ROUND_TRIP_US: Final = 1.2
@@ -99,11 +100,22 @@ class Meter:
             used = [self._table.by_id[id] for id in ids]
             kind, everywhere = kind_of(used, is_exec=is_exec), needs_every_shard(used)
             microseconds = median(us for us, _, _ in alike) + self._unmeasured_us * commands
-            requests += (
-                Request(kind, tuple(keys), commands, microseconds, weight, everywhere)
-                for _, weight, keys in alike
-            )
+            appends = any(F.LINKED | F.DENYOOM in command.flags for command in used)
+            for _, weight, keys in alike:
+                request = Request(kind, tuple(keys), commands, microseconds, weight, everywhere)
+                requests.append(_with_links(request) if appends else request)
         return requests
+
+
+def _with_links(request: Request) -> Request:
+    """An append to a linked series costs as much as an EXEC, wherever its destinations are."""
+    if not (count := sum(map(appends_need_plan, request.keys))):
+        return request
+    if request.kind is not Kind.SPLIT:
+        return request._replace(everywhere=True)
+    return Request(
+        Kind.EXEC, request.keys, 1, request.microseconds / count, request.weight * count, True
+    )
 
 
 def _sums(answers: Sequence[Sequence[float]]) -> list[float]:

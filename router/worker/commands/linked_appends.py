@@ -44,6 +44,7 @@ class LinkedAppends:
         self._services = services
         self._host = services.host
         self._open: dict[tuple[int, ...], Group] = {}  # by what its members have in common
+        self.count = 0  # of the samples, for `shards auto`
         self._latest: asyncio.Task[None] | None = None
 
     def take(self, session: Session, command: Command, args: list[bytes]) -> bool:
@@ -113,9 +114,9 @@ class LinkedAppends:
             raise Rejected(OUT_OF_MEMORY)
         for command, args in calls:
             is_many = isinstance(command.cross, PerKey)
-            needs.keys.update(
-                dict.fromkeys(shards.keys(command, args) if is_many else args[1:2], True)
-            )
+            keys = shards.keys(command, args) if is_many else args[1:2]
+            needs.keys.update(dict.fromkeys(keys, True))
+            self.count += len(keys)
 
         async def attempt() -> list[bytes]:
             shards.transaction.begin_undo()

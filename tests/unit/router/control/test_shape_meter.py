@@ -1,0 +1,34 @@
+"""What the meter of `shards auto` makes of sampled requests."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.shape.forecast import Forecast
+from cluster.shape.traffic import Sample
+from protocol.key_groups import NO_GROUPS
+from protocol.links import renew_marks
+from router.control.shape.meter import Meter
+from tests.support.datasets import ask
+from tests.support.shard import TABLE, Shard
+
+
+@pytest.fixture(autouse=True)
+def forget_marks():
+    yield
+    renew_marks()
+
+
+@pytest.mark.parametrize(
+    ("command", "key", "is_slow"),
+    [("TS.ADD", b"{a}raw", True), ("TS.ADD", b"plain", False), ("TS.GET", b"{a}raw", False)],
+)
+def test_appends_to_a_series_with_a_rule_count_against_a_split(command, key, is_slow):
+    shard = Shard()
+    for name in "{a}raw", "{a}sum":
+        ask(shard, "TS.CREATE", name)
+    ask(shard, "TS.CREATERULE", "{a}raw", "{a}sum", "AGGREGATION", "sum", 10)
+    sampled = [([TABLE.table[command].id], False, 1, 0.5, 31, [key])]
+    forecast = Forecast(Sample(Meter(None, TABLE.table)._requests(sampled)), NO_GROUPS)
+    assert forecast.overhead(1) == 0
+    assert forecast.overhead(4) > 5 if is_slow else forecast.overhead(4) == 0
