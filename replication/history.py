@@ -50,6 +50,7 @@ class History:
         self.replid2 = NO_ID
         self.second_offset = -1  # the highest PSYNC offset that is valid with replid2
         self.backlog: Backlog | None = None
+        self.json_rules = 0  # of the primary that writes it; see protocol/json_rules
         self.on_record: Callable[[bytes], None] = lambda data: None  # before `on_append`
         self.on_append: Callable[[bytes], None] = lambda data: None
         # Trailing bytes of new data to keep.
@@ -100,6 +101,12 @@ class History:
         if replid != self.replid:
             self.replid2, self.second_offset = self.replid, self.offset + 1
             self.replid = replid
+            self.on_new_id()
+
+    def use_json_rules(self, rules: int) -> None:
+        """Chained replicas only learn them when they connect."""
+        if rules != self.json_rules:
+            self.json_rules = rules
             self.on_new_id()
 
     def invalidate(self) -> None:

@@ -140,6 +140,8 @@ class Replicas:
                 return
         _log.info("Replica %s asks for synchronization", replica.name)
         self.all += (replica,)
+        if self.is_chained and self.history.json_rules and replica.request.handshake.json_rules:
+            replica.send(b"+OK json-rules=%d\r\n" % self.history.json_rules)
         if self._can_resume(replica):
             self._resume(replica)
         else:

@@ -32,6 +32,8 @@ class Resync(NamedTuple):
     is_full: bool
     replid: str
     offset: int
+    json_rules: int = 0
+    """Those of the primary's own primary, whose stream it passes on."""
 
 
 def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
@@ -52,7 +54,7 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
     options = [[b"listening-port", b"%d" % _announced_port(settings)]]
     if settings["replica-announce-ip"]:
         options.append([b"ip-address", _raw(settings["replica-announce-ip"])])
-    options.append([b"capa", b"eof", b"capa", b"psync2"])
+    options.append([b"capa", b"eof", b"capa", b"psync2", b"capa", b"json-rules"])
     if settings.get("sentinel-group") or settings.get("min-sync-replicas"):
         options[-1] += [b"capa", b"sync"]  # other servers ignore an unknown capability
     for option in options:
@@ -115,13 +117,17 @@ def psync(position: Position | None, *, failover: bool) -> Generator[bytes, byte
         logger.info("Trying a partial resynchronization (request %s:%d).", replid, offset)
     request = [b"PSYNC", replid.encode(), b"%d" % offset]
     reply = yield encode([*request, b"FAILOVER"] if failover else request)
+    rules = 0
+    if found := RELAYED_RULES.fullmatch(reply):
+        rules = int(found[1]) & ALL_RULES
+        reply = yield b""
     if found := FULL_RESYNC.fullmatch(reply):
-        resync = Resync(True, found[1].decode(), int(found[2]))
+        resync = Resync(True, found[1].decode(), int(found[2]), rules)
         logger.info("Full resync from master: %s:%d", resync.replid, resync.offset)
         return resync
     if position is not None and (found := CONTINUE.fullmatch(reply)):
         logger.info("Successful partial resynchronization with master.")
-        resync = Resync(False, found[1].decode() if found[1] else replid, position.offset)
+        resync = Resync(False, found[1].decode() if found[1] else replid, position.offset, rules)
         if resync.replid != replid:
             logger.info("Master replication ID changed to %s", resync.replid)
         return resync

@@ -146,6 +146,8 @@ class PrimaryLink:
             await self._seek_admission(None)
             resync = await self._psync()
             await self._seek_admission(resync)
+            self.status.json_rules |= resync.json_rules
+            self._history.use_json_rules(self.status.json_rules)
             if resync.is_full:
                 self.status.sync_total_bytes, self.status.sync_read_bytes = -1, 0
                 self._set_state("sync")
@@ -171,7 +173,7 @@ class PrimaryLink:
         assert host.control is not None
         request: Message = {"op": ADMIT, "primary": list(self._address)}
         if resync is not None:
-            request |= {"resync": list(resync), "at": [history.replid, history.offset]}
+            request |= {"resync": list(resync[:3]), "at": [history.replid, history.offset]}
         if reason := await host.control.request(request):
             raise LinkError(f"Not following the master: {reason}")
         if resync is not None and not resync.is_full and not history.resumable:

@@ -31,6 +31,7 @@ class Handshake:
     eof: bool = False  # it accepts an RDB of unknown length
     psync2: bool = False
     sync: bool = False  # its acknowledgements count for min-sync-replicas
+    json_rules: bool = False  # it accepts a line with those of our primary before PSYNC's reply
     rdb_only: bool = False
     only_functions: bool = False
     is_backup: bool = False  # shardctl backup --follow
@@ -70,6 +71,7 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 handshake.eof |= value.lower() == b"eof"
                 handshake.psync2 |= value.lower() == b"psync2"
                 handshake.sync |= value.lower() == b"sync"
+                handshake.json_rules |= value.lower() == b"json-rules"
             case b"version":
                 pass  # accepting it tells a replica that we are newer than 0.2.0
             case b"ack" | b"getack":

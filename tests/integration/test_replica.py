@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from protocol.json_rules import rules_of_redis
 from tests.support import certificates
 from tests.support.patience import until
 from tests.support.rdb_writer import sealed
@@ -104,7 +105,7 @@ class ScriptedPrimary:
         self.link = socket.socket()
         assert call(replica, "REPLICAOF", *self.listener.getsockname()) == OK
 
-    def accept(self) -> list[bytes]:
+    def accept(self, version_reply: bytes = OK) -> list[bytes]:
         """Returns the arguments of PSYNC."""
         self.link.close()
         self.link = self.listener.accept()[0]
@@ -116,7 +117,7 @@ class ScriptedPrimary:
                 name, *args = (node.value for node in parse(request).value)
                 if name == b"PSYNC":
                     return args
-                self.link.sendall(OK)
+                self.link.sendall(version_reply if args[:1] == [b"version"] else OK)
         raise ConnectionError
 
     def full_sync(self, rdb: bytes, missing: int = 0) -> None:
@@ -496,3 +497,16 @@ def test_the_password_stays_out_of_info_and_the_log(replica) -> None:
         assert "hunter2" not in error + replica.log()
     finally:
         primary.kill()
+
+
+def test_a_chained_replica_follows_the_json_rules_of_redis(replica, scripted) -> None:
+    chain = ("--replicaof", "127.0.0.1", str(replica.port))
+    configure(replica, "repl-diskless-sync-delay", 0)
+    scripted.full_sync(rdb_with())
+    with running(*chain, shards=1) as last:
+        until(lambda: call(last, "GET", "k") == bulk(b"new"))
+        scripted.accept(version_reply=b"+OK json-rules=%d\r\n" % rules_of_redis(80600))
+        scripted.link.sendall(b"+CONTINUE\r\n" + encode("JSON.SET", "j", "$", '{"a":1,"b":[1]}'))
+        scripted.link.sendall(encode("JSON.NUMINCRBY", "j", "$.*[?(@>0)]", 1) + encode("DEL", "k"))
+        until(lambda: call(last, "EXISTS", "k") == b":0\r\n")
+        assert call(last, "JSON.GET", "j") == bulk(b'{"a":2,"b":[2]}')
