@@ -5,7 +5,7 @@ This module needs the compiled extensions.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from mmap import mmap
 from struct import pack
 from typing import BinaryIO, Final
@@ -24,8 +24,13 @@ CHECKSUM_VERSION: Final = 5
 class TypeFilter:
     """Filters one server's data, in order. It reports each database, key and type once."""
 
-    def __init__(self, report: Callable[[int, str, str], None] = lambda *_: None) -> None:
+    def __init__(
+        self,
+        report: Callable[[int, str, str], None] = lambda *_: None,
+        module_commands: Collection[str] = (),
+    ) -> None:
         self._report = report
+        self._module_commands = module_commands
         self._table = full_table()
         self._database = 0
         self.names: set[bytes] = set()
@@ -83,6 +88,10 @@ class TypeFilter:
             case [_, key, *_] if (text := name.decode(errors="replace")) not in self._table:
                 if what := data_type(text):
                     self._leave_out(key, what)
+                    return []
+                # Any other may be a newer command for a supported type, which must not be lost.
+                if "." not in text and (key in self.names or text.lower() in self._module_commands):
+                    self._leave_out(key, f"data of the command {text!r}")
                     return []
         return [words]
 

@@ -103,7 +103,7 @@ class Feed(threading.Thread):
         spool: Spool,
         *,
         is_cluster: bool,
-        skips_types: bool = False,
+        types: TypeFilter | None = None,
     ) -> None:
         super().__init__(daemon=True)
         self.address = address
@@ -112,7 +112,7 @@ class Feed(threading.Thread):
         self.has_snapshot = False
         self.replid = ""
         self.json_rules = 0
-        self.types = TypeFilter() if skips_types else None
+        self.types = types
         self.offset = 0  # the spool has the primary's stream up to here
         self.error: MigrationError | None = None
         self._spool = spool
@@ -151,6 +151,7 @@ class Feed(threading.Thread):
         self.json_rules = self._converse(handshake.greet(dict.fromkeys(unset, 0) | login))
         resync = self._converse(handshake.psync(None, failover=False))
         self.replid, self.offset = resync.replid, resync.offset
+        self.json_rules |= resync.json_rules
         payload = Payload(self._read_line())
         with self.snapshot.open("wb") as file:
             while not payload.done:

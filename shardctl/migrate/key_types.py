@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Final
 
 from protocol.datatypes import BY_NAME
+from shardctl.common.client import Target
 from shardctl.migrate.servers import SCAN_COUNT, Server
 
 TYPES: Final = frozenset({"none", *BY_NAME})
@@ -26,3 +28,10 @@ def may_have_other_types(source: Server) -> bool:
         line.startswith("module:") and not line.startswith("module:name=lua,")
         for line in source.call("INFO", "modules").split("\n")
     )
+
+
+def module_commands(address: Target) -> set[str]:
+    """The lower-case names of a server's module commands; none if it refuses COMMAND."""
+    with closing(Server(address)) as source:
+        commands = source.optional("COMMAND") or ()
+    return {name.lower() for name, _, flags, *_ in commands if "module" in flags}

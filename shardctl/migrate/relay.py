@@ -29,8 +29,10 @@ from protocol.resp import Scanner
 from shardctl.common.client import Target
 from shardctl.common.render import human
 from shardctl.common.replication import Replication
+from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.feed import Feed
 from shardctl.migrate.functions import replacing_libraries
+from shardctl.migrate.key_types import module_commands
 from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
 from shardctl.migrate.spool import Spool
 from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
@@ -54,12 +56,13 @@ def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> I
         spool = stack.enter_context(closing(Spool(directory / "stream")))
         feeds = []
         for index, primary in enumerate(topology.primaries):
+            types = TypeFilter(module_commands=module_commands(primary)) if skips_types else None
             feed = Feed(
                 primary,
                 directory / f"{index}.rdb",
                 spool,
                 is_cluster=topology.is_cluster,
-                skips_types=skips_types,
+                types=types,
             )
             feed.start()
             feeds.append(stack.enter_context(closing(feed)))

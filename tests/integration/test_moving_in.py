@@ -11,6 +11,9 @@ import pytest
 from persistence.rdb.definitions import definitions_in, search_commands
 from persistence.rdb.loader import RdbLoader
 from replication.replica.rdb_splitter import RdbSplitter
+from shardctl.common.client import Target
+from shardctl.common.type_filter import TypeFilter
+from shardctl.migrate.key_types import module_commands
 from shards.keyspace.keyspace import Keyspace
 from shards.modules.search.schema.parser import parse_create
 from shards.modules.search.schema.serialized import expanded
@@ -134,3 +137,16 @@ def test_migrate_leaves_out_unsupported_types(own_server, monkeypatch, mode):
     assert (report["stage"], report["left_out"]) == ("done", {"array": 4})
     assert {one["key"] for one in report["left_out_keys"]} == {"array", "ring", "old", "c"}
     assert {key: run(target, f"GET {key.decode()}") for key in run(target, "KEYS *")} == KEPT
+
+
+def test_a_module_command_needs_no_dot_to_be_left_out():
+    with oracle("redis8") as source:
+        known = module_commands(Target("127.0.0.1", source.port))
+    assert "vadd" in known
+    assert "set" not in known
+    types = TypeFilter(module_commands=known | {"exset"})
+    assert types.translate([b"EXSET", b"key", b"1"]) == []
+    assert types.translate([b"EXAPPEND", b"key", b"1"]) == []  # an AOF names no module commands
+    for words in [b"VREM", b"set", b"a"], [b"NEWER", b"string", b"1"]:
+        assert types.translate(words) == [words]
+    assert types.names == {b"key"}
