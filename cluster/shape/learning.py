@@ -172,13 +172,15 @@ def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
 def _tag_component(
     groups: KeyGroups, keys: Counter[bytes], stems: dict[bytes, bytes]
 ) -> Iterator[Rule]:
-    """Tag all stems with the hashed part of the most used key, whose slot then stays the same."""
+    """Tag all stems with the hashed part of the most used key, whose slot then stays the same.
+
+    A part that is longer than its stem is skipped: it names one user, say, out of many.
+    """
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():
-        parts[groups.hashed_part(key)] += count
-    tag, count = parts.most_common(1)[0]
-    if count < SUPPORT_MIN:
-        tag = min(stems[key] for key in keys)
+        if stems[key].startswith(part := groups.hashed_part(key)):
+            parts[part] += count
+    tag = parts.most_common(1)[0][0] if parts else min(stems[key] for key in keys)
     for stem in sorted({stems[key] for key in keys if groups.hashed_part(key) != tag}):
         yield Rule(stem, tag=tag)
 

@@ -32,7 +32,12 @@ def recommend(sample: Sample, groups: KeyGroups) -> tuple[KeyGroups, int]:
     keys.update(key for key, _ in sample.stored)
     prefixes = tuple(rule.prefix for rule in rules)
     others = [key for key in keys if not key.startswith(prefixes)]
-    stated = [_anonymous(rule, others) for rule in sorted(rules)]
+    # A tag that is also a rule's prefix is only a label, so it can be cut in the same way.
+    labels = {rule.tag: _before_id(rule.tag) for rule in rules if rule.prefix == rule.tag}
+    stated = [
+        _anonymous(rule._replace(tag=labels.get(rule.tag) or rule.tag), others)
+        for rule in sorted(rules)
+    ]
     return groups.with_learned(filter(None, stated)), stated.count(None)
 
 
@@ -45,12 +50,16 @@ def _with_hot_keys(sample: Sample) -> list[Request]:
 
 def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
     """Shorten a rule's prefix to before any ID, and to its family if that captures no others."""
-    prefix = rule.prefix
-    if found := IDENTIFIER.search(prefix):
-        prefix = prefix[: found.start()]
-    elif rule.depth > 1 and prefix.count(rule.separator) == rule.depth:  # it names one group
+    prefix = _before_id(rule.prefix)
+    names_one_group = rule.depth > 1 and prefix.count(rule.separator) == rule.depth
+    if prefix == rule.prefix and names_one_group:
         family = prefix.removesuffix(rule.separator).rpartition(rule.separator)[0] + rule.separator
         prefix = prefix if any(key.startswith(family) for key in others) else family
     if not prefix or IDENTIFIER.search(rule.tag):
         return None
     return rule._replace(prefix=prefix)
+
+
+def _before_id(name: bytes) -> bytes:
+    found = IDENTIFIER.search(name)
+    return name[: found.start()] if found else name

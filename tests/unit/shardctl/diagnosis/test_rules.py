@@ -1,0 +1,25 @@
+"""Recommended key groups keep a family's keys together without naming its members."""
+
+from itertools import product
+
+import pytest
+
+from cluster.shape.traffic import Kind, Request, Sample
+from protocol.key_groups import NO_GROUPS
+from shardctl.diagnosis.rules import recommend
+
+
+@pytest.mark.parametrize(
+    "users",
+    [
+        ["".join(letters) for letters in product("xyz", repeat=3)],
+        [str(number) for number in range(10, 40)],
+        [f"10.0.{number}.7" for number in range(30)],
+    ],
+    ids=["names", "numbers", "addresses"],
+)
+def test_a_shared_tag_names_no_user(users):
+    pairs = [(f"rate:{user}".encode(), f"usage:{user}".encode()) for user in users]
+    sample = Sample([Request(Kind.DEPENDENT, keys) for keys in pairs] * 5)
+    groups, withheld = recommend(sample, NO_GROUPS)
+    assert (groups.arguments(), withheld) == (["rate: {rate:}", "usage: {rate:}"], 0)
