@@ -53,8 +53,9 @@ class CrossShard:
         )
 
     def describe(self) -> str:
-        text = f"{self.percent:.1f}% of commands used several shards."
-        if self.batches:
+        share = "Under 0.1" if 0 < self.percent < 0.1 else f"{self.percent:.1f}"
+        text = f"{share}% of commands used several shards."
+        if self.batch_size:
             text += (
                 f" The average batch had {self.batch_size:.1f} requests, and waited for or held"
                 f" its locks for {self.batch_microseconds / 1000:.2f} ms."
