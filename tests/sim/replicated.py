@@ -99,7 +99,8 @@ class SimSupervisor:
 
     def adopt(self, coordinators: list[Any], shards: list[Any]) -> None:
         *self.workers, self.replicator = self.client_holders = coordinators
-        self.shards, self.everyone = shards, coordinators + shards
+        self.shards = self.joined_shards = shards
+        self.everyone = coordinators + shards
 
     def add_replicator(self) -> None:
         """It always runs here."""
@@ -211,7 +212,7 @@ class Server(World):
             role=role, index=index, name=f"process {index}", epoch=1, restarts=0
         )
         child.state, child.ready, child.joined, child.is_stuck = "up", True, True, False
-        child.link = Requests(self.loop, loop, answer)
+        child.health, child.link = "up", Requests(self.loop, loop, answer)
         return child
 
     def _load(self, shard: SimShard, data: Counters) -> None:
