@@ -29,12 +29,16 @@ FRESH_OFFSETS_WAIT_MS: Final = 2000
 
 
 def is_due(state: State, group: Group) -> bool:
-    return (
-        group.odown_since is not None
-        and group.failover is None
-        and state.now - group.attempted_at >= 2 * group.policy.failover_timeout
-        and (not fencing.applies(state, group) or fencing.can_succeed(state, group))
-    )
+    if group.odown_since is None or group.failover is not None:
+        return False
+    delay = 2 * group.policy.failover_timeout
+    if fencing.applies(state, group):
+        if not fencing.can_succeed(state, group):
+            return False
+        # The last leader may have died with the members stopped. Superseding it is always safe.
+        # The delay doubles with each attempt, so that a slow election can finish.
+        delay = min(delay, max(fencing.ELECTION_MS, group.attempted_at - group.odown_since))
+    return state.now - group.attempted_at >= delay
 
 
 def start(state: State, group: Group, *, forced: bool, coordinated: bool = False) -> bool:

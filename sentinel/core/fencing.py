@@ -21,6 +21,8 @@ BALLOT_AGE_MS_MAX: Final = 3000
 STUCK_MS_MAX: Final = 1500
 """Longer than the ballots in two members' INFO can be apart."""
 FLUSH_MS_MAX: Final = 3000
+ELECTION_MS: Final = FLUSH_MS_MAX + 1000
+"""How long the first leader has before another sentinel may start an election."""
 STRAGGLER_MS_MAX: Final = 300
 """How long to wait for further ballots once there is a winner."""
 RETRY_MS: Final = 50

@@ -216,6 +216,20 @@ def test_the_old_primary_is_elected_again_if_the_leader_dies_after_fencing_it():
     assert not world.seen("+switch-master")
 
 
+@pytest.mark.parametrize("stage", [Stage.SELECTION, Stage.PROMOTION])
+def test_the_pause_after_a_leader_s_death_does_not_depend_on_failover_timeout(stage):
+    world = Deployment()
+    for one in world.sentinels:
+        one.group.policy.failover_timeout = 180_000
+    world.force_failover(world.sentinels[0])
+    leader = world.leader(stage)
+    while world.servers[0].node.is_primary:
+        world.run(1)
+    leader.kill()
+    world.cuts |= {(leader, one) for one in world.servers}
+    assert world.await_write() < 7000
+
+
 def test_a_member_with_a_later_promise_gets_an_election():
     world = Deployment()
     c = world.servers[2]
