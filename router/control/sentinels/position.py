@@ -64,7 +64,8 @@ class Record:
     files: Sizes = field(default_factory=dict)  # at the checkpoint
     monitors: Sequence[str] = ()  # the group's name at each of its sentinels
     led: int = 0  # the last epoch in which it was the primary
-    boot: str = ""  # the kernel's boot ID at that time
+    boot: str = ""  # the kernel's boot ID at that time, if it had an AOF
+    fsynced: bool = False  # each write, at that time
 
     def encode(self) -> str:
         return json.dumps({**asdict(self), "checkpoint": str(self.checkpoint or "")}) + "\n"
@@ -85,7 +86,8 @@ class Record:
                 are_numbers = all(isinstance(x, int) for x in (*epochs.values(), *files.values()))
                 if id.isalnum() and are_numbers and isinstance(led, int):
                     names = tuple(map(str, monitors))
-                    return cls(id, epochs, Position.parse(at), files, names, led, boot)
+                    fsynced = rest.get("fsynced") is True
+                    return cls(id, epochs, Position.parse(at), files, names, led, boot, fsynced)
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:

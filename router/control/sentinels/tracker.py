@@ -78,10 +78,8 @@ class Tracker:
 
         Unless each one was fsynced, that takes a machine that has kept running.
         """
-        config = self._config
-        fsyncs = config["appendfsync"] == "always" and not config["no-appendfsync-on-rewrite"]
         is_same_boot = self._boot != "unknown" and self._boot == self._record.boot
-        return bool(config["appendonly"] and (fsyncs or is_same_boot))
+        return bool(self._config["appendonly"] and (self._record.fsynced or is_same_boot))
 
     @property
     def position(self) -> Position | None:
@@ -154,7 +152,13 @@ class Tracker:
         if position is None:
             return self._record
         record = self._record.with_epoch(position.replid, position.epoch)
-        return replace(record, led=position.epoch, boot=self._boot) if has_led else record
+        if not has_led:
+            return record
+        config = self._config
+        if not config["appendonly"]:
+            return replace(record, led=position.epoch, boot="", fsynced=False)
+        fsyncs = config["appendfsync"] == "always" and not config["no-appendfsync-on-rewrite"]
+        return replace(record, led=position.epoch, boot=self._boot, fsynced=fsyncs)
 
     @property
     def _is_live(self) -> bool:

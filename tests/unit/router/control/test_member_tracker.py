@@ -81,3 +81,17 @@ def test_a_reboot_can_cost_a_primary_answered_writes(directory, boot, appendfsyn
     tracker._boot = "this"
     tracker._record = tracker._record_with(STORED, has_led=False)
     assert (tracker.led, tracker.has_all_answered) == (STORED.epoch, expected)
+
+
+@pytest.mark.parametrize(
+    ("before", "boot"), [({"appendfsync": "everysec"}, "later"), ({"appendonly": False}, "this")]
+)
+def test_settings_from_after_a_crash_do_not_vouch_for_earlier_writes(directory, before, boot):
+    tracker = asyncio.run(opened(directory))
+    now = {"appendonly": True, "no-appendfsync-on-rewrite": False, "appendfsync": "always"}
+    tracker._config |= now | before
+    tracker._boot = "this"
+    tracker._record = Record.decode(tracker._record_with(STORED, has_led=True).encode().encode())
+    tracker._config |= now
+    tracker._boot = boot
+    assert not tracker.has_all_answered
