@@ -68,6 +68,7 @@ class ReplicaStatus:
     pending_bytes: int
     acknowledges: bool  # not so after SYNC, or when it only wants the RDB
     is_synced: bool = False  # it has acknowledged an offset of the current history
+    can_promise: bool = False  # its acknowledgements count for min-sync-replicas
 
     def has_reached(self, offset: int) -> bool:
         return self.is_synced and self.offset >= offset

@@ -98,6 +98,7 @@ cdef class Replica:
             pending_bytes=self.pending_bytes,
             acknowledges=self.acknowledges,
             is_synced=self.state == "online" and self.acked >= 0,
+            can_promise=self.request.handshake.sync,
         )
 
     # Output

@@ -154,13 +154,13 @@ class Elections:
         survey.sentinels |= {address: one.problem for address, one in votes.items()}
         if votes:
             survey.sentinels_known = max(one.sentinels for one in votes.values())
-        has_majority = len({one.id for one in votes.values()}) > len(queries.sentinels) // 2
-        if has_majority and not self._is_informed:
+        # If this member has lost its volume, the sentinel beside it may have lost its votes.
+        needed = len(queries.sentinels) // 2 + 1 if self._tracker.epoch else len(queries.sentinels)
+        if len({one.id for one in votes.values()}) >= max(needed, 1) and not self._is_informed:
             self._is_informed = True
             self._elector.learn(max(self._tracker.epoch, *(one.epoch for one in votes.values())))
         self._update()
-        if self._replication.primary is None and len(survey.others) == len(listed) - 1:
-            await self._find_strangers(survey)
+        await self._identify_voters()
 
     async def _ask_server(self, address: Address) -> Fields | None:
         survey, info = self._survey, await self._queries.info(address, "server", "replication")
@@ -168,18 +168,25 @@ class Elections:
             survey.servers[address] = info
         return info
 
-    async def _find_strangers(self, survey: Survey) -> None:
-        """Such a replica's acknowledgements count, but no election would wait for its ballot."""
+    @property
+    def _unlisted_voters(self) -> list[Address]:
+        """The replicas that can confirm writes, at addresses other than sentinel-servers."""
+        replication, survey = self._replication, self._survey
+        size = len(self._config["sentinel-servers"].split())
+        if replication.primary is not None or len(survey.others) != size - 1:
+            return []
+        voters = (one for one in replication.replicator.status.replicas if one.can_promise)
+        return [at for one in voters if (at := (one.ip, one.port)) not in survey.servers]
+
+    async def _identify_voters(self) -> None:
+        """No election waits for a stranger's ballot. One that has never answered may be one."""
+        survey, voters = self._survey, self._unlisted_voters
+        answers = await asyncio.gather(*map(self._ask_server, voters))
         known = {info.get("member_id") for info in survey.servers.values()}
-        replicas = [(one.ip, one.port) for one in self._replication.replicator.status.replicas]
-        unlisted = [address for address in replicas if address not in survey.servers]
-        answers = await asyncio.gather(*map(self._ask_server, unlisted))
-        survey.strangers = [
-            address
-            for address, info in zip(unlisted, answers, strict=True)
-            if info and info.keys() & {"sentinel_state", "sync_guarantee"}
-            if info.get("member_id") not in known
-        ]
+        survey.is_member = {
+            at: info.get("member_id") in known if info else survey.is_member.get(at, False)
+            for at, info in zip(voters, answers, strict=True)
+        }
 
     async def _keep_up(self) -> None:
         replication = self._replication
@@ -190,6 +197,8 @@ class Elections:
             self._is_chosen &= not replication.is_link_up
             if replication.primary is None:
                 self._keep_epoch()
+                if set(self._unlisted_voters) != self._survey.is_member.keys():
+                    await self._identify_voters()
             elif replication.is_link_up and not self._is_current:
                 await self._catch_up(replication.primary)
             self._update()

@@ -1,0 +1,101 @@
+"""What a member concludes from its survey of the group."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from actors.ipc.health import Health
+from replication.election.ballot import FIELD, Ballot
+from replication.status import ReplicaStatus, Status
+from router.config import Config
+from router.control.sentinels.elections import Elections
+from router.control.sentinels.queries import Votes
+
+SERVERS = [("server", port) for port in (1, 2, 3)]
+SENTINELS = [("sentinel", port) for port in (1, 2, 3)]
+UNLISTED = "10.0.0.1", 1
+
+
+def member_info(name):
+    return {"run_id": name, "member_id": name, "sentinel_state": "ready", FIELD: str(Ballot(3))}
+
+
+class Member:
+    def __init__(self, stored_epoch=1):
+        self.infos = {at: member_info(str(at[1])) for at in SERVERS}
+        self.votes = {at: Votes(str(at), 1, 3, "") for at in SENTINELS}
+        config = Config()
+        config.values |= {
+            "min-sync-replicas": 1,
+            "sentinel-group": "main",
+            "sentinel-servers": "server:1 server:2 server:3",
+            "sentinel-addresses": "sentinel:1 sentinel:2 sentinel:3",
+        }
+        self.replication = SimpleNamespace(
+            primary=None, crashes=0, damaged=False, replicator=SimpleNamespace(status=Status())
+        )
+        queries = SimpleNamespace(
+            sentinels=SENTINELS,
+            info=AsyncMock(side_effect=lambda at, *_: self.infos.get(at)),
+            votes=AsyncMock(side_effect=self.votes.get),
+        )
+        supervisor = SimpleNamespace(plan=SimpleNamespace(run_id="1", health=Health()))
+        tracker = SimpleNamespace(epoch=stored_epoch)
+        self.elections = Elections(config, self.replication, supervisor, tracker, queries, int)
+
+    def survey(self):
+        """Returns why the guarantee is inactive."""
+        asyncio.run(self.elections._take_survey())
+        self.elections._update()
+        return self.elections._reason
+
+    def attach(self, *, can_promise):
+        replica = ReplicaStatus(9, *UNLISTED, "online", 0, 0, 0, True, True, can_promise)
+        self.replication.replicator.status.replicas = [replica]
+
+    def would_follow(self, epoch):
+        ballot = Ballot(3, epoch=epoch, since=0)
+        return self.elections.accepts(
+            {"role": "master", "master_repl_offset": "0", FIELD: str(ballot)}
+        )
+
+
+@pytest.mark.parametrize("answer", [None, member_info("other")], ids=["denied", "other-group"])
+def test_a_replica_that_confirms_must_be_identified_as_a_member(answer):
+    member = Member()
+    member.infos[UNLISTED] = answer
+    member.attach(can_promise=False)
+    assert member.survey() is None
+    member.attach(can_promise=True)
+    assert "10.0.0.1:1 can confirm writes" in member.survey()
+    member.replication.primary = SERVERS[1]
+    assert member.survey() is None
+
+
+def test_a_member_under_another_address_stays_identified_while_it_is_silent():
+    member = Member()
+    member.attach(can_promise=True)
+    for answer in member_info("2"), None:
+        member.infos[UNLISTED] = answer
+        assert member.survey() is None
+
+
+def test_a_member_without_its_volume_asks_every_sentinel_for_its_promise():
+    """Sentinels 1 and 2 elected the leader of epoch 5. Then machine 1 lost its disk."""
+    member = Member(stored_epoch=0)
+    member.votes[SENTINELS[0]] = Votes("new", 0, 3, "")
+    del member.votes[SENTINELS[1]]
+    member.survey()
+    assert not member.would_follow(1)
+    member.votes[SENTINELS[1]] = Votes("leader", 5, 3, "")
+    member.survey()
+    assert (member.would_follow(1), member.would_follow(5)) == (False, True)
+
+
+def test_a_member_with_its_volume_needs_only_a_majority():
+    member = Member()
+    del member.votes[SENTINELS[1]]
+    member.survey()
+    assert member.would_follow(1)
