@@ -57,6 +57,11 @@ class Acks:
             self._connection.send(ACK % (len(digits), digits))
 
     @property
+    def is_ahead(self) -> bool:
+        """Whether an acknowledged round has not been applied."""
+        return self._history.resumable and self._sent_ahead > self._history.offset
+
+    @property
     def _may_send(self) -> bool:
         return self._history.resumable and self._health.culprit is None
 

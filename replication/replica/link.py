@@ -158,6 +158,8 @@ class PrimaryLink:
             await self._follow()
         finally:
             connection.close()
+            if self._acks is not None and self._acks.is_ahead:  # the round was refused for now
+                self._history.invalidate()  # or an election would trust this position
             self._applier = self._acks = None
             if self._timer is not None:
                 self._timer.cancel()
