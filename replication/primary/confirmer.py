@@ -85,6 +85,8 @@ class Confirmer:
         replicas = (one for one in self._replicas.online if one.acknowledges)
         self._voters = [one for one in replicas if _can_promise(one) or self.counts_all()]
         count = sum(one.acked_offset >= 0 for one in self._voters) if self._is_whole else 0
+        if not (is_on and count and self._replicas.fastest in self._voters):
+            self._replicas.fastest = None
         if count != board.replicas:
             board.replicas = count
             self._waits.wake_holders(None)
@@ -104,16 +106,21 @@ class Confirmer:
     def acknowledged(self) -> None:
         if len(self._voters) != self._board.replicas:  # perhaps a replica's first
             self.refresh()
-        if self._mark is None and self._is_frozen() and self._has(self._waits.asked_offset):
+        if self._mark is not None:
+            self.advance()
+        elif self._is_frozen() and self._voter_with(self._waits.asked_offset):
             self._waits.asked_us = self._board.now_us()  # no GETACK can be sent
-        self.advance()
+            self.advance()
 
     @property
     def _is_whole(self) -> bool:
         return self._is_source() and self._stream.running and not self._stream.has_gap
 
-    def _has(self, offset: int) -> bool:
-        return any(one.acked_offset >= offset for one in self._voters)
+    def _voter_with(self, offset: int) -> Replica | None:
+        for one in self._voters:
+            if one.acked_offset >= offset and (_can_promise(one) or self.counts_all()):
+                return one
+        return None
 
     def advance(self) -> None:
         """Finish the confirmation in flight if possible, and begin the next if one is needed."""
@@ -131,8 +138,9 @@ class Confirmer:
         mark, board = self._mark, self._board
         if mark is None:
             return True
-        if not self._has(mark.offset) or not self._is_whole:
+        if (voter := self._voter_with(mark.offset)) is None or not self._is_whole:
             return False
+        self._replicas.fastest = voter
         self._mark, self._leased_us, had_lease = None, mark.time_us, board.has_lease
         board.confirm(mark.written, mark.time_us + self._timeout_us)
         self._waits.wake_holders(board.take_waiting if had_lease else None)
@@ -156,7 +164,8 @@ class Confirmer:
                 return False
         self._draining = board.written, now_us
         stream.after_drain(self._drained)
-        self._nudged()
+        if self._draining is not None:
+            self._nudged()
         return True
 
     def _nudged(self) -> None:

@@ -21,6 +21,9 @@ from replication.stream.source import Stream
 REPLICA_CLASS: Final = 1
 """In client-output-buffer-limit."""
 RELAY_SILENCE_SECONDS_MAX: Final = 3.0
+DEFER_SECONDS: Final = 0.004
+DEFERRED_BYTES_MAX: Final = 128 << 10
+"""With min-sync-replicas, the fastest replica gets each write at once, and the rest in batches."""
 NO_LINK: Final = b"-NOMASTERLINK Can't SYNC while not connected with my master\r\n"
 
 _log = logging.getLogger("shardis")
@@ -62,6 +65,9 @@ class Replicas:
         self.stats = SyncStats()
         self.is_chained = False  # the history comes from our own primary
         self.all: tuple[Replica, ...] = ()  # including backup followers
+        self.fastest: Replica | None = None  # see DEFER_SECONDS
+        self._deferred_bytes = 0
+        self._deferral: asyncio.TimerHandle | None = None
         self.follower_seen_ms = self.backup_ms = 0  # see Status
         self._backups: dict[Replica, BackupProgress] = {}
         self._waiting: list[Replica] = []  # for a snapshot to begin
@@ -297,12 +303,30 @@ class Replicas:
     # The stream
 
     def _feed(self, data: bytes) -> None:
-        for replica in self.all:
+        receivers = self.all
+        if self.fastest is not None and len(receivers) > 1:
+            self._deferred_bytes += len(data)
+            if self._deferred_bytes > DEFERRED_BYTES_MAX:
+                self._deferred_bytes = 0
+            else:
+                receivers = (self.fastest,)
+                self._deferral = self._deferral or asyncio.get_running_loop().call_later(
+                    DEFER_SECONDS, self.send_deferred
+                )
+        for replica in receivers:
             if not replica.feed(data):
                 self._enforce_limit(replica)
         self._untrimmed_bytes += len(data)
         if self._untrimmed_bytes >= BLOCK_BYTES:
             self.trim()
+
+    def send_deferred(self) -> None:
+        if self._deferral is not None:
+            self._deferral.cancel()
+            self._deferral, self._deferred_bytes = None, 0
+            for replica in self.all:
+                if replica.pending_bytes and not replica.feed(b""):
+                    self._enforce_limit(replica)
 
     def _bytes_needed(self, length: int) -> int:
         return length if self.all else min(length, int(self._settings["repl-backlog-size"]))

@@ -148,6 +148,8 @@ cdef class Waits:
                     needs_acks |= count < wait.request.replicas
         if needs_acks and self.asked_offset != self.history.offset and self._may_ask():
             self._ask(b"")
+        if needs_acks:
+            self.replicas.send_deferred()
         self.expects_wait = blocked == 1 and self.drains_ended - self.streak_start >= STREAK_MIN
         if self.expects_wait:
             self.stream.expect_write()

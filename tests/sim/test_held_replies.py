@@ -5,14 +5,18 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from unittest.mock import Mock, patch
 
 import pytest
 
 from actors.ipc.boot import REPLICATOR
 from actors.ipc.vitals import BEAT_MS
 from protocol.errors import UNCONFIRMED
+from replication import orders
 from replication.history import Position
 from replication.primary.waits import GETACK
+from replication.replica import applier
+from replication.replica.rounds import NotStarted
 from tests.sim.peer import PORT, ModelPrimary, ModelReplica
 from tests.sim.primary import Script
 from tests.sim.replicated import Server
@@ -265,15 +269,24 @@ class AckedPrimary(ModelPrimary):
         super().data_received(data)
 
 
+def acknowledge_ahead(server):
+    """Have a replica acknowledge a write that its shard has not run. Returns the offset."""
+    primary, history = AckedPrimary(server), server.replicator.history
+    server.run_until(lambda: server.replication.is_link_up)
+    primary.transport.write(write := encode("INCR", A) + GETACK)  # a first use can roll back
+    server.run_until(lambda: history.offset == len(write))
+    server.shards[0].stop(server.clock.now_us + BEAT_US)
+    primary.transport.write(write)
+    server.run_until(lambda: encode("REPLCONF", "ACK", 2 * len(write)) in primary.received)
+    assert history.offset == len(write)
+    return 2 * len(write)
+
+
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_replica_keeps_what_it_acknowledged_or_gives_up_its_history(seed, tmp_path, crashes):
     position = Position("a" * 40, 0, 0)
     with Synchronous(seed, tmp_path, {}, position, replicaof=f"peer {PORT}") as server:
-        primary, history = AckedPrimary(server), server.replicator.history
-        server.run_until(lambda: server.replication.is_link_up)
-        server.shards[0].stop(server.clock.now_us + BEAT_US)
-        primary.transport.write(stream := encode("INCR", A) + GETACK)
-        server.run_until(lambda: encode("REPLCONF", "ACK", len(stream)) in primary.received)
+        history, offset = server.replicator.history, acknowledge_ahead(server)
         if crashes:
             server.crash(0)
             server.run_until(lambda: history.replid != position.replid)
@@ -281,7 +294,7 @@ def test_a_replica_keeps_what_it_acknowledged_or_gives_up_its_history(seed, tmp_
         else:
             assert server.call(("REPLICAOF", "NO", "ONE")) == [OK]
             server.result_of(server.replication.settled())
-            assert (server.data, history.second_offset) == ({A: 1}, len(stream) + 1)
+            assert (server.data, history.second_offset) == ({A: 2}, offset + 1)
 
 
 def test_a_write_that_a_crashed_shard_has_lost_is_never_confirmed(server, replica):
@@ -331,3 +344,44 @@ def test_turning_it_off_keeps_the_promise_for_held_replies(server, replica, is_c
     server.run_until(lambda: writer.unknown or writer.replies)
     assert writer.replies == [ONE] * is_confirmed
     server.run_until(lambda: all(one.host.reactor.held is None for one in server.workers))
+
+
+def test_the_other_replica_gets_batches_but_wait_does_not_wait_for_them(server, replica):
+    ModelReplica(sync=True).follow(server)
+    with patch("replication.primary.replicas.DEFER_SECONDS", 3600):
+        assert server.call(("INCR", A), ("WAIT", 2, 0)) == [ONE, b":2\r\n"]
+        assert server.call(("INCR", A)) == [b":2\r\n"]
+        pending = sorted(one.pending_bytes > 0 for one in server.replicator.replicas.all)
+        assert pending == [False, True]
+        assert server.call(("WAIT", 2, 0)) == [b":2\r\n"]
+
+
+def test_writes_continue_whichever_replica_stalls(server, replica):
+    both = replica, ModelReplica(sync=True).follow(server)
+    for count, stalled in enumerate(both * 2, 1):
+        stalled.transport.pause_reading()
+        assert server.call(("INCR", A)) == [b":%d\r\n" % count]
+        stalled.transport.resume_reading()
+        server.run_until(lambda count=count: all(one.data[A] == count for one in both))
+
+
+def test_an_old_replica_stops_counting_as_soon_as_the_group_is_upgraded(server):
+    server.health.set_old_members(True)
+    old = ModelReplica().follow(server)
+    old.acknowledge_often()
+    server.await_service()
+    writer = server.held_write(old)
+    server.health.set_old_members(False)
+    old.transport.resume_reading()
+    server.run_until(lambda: writer.unknown or writer.replies)
+    assert writer.replies == []
+
+
+def test_a_replica_gives_up_its_history_if_an_acknowledged_round_is_refused(seed, tmp_path):
+    position = Position("a" * 40, 0, 0)
+    with Synchronous(seed, tmp_path, {}, position, replicaof=f"peer {PORT}") as server:
+        history = server.replicator.history
+        acknowledge_ahead(server)
+        with patch.multiple(applier, APPLIED=None, failures_in=Mock(side_effect=NotStarted)):
+            server.result_of(server.replication.replicator.order(orders.Detach()))
+        assert history.replid != position.replid
