@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -82,6 +83,105 @@ def test_replies_and_pushes_wait_for_the_replica_but_operators_do_not(pair):
         assert subscriber.read_reply().endswith(bulk(b"!"))
         assert b"invalidate" in cache.read_reply()
     assert int(info(primary, "clients")["total_held_replies"]) >= 5
+
+
+def unread(client):
+    return b"" if client.is_quiet(0) else client.socket.recv(1 << 16, socket.MSG_PEEK)
+
+
+def lines(text):
+    return [line.replace("LARGE", LARGE.decode()).split("|") for line in text.split("; ") if line]
+
+
+def escapes(primary, client, pipeline):
+    """Send commands. Returns whether the reply to the last came while the replica is stopped."""
+    held, calls = int(info(primary, "clients")["held_clients"]), lines(pipeline)
+    client.send(b"".join(encode(*one) for one in calls))
+
+    def has_all():
+        return unread(client).count(b"\r\n") >= len(calls)
+
+    until(lambda: has_all() or int(info(primary, "clients")["held_clients"]) > held)
+    return has_all()
+
+
+LIBRARY = "#!lua name=held\nredis.register_function('f', function() return 1 end)"
+COPY = "EVAL|return redis.call('INCRBY', KEYS[1], redis.call('STRLEN', KEYS[2]))|2"
+WRITES = [  # a setup that is confirmed, and then the pipeline; `a` and `b` are on different shards
+    ("", "MSET|a|1|b|2"),
+    ("", "MSETNX|a|1|b|2"),
+    ("SET|a|1", "RENAME|a|b"),
+    ("SET|a|LARGE", "RENAME|a|b"),
+    ("SET|a|LARGE", "GETDEL|a"),
+    ("SET|a|LARGE", "MULTI; GET|a; SET|b|1; EXEC"),
+    ("SADD|a|1", "SUNIONSTORE|b|a"),
+    ("RPUSH|a|1", "BLMOVE|a|b|LEFT|LEFT|0"),
+    ("RPUSH|b|1", "BLPOP|a|b|0"),
+    ("XADD|a|*|f|v; XGROUP|CREATE|a|g|0", "XREADGROUP|GROUP|g|c|BLOCK|0|STREAMS|a|>"),
+    ("SET|b|1", f"{COPY}|a|b"),
+    ("SET|b|1", "EVAL|redis.call('INCR', 'a') return redis.call('INCR', 'b')|0"),
+    ("WATCH|a|b", "MULTI; INCR|a; INCR|b; EXEC"),
+    ("WATCH|a", "MULTI; INCR|a; EXEC"),
+    ("", "MULTI; CONFIG|SET|timeout|0; INCR|a; EXEC"),
+    ("", "MULTI; PUBLISH|a|1; EXEC; MULTI; INCR|a; INCR|b; EXEC"),
+    ("", "PUBLISH|a|1; MSETNX|a|1|b|2"),
+    ("", f"FUNCTION|LOAD|{LIBRARY}"),
+    ("SET|a|1", "FLUSHALL"),
+    ("SET|a|1", "SWAPDB|0|1"),
+    ("DEBUG|SET-ACTIVE-EXPIRE|0; SET|a|1|PX|1; DEBUG|SLEEP|0.05", "EXISTS|a"),
+    ("SET|a|1|PX|1; DEBUG|SLEEP|0.05", "EXISTS|a|b"),
+]
+
+
+def test_no_kind_of_write_is_answered_before_the_replica_has_it(pair):
+    primary, replica = pair
+    await_service(primary)
+    escaped = []
+    for setup, pipeline in WRITES:
+        with primary.client() as client:
+            client.pipeline([("FLUSHALL",), *lines(setup)])
+            with stopped(replica):
+                if escapes(primary, client, pipeline):
+                    escaped.append(pipeline)
+            assert not client.read_replies(len(lines(pipeline)))[-1].startswith(b"-"), pipeline
+    assert call(primary, "DEBUG", "SET-ACTIVE-EXPIRE", 1) == OK
+    assert escaped == []
+
+
+READS = [
+    ("", "DBSIZE"),
+    ("", "RANDOMKEY"),
+    ("", "MEMORY|USAGE|a"),
+    ("", "FT.SEARCH|index|*"),
+    ("", "FT.AGGREGATE|index|*"),
+    ("", "MULTI; INFO|keyspace; EXISTS|a; EXEC"),
+    ("WATCH|a", "MULTI; EXEC"),
+    ("WATCH|a|b", "MULTI; PING; EXEC"),
+]
+
+
+def test_no_kind_of_read_or_event_reveals_an_unconfirmed_write(pair):
+    primary, replica = pair
+    await_service(primary)
+    assert call(primary, "FLUSHALL") == OK
+    assert call(primary, "FT.CREATE", "index", "SCHEMA", "f", "TAG") == OK
+    assert call(primary, "CONFIG", "SET", "notify-keyspace-events", "KA") == OK
+    with contextlib.ExitStack() as stack:
+        writer, listener, *readers = (
+            stack.enter_context(primary.client()) for _ in range(2 + len(READS))
+        )
+        listener.call("PSUBSCRIBE", "__keyspace@*")
+        for reader, (setup, _) in zip(readers, READS, strict=True):
+            reader.pipeline([("PING",), *lines(setup)])
+        with stopped(replica):
+            writer.send(encode("HSET", "a", "f", "v"))
+            await_info(primary, "clients", held_clients=2)
+            cases = zip(readers, READS, strict=True)
+            assert [text for one, (_, text) in cases if escapes(primary, one, text)] == []
+            assert listener.is_quiet(0)
+        assert listener.read_reply().endswith(bulk(b"hset"))
+    assert call(primary, "CONFIG", "SET", "notify-keyspace-events", "") == OK
+    assert call(primary, "FT.DROPINDEX", "index", "DD") == OK
 
 
 def test_each_acknowledged_write_is_on_the_replica_through_changes_and_crashes(pair):
