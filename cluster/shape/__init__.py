@@ -1,1 +1,1 @@
-"""The policy behind `shards auto`, without I/O. See docs/internals/shape.md."""
+"""The policy behind `shards auto`, without I/O. See docs/internals/resharding.md."""

@@ -4,6 +4,14 @@ Importing search, JSON and their libraries at startup would multiply the idle me
 imported on first use, possibly after `pip install`. `pin` therefore holds on to the modules that
 are not imported yet. Later imports, also in forked processes, read the installed file if it is
 unchanged, and the pinned one otherwise.
+
+Our own sources are copied, and other files are mapped, which keeps a deleted file alive at no cost
+in memory. A mapping does not survive an overwrite in place, as by `cp`. Add any library that is
+imported late to SERVER_LIBRARIES.
+
+Importing everything at startup would also start numpy's threads, so the router could not fork
+safely. Refusing late imports would keep a restarted shard from loading its data. A copy of the
+installation would exceed 100 MB, and could not be loaded from a noexec mount.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ runs again.
 
 Descriptors never move between processes. A connection is either in the listen queue, which the
 router keeps open, or with the worker that serves it.
+
+Passing an accepted descriptor would strand the connection if the receiver stopped. SO_REUSEPORT
+ignores load, gives a stopped worker its full share, and does not cover Unix sockets. Accepting in
+the router would make new clients wait for administrative commands.
 """
 
 from __future__ import annotations

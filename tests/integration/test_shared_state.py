@@ -1,4 +1,4 @@
-"""No client can tell which state exists once for each process (docs/internals/process-state.md)."""
+"""No client can tell which state exists once for each process (docs/architecture.md)."""
 
 from __future__ import annotations
 

@@ -9,6 +9,9 @@
 Clients are served normally until the second step. If the new server fails at any point before it
 serves, this process restarts the workers and shards from the old code, which it still has in
 memory. The new side is router/control/lifecycle/succession.
+
+An exec would keep the PID, but leave nothing to fall back to. Handing over client connections would
+require both versions to agree on all session state, only to save clients a reconnect.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Time series, as in RedisTimeSeries. docs/internals/timeseries.md describes the design."""
+"""Time series, as in RedisTimeSeries. docs/internals/types.md describes the design."""

@@ -1,4 +1,9 @@
-"""An HNSW graph over stored rows, which reuses the rows and nodes of deleted vectors."""
+"""An HNSW graph over stored rows, which reuses the rows and nodes of deleted vectors.
+
+A deleted row remains as a waypoint until a new vector reuses it. Reuse cuts paths, so each one
+advances a clock hand that relinks the rows that have not changed since its last pass. A faster hand
+searches for each row, and relinks those that it does not find.
+"""
 
 from __future__ import annotations
 
