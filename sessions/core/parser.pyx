@@ -60,6 +60,18 @@ cdef inline void note_exposure(Session session, uint32_t flags) noexcept:
         expose(session, EXPOSED_BY_REPLY)
 
 
+cdef int note_exec_exposure(Session session) except -1:
+    cdef const CommandSpec *spec
+    if likely(session.waiting.flags & FLAGS_DATA != 0) or session.watched:
+        expose(session, EXPOSED_BY_REPLY)
+        return 0
+    for id in session.waiting.ids():    # FUNCTION LIST has none of those flags
+        spec = &session.dispatcher.table.specs[<int32_t>id]
+        if spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT:
+            note_exposure(session, spec.flags)
+    return 0
+
+
 cdef bint lacks_disk_space(Session session, const CommandSpec *spec, size_t length) except -1:
     """A shard cannot refuse its part of a cross-shard write, so the size is checked beforehand."""
     if not spec.flags & FLAG_DENYOOM or session.pinned >= 0:
@@ -222,9 +234,8 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             session._check_output()
         elif spec.place == PLACE_HOST:
             session.unparsed = n - position - dispatcher.scan.length
-            if id == dispatcher.exec_id and session.attention & ATTENTION_MULTI and (
-                    session.waiting.flags & FLAGS_DATA or session.watched):
-                expose(session, EXPOSED_BY_REPLY)
+            if id == dispatcher.exec_id and session.attention & ATTENTION_MULTI:
+                note_exec_exposure(session)
             if host_command(session, spec, raw) == HOLD:
                 break
             if spec.flags & FLAG_PUBSUB and dispatcher.subscriptions is not None:

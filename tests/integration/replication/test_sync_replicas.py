@@ -155,6 +155,7 @@ READS = [
     ("", "FT.SEARCH|index|*"),
     ("", "FT.AGGREGATE|index|*"),
     ("", "MULTI; INFO|keyspace; EXISTS|a; EXEC"),
+    ("", "MULTI; FUNCTION|LIST; EXEC"),
     ("WATCH|a", "MULTI; EXEC"),
     ("WATCH|a|b", "MULTI; PING; EXEC"),
 ]
