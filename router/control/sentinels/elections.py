@@ -330,7 +330,8 @@ class Elections:
                 raise Refused(SUPERSEDED)
             if (replication.is_asking and replication.is_settled) or Rule.FENCE in SKIPPED:
                 elector.report(epoch, self._point(status))
-                silent_ms = int(1000 * (time.monotonic() - status.heard_at))
+                heard_at = status.link.last_io if Rule.FENCE in SKIPPED else status.heard_at
+                silent_ms = int(1000 * (time.monotonic() - heard_at))
                 return replace(self._ballot(status), silent_ms=silent_ms)
         raise Refused("TRYAGAIN This server has not stopped yet")
 
