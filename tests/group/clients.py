@@ -14,7 +14,7 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.group.machines import PORT, PRIMARY_PORT
+from tests.group.machines import PASSWORD, PRIMARY_PORT, connect
 from tests.sentinel.fleet import plain
 from tests.support.patience import until
 from tests.support.resp_client import RespClient, encode, parse
@@ -74,6 +74,8 @@ class Clients(contextlib.ExitStack):
                 contextlib.suppress(OSError),
                 RespClient(PRIMARY_PORT, host=machine.host, timeout=1) as client,
             ):
+                client.send(encode("AUTH", PASSWORD))
+                self._read(client, machine)
                 while not self._stop.is_set():
                     step(number, client, machine)
             if self._stop.wait(0.1):
@@ -145,7 +147,7 @@ class Clients(contextlib.ExitStack):
     def check(self, primary, may_lose):
         """Check the paused clients' writes. The caller has seen that all members are equal."""
         keys = [*itertools.chain(*TARGETS), "done"]
-        with RespClient(PORT, host=primary.host, timeout=60) as client:
+        with connect(primary.host) as client:
             reads = [("MULTI",), *(("LRANGE", key, 0, -1) for key in keys), ("EXEC",)]
             found = dict(zip(keys, plain(parse(client.pipeline(reads)[-1])), strict=True))
         found["jobs"] += found["done"]

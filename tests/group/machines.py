@@ -1,5 +1,6 @@
 """Three machines as the manual sets them up, each with a network namespace and a volume.
 
+The config files are read from the manual itself.
 The calling thread moves to a namespace of its own, with the bridge and no route to anything else.
 """
 
@@ -7,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import itertools
 import os
 import re
 import shutil
@@ -20,12 +22,14 @@ import pytest
 from tests.node.hosts import ip
 from tests.sentinel.fleet import fields, plain
 from tests.support import processes, tracebacks
-from tests.support.patience import until
+from tests.support.patience import UNREACHABLE, attempts, until
 from tests.support.resp_client import RespClient, parse
 from tests.support.servers import ROOT
 
 PORT, PRIMARY_PORT, SENTINEL_PORT = 6379, 6380, 26379
 HOSTS = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+NAMES = "a.example", "b.example", "c.example"
+PASSWORD = "secret"
 CLONE_NEWNET = 0x40000000
 SETTLE_SECONDS = 120
 # Another built source tree, to show that the checker finds a fault that this one has fixed.
@@ -46,29 +50,59 @@ def private_network():
             assert libc.setns(original.fileno(), CLONE_NEWNET) == 0
 
 
-def ask(host, port, *words, timeout=60):
+def poll(condition, seconds=SETTLE_SECONDS, what=None):
+    """Like `until`, but less often: each attempt opens connections to several processes."""
+    for _ in attempts(seconds, what, pause_seconds=0.4):
+        with contextlib.suppress(*UNREACHABLE):
+            if result := condition():
+                return result
+
+
+def from_manual(tree, name):
+    """The code block that starts with a comment with this file name."""
+    manual = (tree / "docs/availability.md").read_text()
+    block = re.search(rf"^# {re.escape(name)}.*?(?=^```)", manual, re.MULTILINE | re.DOTALL)[0]
+    return block.replace("PASSWORD", PASSWORD)
+
+
+def with_names(directory):
+    """The prefix of a command that can resolve the machines' names."""
+    script = 'mount --bind "$0" /etc/hosts && exec "$@"'
+    return "unshare", "--mount", "sh", "-c", script, str(directory / "hosts")
+
+
+@contextlib.contextmanager
+def connect(host, port=PORT, timeout=SETTLE_SECONDS):
     with RespClient(port, host=host, timeout=timeout) as client:
+        client.call("AUTH", PASSWORD)
+        yield client
+
+
+def ask(host, port, *words, timeout=60):
+    with connect(host, port, timeout) as client:
         return plain(parse(client.call(*words)))
 
 
 class Program:
     """A process tree that can be stopped and started again. It outlives a live upgrade."""
 
-    def __init__(self, words, log):
-        self.words, self.log, self.process = [*map(str, words)], log, None
+    def __init__(self, words, log, **variables):
+        self.words, self.log, self.process = [*with_names(log.parent), *map(str, words)], log, None
+        self._variables = {"PYTHONPATH": str(TREE), "SHARDCTL_PASSWORD": PASSWORD, **variables}
 
-    def start(self):
+    def start(self, may_log_tracebacks=False):
         with self.log.open("ab") as output:
             self.process = subprocess.Popen(
                 self.words,
                 cwd=self.log.parent,
-                env={**os.environ, "PYTHONPATH": str(TREE)},
+                env={**os.environ, **self._variables},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
             )
-        tracebacks.watch(self.log)
+        if not may_log_tracebacks:
+            tracebacks.watch(self.log)
 
     def pids(self):
         return processes.tree(self.process.pid) if self.process else []
@@ -76,6 +110,10 @@ class Program:
     def roots(self):
         pids = self.pids()
         return [one.pid for one in map(processes.process, pids) if one and one.parent not in pids]
+
+    def named(self, prefix):
+        found = filter(None, map(processes.process, self.pids()))
+        return [one.pid for one in found if one.name.startswith(prefix)]
 
     def send(self, number, pids=None):
         for pid in self.pids() if pids is None else pids:
@@ -95,7 +133,8 @@ class Program:
 
 class Machine:
     def __init__(self, stack, directory, number, volume_mb, lines):
-        self.host, self.link, self.is_lost = HOSTS[number], f"v{number}", False
+        self.host, self.name = HOSTS[number], NAMES[number]
+        self.link, self.is_lost, self._rules = f"v{number}", False, itertools.count()
         self.volume = directory / f"volume-{number}"
         self.volume.mkdir()
         if subprocess.call(["mount", "-t", "tmpfs", f"-osize={volume_mb}m", "none", self.volume]):
@@ -111,41 +150,30 @@ class Machine:
         self._inside = "ip", "netns", "exec", namespace
 
         server, sentinel = directory / f"server-{number}", directory / f"sentinel-{number}"
-        self._configure(server.with_suffix(".conf"), sentinel.with_suffix(".conf"), lines)
+        self.config, self._installed = server.with_suffix(".conf"), directory / f"tree-{number}"
+        self.install(stack.tree)
+        self._configure(sentinel.with_suffix(".conf"), lines)
+        variables = {"PYTHONPATH": str(self._installed), "SHARDIS_SKIP_RULES": stack.skipped_rule}
         program = *self._inside, sys.executable, "-m", "shardis"
-        self.server = Program([*program, f"{server}.conf"], server.with_suffix(".log"))
+        self.server = Program([*program, self.config], server.with_suffix(".log"), **variables)
         self.sentinel = Program(
-            [*program, f"{sentinel}.conf", "--sentinel"], sentinel.with_suffix(".log")
+            [*program, f"{sentinel}.conf", "--sentinel"], sentinel.with_suffix(".log"), **variables
         )
         stack.callback(self.kill)
 
-    def _configure(self, server, sentinel, lines):
-        common = "bind 0.0.0.0", "protected-mode no"
-        server_lines = (
-            f"dir {self.volume}",
-            f"primary-port {PRIMARY_PORT}",
-            "appendonly yes",
-            f"replica-announce-ip {self.host}",
-            "min-replicas-to-write 1",
-            "min-replicas-max-lag 3",
-            "repl-ping-replica-period 1",
-            "repl-timeout 15",
-            "repl-backlog-size 64mb",
-            "sentinel-group main",
-            "sentinel-addresses " + " ".join(f"{host}:{SENTINEL_PORT}" for host in HOSTS),
-            "sentinel-servers " + " ".join(f"{host}:{PORT}" for host in HOSTS),
-            "handover-on-sigterm yes",
-            "enable-debug-command yes",
-        )
-        sentinel_lines = (
-            f"sentinel announce-ip {self.host}",
-            f"sentinel monitor main {HOSTS[0]} {PORT} 2",
-            "sentinel down-after-milliseconds main 5000",
-            "sentinel failover-timeout main 10000",
-            "sentinel master-reboot-down-after-period main 5000",
-        )
-        server.write_text("\n".join((*common, *server_lines, *lines, "")))
-        sentinel.write_text("\n".join((*common, *sentinel_lines, "")))
+    def _configure(self, sentinel, lines):
+        def own(name):
+            text = from_manual(self._installed, name)
+            return text.replace(f"announce-ip {NAMES[0]}", f"announce-ip {self.name}")
+
+        lines = f"dir {self.volume}", "enable-debug-command yes", *lines
+        self.config.write_text(own("shardis.conf") + "\n".join((*lines, "")))
+        sentinel.write_text(own("sentinel.conf"))
+
+    def install(self, tree):
+        """Programs that start from now on run this source tree."""
+        self._installed.unlink(missing_ok=True)
+        self._installed.symlink_to(tree)
 
     def __repr__(self):
         return self.host
@@ -182,6 +210,43 @@ class Machine:
         self.is_lost = False
 
     @contextlib.contextmanager
+    def _rule(self, rule, first_priority):
+        """The lowest priority applies first. A unique one identifies the rule."""
+        command, priority = (*self._inside, "ip", "rule"), str(first_priority + next(self._rules))
+        subprocess.check_call([*command, "add", "priority", priority, *rule.split()])
+        try:
+            yield
+        finally:
+            subprocess.check_call([*command, "delete", "priority", priority])
+
+    def muted(self, towards, selector=""):
+        """Drop what it sends to a machine. Connections stay open, and resume without backoff."""
+        return self._rule(f"to {towards.host} {selector} blackhole", 10_000)
+
+    def streaming(self, replica):
+        """Exempt a replica's current link from `muted`."""
+        links = self.ask("CLIENT", "LIST", "TYPE", "replica")
+        port = re.search(rf" addr={replica.host}:(\d+)", links)[1]
+        return self._rule(f"to {replica.host} dport {port} lookup main", 1)
+
+    @contextlib.contextmanager
+    def cut_from(self, *others):
+        """Clients can still reach all of them."""
+        with contextlib.ExitStack() as stack:
+            for other in others:
+                stack.enter_context(self.muted(other))
+                stack.enter_context(other.muted(self))
+            yield
+
+    @contextlib.contextmanager
+    def throttled(self):
+        """It receives 1 MB a second."""
+        limit = f"dev {self.link} root tbf rate 8mbit burst 64kb latency 50ms".split()
+        subprocess.check_call(["tc", "qdisc", "add", *limit])
+        yield
+        subprocess.check_call(["tc", "qdisc", "delete", *limit])
+
+    @contextlib.contextmanager
     def disk_full(self, free_bytes):
         def resize(size):
             return subprocess.call(["mount", f"-oremount,size={size}", self.volume]) == 0
@@ -196,8 +261,14 @@ class Machine:
 class Group(contextlib.ExitStack):
     """The machines, and a backup follower that connects to the last one's `primary-port`."""
 
+    def __init__(self, tree=TREE, skipped_rule=""):
+        super().__init__()
+        self.tree, self.skipped_rule = tree, skipped_rule
+
     def start(self, directory, volume_mb, lines):
         self.directory, self.backup = directory, directory / "backup"
+        hosts = zip(("127.0.0.1", *HOSTS), ("localhost", *NAMES), strict=True)
+        (directory / "hosts").write_text("".join(f"{host} {name}\n" for host, name in hosts))
         self.enter_context(private_network())
         ip("link add br0 up type bridge")
         ip("address add 192.0.2.254/24 dev br0")
@@ -215,13 +286,13 @@ class Group(contextlib.ExitStack):
         self.settle()
         for machine in self.machines:
             machine.allow_nonlocal_bind()
-        self.follower.start()
 
     def shardctl(self, *words, on=None, port=PORT):
-        where = () if on is None else ("-h", on.host, "-p", port)
+        words += () if on is None else ("-h", on.name, "-p", port)
         done = subprocess.run(
-            [sys.executable, "-m", "shardctl", *map(str, (*words, *where))],
+            [*with_names(self.directory), sys.executable, "-m", "shardctl", *map(str, words)],
             cwd=TREE,
+            env={**os.environ, "SHARDCTL_PASSWORD": PASSWORD},
             input="y\n",
             text=True,
             stdout=subprocess.PIPE,
@@ -239,10 +310,10 @@ class Group(contextlib.ExitStack):
         if len(primaries) != 1 or any(s.get("sentinel_state") != "ready" for s in states.values()):
             return None
         (primary,) = primaries
-        replicas = {one.host for one in machines if one is not primary}
+        replicas = {one.name for one in machines if one is not primary}
         for one, state in states.items():
             link = state.get("master_host"), state.get("master_link_status")
-            if one is not primary and link != (primary.host, "up"):
+            if one is not primary and link != (primary.name, "up"):
                 return None
             view = self._seen[f"sentinel {one}"] = fields(one.ask_sentinel("MASTER", "main"))
             known = [*map(fields, one.ask_sentinel("REPLICAS", "main"))]
@@ -252,7 +323,7 @@ class Group(contextlib.ExitStack):
                 if (replica["flags"], replica["master-link-status"]) == ("slave", "ok")
                 and replica["slave-priority"] != "0"
             }
-            wanted = {"ip": primary.host, "flags": "master", "num-other-sentinels": "2"}
+            wanted = {"ip": primary.name, "flags": "master", "num-other-sentinels": "2"}
             if not (wanted.items() <= view.items() and replicas <= eligible and len(known) == 2):
                 return None
         return primary if primary.ask("PING") == "PONG" else None
@@ -260,7 +331,7 @@ class Group(contextlib.ExitStack):
     def settle(self, without=None):
         """Wait for a healthy group, and return its primary."""
         machines, self._seen = [one for one in self.machines if one is not without], {}
-        return until(lambda: self.primary_among(machines), SETTLE_SECONDS, lambda: self._seen)
+        return poll(lambda: self.primary_among(machines), what=lambda: self._seen)
 
     def logs(self, lines=60):
         tails = {

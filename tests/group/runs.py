@@ -9,10 +9,9 @@ import time
 from random import Random
 
 from tests.group.clients import Clients
-from tests.group.machines import PORT, SETTLE_SECONDS, Group, Program, ask
+from tests.group.machines import PORT, SETTLE_SECONDS, Group, Program, ask, connect
 from tests.group.steps import FAILURES, ROUTINE
 from tests.support.patience import until
-from tests.support.resp_client import RespClient
 
 STEPS = {**ROUTINE, **FAILURES}
 MULTIPLE_FAILURES = {"crash_all"}
@@ -22,7 +21,7 @@ DIGEST_KEYS = 50
 def fill(primary, megabytes):
     """Half in large values, half in many small fields. Returns the keys."""
     random, keys = Random(0), []
-    with RespClient(PORT, host=primary.host, timeout=SETTLE_SECONDS) as client:
+    with connect(primary.host) as client:
         for number in range(megabytes // 2):
             commands = [("SET", f"large:{number}", random.randbytes(1 << 20))]
             for part in range(16):
@@ -67,6 +66,7 @@ class Run:
         self.replicas = [one for one in self.group.machines if one is not self.primary]
 
     def start(self, megabytes):
+        self.group.follower.start()
         self.settle()
         keys = fill(self.primary, megabytes)
         self._contents = digests(self.primary.host)

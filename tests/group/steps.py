@@ -11,10 +11,8 @@ import shutil
 import signal
 import time
 
-from tests.group.machines import PORT, PRIMARY_PORT, SENTINEL_PORT, SETTLE_SECONDS
-from tests.support import processes
+from tests.group.machines import PRIMARY_PORT, SENTINEL_PORT, SETTLE_SECONDS, connect
 from tests.support.patience import until
-from tests.support.resp_client import RespClient
 
 ROUTINE, FAILURES = {}, {}
 SLOW_SCRIPT = """
@@ -33,7 +31,7 @@ def failure(step):
 
 def insist(machine, *words):
     """Repeat a command that is refused while other maintenance runs."""
-    with RespClient(PORT, host=machine.host, timeout=SETTLE_SECONDS) as client:
+    with connect(machine.host) as client:
         until(lambda: not client.call(*words).startswith(b"-"), what=words, ignoring=())
 
 
@@ -246,8 +244,7 @@ def kill_primary(run):
 @failure
 def kill_process(run):
     machine, prefix = run.victim(), run.random.choice(["shardis-s0", "shardis-w", "shardis-repl"])
-    found = [one for one in map(processes.process, machine.server.pids()) if one]
-    pid = run.random.choice([one.pid for one in found if one.name.startswith(prefix)])
+    pid = run.random.choice(machine.server.named(prefix))
     run.note(f"kill {prefix} of {machine}")
     machine.server.send(signal.SIGKILL, [pid])
     time.sleep(1)
