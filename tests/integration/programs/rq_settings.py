@@ -6,3 +6,4 @@ import os
 
 REDIS_HOST = "127.0.0.1"
 REDIS_PORT = int(os.environ["PROGRAM_PORT"])
+REDIS_PASSWORD = os.environ.get("PROGRAM_PASSWORD")

@@ -5,7 +5,8 @@ const { existsSync } = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
-const connection = { host: "127.0.0.1", port: Number(process.env.PROGRAM_PORT) };
+const { PROGRAM_PORT, PROGRAM_PASSWORD, PROGRAM_PAUSE_MS = 50 } = process.env;
+const connection = { host: "127.0.0.1", port: Number(PROGRAM_PORT), password: PROGRAM_PASSWORD };
 const queue = new Queue("jobs", { connection });
 
 async function handle(job) {
@@ -27,6 +28,6 @@ process.stdin.on("end", () => process.exit(0)).resume();
       () => console.log("added", name),
       (error) => console.log("refused", name, error.message),
     );
-    await sleep(50);
+    await sleep(Number(PROGRAM_PAUSE_MS));
   }
 })();

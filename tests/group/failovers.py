@@ -1,0 +1,233 @@
+"""Faults that cause an unplanned failover, and a schedule that needs each election rule.
+
+A schedule loses acknowledged writes if its rule is removed. Otherwise it must lose nothing.
+A is the primary at its start, and B and C are the replicas.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import time
+
+from tests.group.machines import PORT, connect, poll
+from tests.support.patience import until
+from tests.support.resp_client import encode
+
+FAULTS, SCHEDULES = {}, {}
+FROM_SERVER, TO_SERVER = f"sport {PORT}", f"dport {PORT}"
+SHARDS = "shardis-s0", "shardis-s1", "shardis-s2"
+ELECTION_SECONDS = 12
+"""Long enough for an election that the rules forbid."""
+
+
+def fault(step):
+    FAULTS[step.__name__] = step
+    return step
+
+
+def schedule(step):
+    SCHEDULES[step.__name__.replace("_", "-")] = step
+
+
+def primaries(*machines):
+    return [one for one in machines if one.info().get("role") == "master"]
+
+
+def await_successor(*machines):
+    return poll(lambda: primaries(*machines), what="no failover")[0]
+
+
+def allow(condition, seconds=ELECTION_SECONDS):
+    """Give the group time to do what a rule forbids. Returns whether it did."""
+    with contextlib.suppress(AssertionError):
+        return bool(poll(condition, seconds))
+    return False
+
+
+@contextlib.contextmanager
+def lagging(run):
+    """The fault strikes while some replicas lack the last writes."""
+    with contextlib.ExitStack() as stack:
+        for replica in run.random.sample(run.replicas, run.random.choice([0, 1, 1, 2])):
+            stack.enter_context(run.primary.muted(replica, FROM_SERVER))
+        time.sleep(run.random.uniform(0, 0.8))
+        yield
+
+
+@contextlib.contextmanager
+def frozen(program, pids=None):
+    program.send(signal.SIGSTOP, pids)
+    yield
+    program.send(signal.SIGCONT, pids)
+
+
+@fault
+def crash(run):
+    with lagging(run):
+        run.primary.server.kill()
+        if run.random.random() < 0.3:
+            await_successor(*run.replicas)
+        run.primary.server.start()
+        await_successor(*run.replicas)
+
+
+@fault
+def lost_volume(run):
+    with lagging(run):
+        run.primary.server.kill()
+        run.primary.wipe()
+        run.primary.server.start()
+        await_successor(*run.replicas)
+
+
+@fault
+def lost_machine(run):
+    with lagging(run), run.primary.unplugged():
+        run.primary.kill()
+        await_successor(*run.replicas)
+        run.clients.await_writes()
+    run.primary.server.start()
+    run.primary.sentinel.start()
+
+
+@fault
+def partition(run):
+    with lagging(run), run.primary.cut_from(*run.replicas):
+        await_successor(*run.replicas)
+        time.sleep(run.random.choice([0, 2]))
+
+
+@fault
+def freeze(run):
+    with lagging(run), frozen(run.primary.server):
+        await_successor(*run.replicas)
+        time.sleep(run.random.choice([0, 2]))
+
+
+@fault
+def stalled_shard(run):
+    """The sentinels may not notice, and then writes resume with the shard."""
+    server = run.primary.server
+    with frozen(server, [run.random.choice(server.named(SHARDS))]):
+        allow(lambda: primaries(*run.replicas))
+
+
+@fault
+def crashed_shard(run):
+    server = run.primary.server
+    with lagging(run):
+        server.send(signal.SIGKILL, [run.random.choice(server.named(SHARDS))])
+    allow(lambda: primaries(*run.replicas))
+
+
+def await_event(run, event):
+    """The next one, from any sentinel."""
+
+    def count():
+        return sum(one.sentinel.log.read_text().count(event) for one in run.group.machines)
+
+    before = count()
+    until(lambda: count() > before, what=f"no {event}")
+
+
+@contextlib.contextmanager
+def during_election(run):
+    """B and C have reported, and C will win once A's lease has ended. A has not noticed."""
+    a, (b, c) = run.primary, run.replicas
+    with contextlib.ExitStack() as to_c, a.muted(b, FROM_SERVER), a.muted(c, FROM_SERVER):
+        link_to_b = a.streaming(b)
+        to_c.enter_context(a.streaming(c))
+        await_event(run, "+elected-leader")
+        time.sleep(0.7)
+        to_c.close()
+        with link_to_b:
+            yield
+
+
+@schedule
+def fence(run):
+    """B confirms A's writes after it has reported."""
+    with during_election(run):
+        await_successor(run.replicas[1])
+        run.clients.await_writes()
+
+
+@schedule
+def quorum(run):
+    """C, which lacks writes, is the only member that can report."""
+    a, (b, c) = run.primary, run.replicas
+    with a.muted(c, FROM_SERVER):
+        run.clients.await_writes(20)
+        a.server.kill()
+        with frozen(b.server):
+            allow(lambda: primaries(c))
+    await_successor(b, c)
+    a.server.start()
+
+
+@schedule
+def epoch_order(run):
+    """A has a long tail that nobody confirmed, and competes with C after B's short reign."""
+    a = run.primary
+    with a.cut_from(*run.replicas):
+        with connect(a.host) as client, contextlib.suppress(OSError):
+            client.send(encode("SET", "tail", bytes(2 << 20)))
+            client.read_reply()
+        b = run.group.settle(without=a)
+        run.clients.await_writes(20)
+        b.server.kill()
+    await_event(run, "+promoted-slave")
+    b.server.start()
+
+
+@schedule
+def first_byte(run):
+    """C has begun to follow B, but still lacks A's writes when it competes with A."""
+    a, (b, c) = run.primary, run.replicas
+    with c.throttled():
+        with a.muted(c, FROM_SERVER):
+            for _ in range(20):
+                assert a.ask("SET", "filler", bytes(1 << 20)) == "OK"
+            run.clients.await_writes(20)
+            a.server.send(signal.SIGSTOP)
+            link = {"master_host": b.name, "master_link_status": "up"}
+            until(lambda: link.items() <= c.info().items())
+            b.server.kill()
+        a.server.send(signal.SIGCONT)
+        await_event(run, "+promoted-slave")
+    b.server.start()
+
+
+@schedule
+def abstain(run):
+    """B, the only replica with the last writes, reports without its volume."""
+    a, (b, c) = run.primary, run.replicas
+    with a.muted(c, FROM_SERVER):
+        run.clients.await_writes(20)
+        a.server.kill()
+        b.server.kill()
+        b.wipe()
+        b.server.start()
+        allow(lambda: primaries(b, c))
+    a.server.start()
+
+
+@schedule
+def remember(run):
+    """B reports, restarts and follows A again, while the order to promote C is delayed."""
+    a, (b, c) = run.primary, run.replicas
+    c.ask_sentinel("SET", "main", "quorum", 3)  # so that B's sentinel leads
+    for one in a, b, c:
+        one.ask_sentinel("SET", "main", "failover-timeout", 60_000)
+    with contextlib.ExitStack() as delay:
+        with during_election(run):
+            delay.enter_context(b.muted(c, TO_SERVER))
+            await_event(run, "+selected-slave")
+        b.server.kill()
+        b.server.start()
+        if allow(lambda: b.info().get("sentinel_state") == "ready"):
+            run.clients.await_writes(20)
+    await_successor(c)
+    for one in a, b, c:
+        one.ask_sentinel("SET", "main", "quorum", 2, "failover-timeout", 10_000)

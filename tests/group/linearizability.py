@@ -1,0 +1,85 @@
+"""A linearizability checker for one object, and models of a register and a queue.
+
+It sweeps the history in time order, and keeps every configuration that explains it so far: a state,
+and the operations in flight that have already taken effect. Written values must be unique.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any, NamedTuple
+
+ANY = "(unknown)"
+
+
+class Operation(NamedTuple):
+    start: float
+    end: float  # infinite without a reply: it takes effect at any later time, or never
+    name: str
+    value: str | None = None  # that it writes
+    expected: str | None = None  # by "cas"
+    result: Any = ANY
+
+
+def register(state, operation):
+    """Returns the next state and the result. A lock is a register that only "cas" changes."""
+    match operation.name:
+        case "set":
+            return operation.value, True
+        case "swap":
+            return operation.value, state
+        case "cas" if state == operation.expected:
+            return operation.value, state
+    return state, state
+
+
+def queue(state, operation):
+    items = state or ()
+    match operation.name:
+        case "push":
+            return (*items, operation.value), len(items) + 1
+        case "pop":
+            return items[1:], items[0] if items else None
+    return items, items
+
+
+def resolved(history):
+    """A write without a reply ended before its value was first seen, or else it changed nothing."""
+    seen = {}
+    for one in sorted(history, key=lambda one: one.end, reverse=True):
+        values = one.result if isinstance(one.result, tuple) else [one.result]
+        seen.update(dict.fromkeys(values, one.end))
+    for one in history:
+        if one.end < math.inf or one.result != ANY:
+            yield one
+        elif one.value is not None and one.value in seen:
+            yield one._replace(end=max(one.start, seen[one.value]))
+
+
+def first_violation(model, history):
+    """The first operation that no order can explain, and the states that were possible; or None."""
+    operations = list(resolved(history))
+    events = [(one.start, False, at) for at, one in enumerate(operations)]
+    events += [(one.end, True, at) for at, one in enumerate(operations)]
+    in_flight, configurations = set(), {(None, frozenset())}
+    for _, is_end, at in sorted(events):
+        if not is_end:
+            in_flight.add(at)
+            continue
+        todo, visited, survivors = list(configurations), set(configurations), set()
+        while todo:
+            state, done = todo.pop()
+            if at in done:
+                survivors.add((state, done - {at}))
+                continue
+            for other in in_flight - done:
+                after, result = model(state, operations[other])
+                successor = after, done | {other}
+                if operations[other].result in (ANY, result) and successor not in visited:
+                    visited.add(successor)
+                    todo.append(successor)
+        if not survivors:
+            return operations[at], {state for state, _ in configurations}
+        in_flight.remove(at)
+        configurations = survivors
+    return None
