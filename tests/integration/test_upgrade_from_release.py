@@ -46,15 +46,17 @@ Predecessor.relieve = relieve
 """
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    if built := os.environ.get("SHARDIS_UPGRADE_FROM"):
-        return Path(built)
-    tree = tmp_path_factory.mktemp("released")
-    archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
+def build(commit, tree):
+    archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     subprocess.run(["tar", "x"], input=archive, cwd=tree, check=True)
     subprocess.run([sys.executable, "setup.py", "-q", "build_ext", "-i"], cwd=tree, check=True)
     return tree
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    built = os.environ.get("SHARDIS_UPGRADE_FROM")
+    return Path(built) if built else build(RELEASE, tmp_path_factory.mktemp("released"))
 
 
 def install(script, tree, patch=""):
