@@ -41,10 +41,12 @@ class Entry:
 
 
 class Resolver:
-    def __init__(self, look_up: Callable[[str], Awaitable[str]] = look_up) -> None:
+    def __init__(
+        self, look_up: Callable[[str], Awaitable[str]] = look_up, *, started: bool = False
+    ) -> None:
         self._ask = look_up
         self._entries: dict[str, Entry] = {}  # least recently used first
-        self._started = False
+        self._started = started
 
     async def start(self) -> None:
         """Look up the names that were requested before there was an event loop."""

@@ -56,7 +56,7 @@ class Member:
         self._replication = replication
         self._supervisor = supervisor
         self._on_change = on_change
-        self._resolver = Resolver(self._look_up)
+        self._resolver = Resolver(self._look_up, started=True)  # also needed while loading
         queries = partial(Queries, config, supervisor.plan.run_id, self._resolve)
         self._queries = queries()
         self.new_queries = queries
