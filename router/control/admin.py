@@ -285,7 +285,7 @@ class Admin:
         """In a group, the change made in this context reaches all members. Raises CommandError."""
         if self.sharing is None:
             return contextlib.nullcontext()
-        return self.sharing.change(caller["id"], settings, passwords)
+        return self.sharing.change(caller, settings, passwords)
 
     def writing_files(self) -> AbstractAsyncContextManager[None]:
         """The context in which to write the config file or the ACL file."""

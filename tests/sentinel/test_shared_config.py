@@ -14,6 +14,7 @@ import pytest
 from persistence.files.layout import SHARED_FILE
 from tests.sentinel.fleet import Fleet
 from tests.sentinel.groups import Group, wipe
+from tests.support import certificates, processes
 from tests.support.resp_client import RespClient
 from tests.support.servers import free_ports
 
@@ -127,13 +128,38 @@ def test_acl_load_spreads_but_restores_no_revoked_password(fleet, tmp_path):
         file.write_text("user app on >first\nuser gone on >x\n")
     group = Group(fleet, lines=[(*ON, f"aclfile {file}") for file in files])
     settle(group)
-    a, b, _ = group.servers
+    a, b, c = group.servers
     files[0].write_text("user app on >second\n")
     assert a.ask("ACL LOAD") == "OK"
     assert b.ask("ACL USERS") == ["app", "default"]
     assert "has revoked" in b.ask("ACL LOAD")
     assert (logs_in(b, "app", "first"), logs_in(b, "app", "second")) == (False, True)
-    assert b.ask("ACL SAVE") == b.ask("ACL LOAD") == "OK"
+    with contextlib.ExitStack() as stack:
+        for pid in c.pids():
+            stack.enter_context(processes.stopped(pid))
+        assert b.ask("ACL SAVE") == b.ask("ACL LOAD") == "OK"
+
+
+def test_a_frozen_member_catches_up_over_tls_without_sentinel_servers(fleet):
+    files, base = certificates.certificates(), free_ports(4)
+    tls = "tls-replication yes", f"tls-ca-cert-file {files.ca_crt}"
+    tls += f"tls-cert-file {files.server_crt}", f"tls-key-file {files.server_key}"
+    lines = "shards 1", "io-workers 1", "sentinel-group main", "user app on >first"
+    lines += f"sentinel-addresses localhost:{base + 3}", *tls
+    a, b, c = (fleet.add("shardis", f"tls-port {base + number}", *lines) for number in range(3))
+    fleet.add("ours", f"tls-port {base + 3}", *tls, f"sentinel monitor main 127.0.0.1 {base} 1")
+    fleet.until(lambda: all(info(one)["sentinel_state"] == "ready" for one in (a, b, c)))
+    assert b.ask("CONFIG SET hz 20") == "OK"
+    fleet.until(lambda: all(one.ask("CONFIG GET hz")[1] == "20" for one in (a, c)))
+    with contextlib.ExitStack() as stack, a.client() as client:
+        for pid in c.pids():
+            stack.enter_context(processes.stopped(pid))
+        block = [["MULTI"], ["CONFIG", "SET", "hz", "30"], ["ACL", "DELUSER", "app"], ["EXEC"]]
+        assert client.pipeline(block)[-1] == b"*2\r\n+OK\r\n:1\r\n"
+        script = "return redis.call('CONFIG', 'SET', 'hz', '40')"
+        assert b"not allowed from script" in client.call("EVAL", script, "0")
+    fleet.until(lambda: all(one.ask("CONFIG GET hz")[1] == "30" for one in (b, c)))
+    assert not any(logs_in(one, "app", "first") for one in (a, b, c))
 
 
 def test_the_password_is_rotated_without_an_outage(fleet):

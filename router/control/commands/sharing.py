@@ -22,7 +22,6 @@ IMPLIED: Final = (
 )
 """SHARE can do what these do, so a category grants it only to a user who may run them all."""
 DENIED: Final = b"NOPERM SHARDIS SHARE needs +shardis|share, or ACL SETUSER and CONFIG"
-RENAMED: Final = b"ERR 'shardis|share' is disabled because '%b' is renamed and 'shardis' is not"
 NO_SHARD: Final = b"TRYAGAIN No shard is available"
 
 
@@ -31,14 +30,16 @@ async def shardis_share(admin: Admin, caller: Caller, args: list[bytes], reply: 
     """Exchange ACL users, settings and scripts with another member of the group."""
     if admin.sharing is None or text_of(args[2]) != admin.config["sentinel-group"]:
         raise CommandError(b"ERR This server is not in that group")
-    for name in ("acl", "config"):
-        if admin.is_renamed(name) and not admin.is_renamed("shardis"):
-            raise CommandError(RENAMED % name.encode())
     user = admin.acl.users.get(caller["user"])
     is_named = user is not None and any(b"+shardis|share" in one.rules for one in user.selectors)
-    if not (is_named or all(admin.acl.permits(caller["user"], call) for call in IMPLIED)):
+    if not (is_named or all(_may_run(admin, caller, call) for call in IMPLIED)):
         raise CommandError(DENIED)
     reply.bulk(await admin.sharing.answer(args[3], caller["id"]))
+
+
+def _may_run(admin: Admin, caller: Caller, call: tuple[bytes, ...]) -> bool:
+    is_renamed = admin.is_renamed(call[0].decode().lower())
+    return not is_renamed and admin.acl.permits(caller["user"], call)
 
 
 async def script_load(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
@@ -52,7 +53,7 @@ async def script_load(admin: Admin, caller: Caller, args: list[bytes], reply: Re
     if error:
         raise CommandError(error)
     if not admin.sharing.has_confirmed(SCRIPT + digest.decode()):
-        async with admin.sharing.change(caller["id"]):
+        async with admin.sharing.change({"id": caller["id"]}):
             admin.sharing.state.record_script(digest.decode(), text_of(args[2]))
     reply.bulk(digest)
 
@@ -62,7 +63,7 @@ async def script_flush(admin: Admin, caller: Caller, args: list[bytes], reply: R
     assert admin.sharing is not None
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise CommandError(b"ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    async with admin.sharing.change(caller["id"]):
+    async with admin.sharing.change({"id": caller["id"]}):
         admin.sharing.state.record_flush()
     reply.ok()
 

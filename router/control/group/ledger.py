@@ -5,6 +5,8 @@ user NAME FACET   one part of an ACL user; see users.py
 login HASH        a masteruser and masterauth that members have used
 script SHA1       a script's text
 flush             the last SCRIPT FLUSH, which removes all earlier scripts
+edit KEY          a fingerprint of the value that the last edit to a file gave KEY
+settled           all members have stored the changes up to this entry's stamp
 """
 
 from __future__ import annotations
@@ -19,6 +21,8 @@ USER: Final = "user "
 LOGIN: Final = "login "
 SCRIPT: Final = "script "
 FLUSH: Final = "flush"
+EDIT: Final = "edit "
+SETTLED: Final = "settled"
 
 REMOVED: Final = "~"
 """A tombstone. It sorts after the values of a user's facets, and so wins a tie."""
@@ -30,7 +34,9 @@ WEAK: Final = 0
 
 STAMP_MAX: Final = 1 << 53
 LOGINS_MAX: Final = 8
-DELETED_USERS_MAX: Final = 2000
+DELETED_USERS_KEPT: Final = 2000
+"""Older ones are forgotten once all members know of their deletion."""
+DELETED_USERS_MAX: Final = 10_000
 SCRIPTS_MAX: Final = 2000
 SCRIPT_CHARACTERS_MAX: Final = 4 << 20
 """For all scripts together. Beyond these limits, the oldest entries are dropped."""
@@ -48,6 +54,10 @@ def fingerprint(value: object) -> str:
     return sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
 
 
+def is_valid_key(key: str) -> bool:
+    return not key.startswith(USER) or key.count(" ") == 2
+
+
 def parse_entries(data: object) -> Entries:
     """Validate entries that were decoded from JSON. Raises ValueError."""
     if not isinstance(data, dict):
@@ -56,7 +66,7 @@ def parse_entries(data: object) -> Entries:
     for key, item in data.items():
         match item:
             case [int(stamp), str(value)] if 0 <= stamp < STAMP_MAX:
-                if key.startswith(USER) and key.count(" ") != 2:
+                if not is_valid_key(key):
                     raise ValueError("invalid key")
                 entries[key] = Entry(stamp, value)
             case _:
@@ -81,6 +91,20 @@ class Ledger:
     def digest(self) -> str:
         self._digest = self._digest or fingerprint(self.entries)
         return self._digest
+
+    @property
+    def highest(self) -> int:
+        return self._highest
+
+    def settle(self) -> None:
+        """Call when all members have stored this copy."""
+        if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
+            self.merge({SETTLED: Entry(self._highest, "")})
+
+    def _deleted(self) -> list[tuple[int, str]]:
+        """The stamps and names of the users that may be forgotten, newest first."""
+        users = self.newest_first(USER)
+        return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
 
     def put(self, key: str, value: str) -> None:
         """Override everything that this copy has seen. Call `trim` afterwards."""
@@ -125,9 +149,11 @@ class Ledger:
                 dropped.append(key)
             else:
                 count, room = count + 1, room - len(text)
-        users = self.newest_first(USER)
-        deleted = [key.split(" ")[1] for key, entry in users if entry.value == EXPENDABLE]
-        if forgotten := set(deleted[DELETED_USERS_MAX:]):
+        deleted, settled = self._deleted(), self.entries.get(SETTLED, Entry(WEAK, "")).stamp
+        forgotten = {name for stamp, name in deleted[DELETED_USERS_KEPT:] if stamp <= settled}
+        forgotten.update(name for _, name in deleted[DELETED_USERS_MAX:])
+        if forgotten:
+            users = self.newest_first(USER)
             dropped += [key for key, _ in users if key.split(" ")[1] in forgotten]
         for key in dropped:
             del self.entries[key]

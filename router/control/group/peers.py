@@ -27,14 +27,16 @@ REPLY_BYTES_MAX: Final = 60 << 20
 GRACE_SECONDS: Final = 1.0
 """How long a change waits for a member that it does not need."""
 WAIT_SECONDS_MAX: Final = 4.0
-DENIALS: Final = ("NOPERM", "ERR unknown", "ERR 'shardis|share'", "ERR This server is not")
+DENIALS: Final = ("NOPERM", "ERR unknown", "ERR This server is not")
+REJECTS: Final = "it rejects masterauth"
 
 
 class Kind(Enum):
     UNKNOWN = auto()
     OWN = auto()  # this server
     MEMBER = auto()
-    UNABLE = auto()  # it answers, but is an older version or denies the command
+    DENYING = auto()  # it answers, but denies the command
+    OLDER = auto()
     STRANGER = auto()  # it has no sentinel-group
 
 
@@ -151,13 +153,11 @@ class Peers:
         except QueryError as error:
             peer.differences = []
             if not str(error).startswith(DENIALS):
-                peer.error = (
-                    "it rejects masterauth" if isinstance(error, LoginError) else "no reply"
-                )
+                peer.error = REJECTS if isinstance(error, LoginError) else "no reply"
                 if peer.kind is Kind.UNKNOWN and await self._queries.is_announced(peer.address):
                     peer.kind = Kind.OWN
                 return
-            peer.kind, peer.error = Kind.UNABLE, "it denies INFO or SHARDIS SHARE to masteruser"
+            peer.kind, peer.error = Kind.DENYING, "it denies INFO or SHARDIS SHARE to masteruser"
         except (KeyError, TypeError, ValueError):
             peer.error = "unexpected reply"
             return
@@ -172,7 +172,7 @@ class Peers:
         elif FIELD in info:
             return True
         elif "sentinel_state" in info:
-            peer.kind, peer.error = Kind.UNABLE, "it is an older version"
+            peer.kind, peer.error = Kind.OLDER, "it is an older version"
         else:
             peer.kind, peer.error = Kind.STRANGER, "it is Redis, or has no sentinel-group"
         return False

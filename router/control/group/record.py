@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from persistence.files import durable
-from router.control.group.ledger import Entries, parse_entries
+from router.control.group.ledger import Entries, is_valid_key, parse_entries
 
 FORMAT: Final = 1
 MODE: Final = 0o600
@@ -22,11 +22,12 @@ View = dict[str, str]
 class Record:
     """The views tell an operator's edit from a file that is merely out of date."""
 
-    monitors: Sequence[str]  # the group's name at each of its sentinels
+    monitors: Sequence[str]  # the group's name at each of its sentinels and servers
     entries: Entries = field(default_factory=dict)
     at_start: View = field(default_factory=dict)  # a deployment may regenerate these files
     current: View = field(default_factory=dict)  # as last loaded or written
     writing: View | None = None  # while CONFIG REWRITE or ACL SAVE is in flight
+    as_of: int = 0  # the ledger's highest stamp when `current` last changed
 
     def encode(self) -> str:
         fields = {name: getattr(self, name) for name in self.__slots__}
@@ -35,7 +36,11 @@ class Record:
     @classmethod
     def decode(cls, data: bytes) -> Record:
         """Raises ValueError."""
-        match json.loads(data):
+        try:
+            fields = json.loads(data)
+        except RecursionError:
+            fields = None
+        match fields:
             case {
                 "format": 1,
                 "monitors": list(monitors),
@@ -43,11 +48,15 @@ class Record:
                 "at_start": dict(at_start),
                 "current": dict(current),
                 "writing": dict() | None as writing,
-            }:
-                return cls(
-                    list(map(str, monitors)), parse_entries(entries), at_start, current, writing
-                )
+                "as_of": int(as_of),
+            } if all(map(_is_view, (at_start, current, writing or {}))):
+                names = list(map(str, monitors))
+                return cls(names, parse_entries(entries), at_start, current, writing, as_of)
         raise ValueError("unexpected contents")
+
+
+def _is_view(view: dict[str, object]) -> bool:
+    return all(is_valid_key(key) and isinstance(value, str) for key, value in view.items())
 
 
 def write(path: Path, text: str) -> None:

@@ -7,7 +7,15 @@ import contextlib
 import json
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterable,
+    Mapping,
+)
 from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -23,10 +31,10 @@ from router.common.log import logger
 from router.config import Config, SetError, scopes
 from router.config.endpoints import endpoints_of
 from router.config.rewriter import MARK
-from router.control.group import record
+from router.control.group import record, users
 from router.control.group.applier import Applier
 from router.control.group.ledger import SETTING, USER, Entries, fingerprint, parse_entries
-from router.control.group.peers import FIELD, Kind, Peer, Peers
+from router.control.group.peers import FIELD, REJECTS, Kind, Peer, Peers
 from router.control.group.state import SharedState, labels, monitors_of
 from router.control.replication.role import Replication
 from router.control.sentinels.queries import Queries
@@ -47,6 +55,10 @@ UNCONFIRMED: Final = (
     b"NOREPLICAS The change is in effect on this member, but two members have not stored it. "
     b"Retry it"
 )
+REJECTED: Final = (
+    b"NOREPLICAS This member may be out of date, because the others reject its masterauth"
+)
+REVOKED: Final = b"TRYAGAIN The group has just changed this connection's user"
 MALFORMED: Final = b"ERR Invalid request"
 
 
@@ -144,9 +156,8 @@ class Sharing:
                     await self._apply(0)
                     await self._store()
                     self.peers.begin_round()
-                    is_urgent = any(
-                        one.error and one.kind is not Kind.UNABLE for one in self._members
-                    )
+                    unable = Kind.DENYING, Kind.OLDER
+                    is_urgent = any(one.error and one.kind not in unable for one in self._members)
                     pause = ROUND_SECONDS if self._is_informed and not is_urgent else None
                     next_round = time.monotonic() + (pause or URGENT_ROUND_SECONDS)
                     self._review()
@@ -184,6 +195,12 @@ class Sharing:
     def _is_changing(self) -> bool:
         return bool(self._changes)
 
+    @property
+    def _is_unverified(self) -> bool:
+        """No other member has let this one in since its start, so its passwords may be revoked."""
+        others = self.peers.others
+        return bool(others) and not (self._is_informed or any(one.answered for one in others))
+
     def _has_heard_enough(self) -> bool:
         """A confirmed change is on two members, of which this is one only if it kept its record."""
         heard = [one for one in self.peers.others if one.answered]
@@ -194,6 +211,11 @@ class Sharing:
     def _review(self) -> None:
         has_tried_all = all(one.tried >= self._joined_in for one in self.peers.others)
         self._is_informed |= self._has_heard_enough() or bool(self._joined_in and has_tried_all)
+        if not self._is_unverified:
+            self.state.hint_logins({})
+        ledger, members = self.state.ledger, self._members
+        if {one.stored_digest for one in members} == {ledger.digest} and not self._store_error:
+            ledger.settle()
         drift = list(self._drift())
         status = "syncing" if not self._is_informed else "drift" if drift else "ok"
         fields = [(FIELD, status), *((f"{FIELD}_drift{n}", x) for n, x in enumerate(drift))]
@@ -211,6 +233,8 @@ class Sharing:
             yield f"this member cannot apply {labels(SETTING + name for name in rejected)}"
         if not state.accepts(state.login):
             yield "the ACL users reject this member's masteruser and masterauth"
+        if self._config["min-sync-replicas"] and not self._can_confirm:
+            yield "changes are accepted without a second copy, despite min-sync-replicas"
         for peer in self._members:
             if peer.error:
                 yield f"changes do not reach {peer.name}: {peer.error}"
@@ -220,12 +244,25 @@ class Sharing:
     # Commands
 
     @property
+    def _can_confirm(self) -> bool:
+        """A group that cannot share must still be able to repair that, and to finish an upgrade."""
+        kinds = {one.kind for one in self._members}
+        return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
+
+    @property
     def _is_strict(self) -> bool:
-        """A group with a member that cannot share must still be able to repair that."""
         config = self._config
-        is_able = not any(one.kind in (Kind.UNABLE, Kind.STRANGER) for one in self._members)
         has_others = config["sentinel-servers"] and self.peers.size
-        return bool(config["min-sync-replicas"] and has_others and is_able)
+        return bool(config["min-sync-replicas"] and has_others and self._can_confirm)
+
+    def _refusal(self, round: int) -> bytes:
+        """Why this member must not change the group, or b"" if it may."""
+        if any(one.error == REJECTS for one in self._members):
+            if not any(map(self.state.accepts, self.state.logins())):
+                return b""  # the group has locked itself out, and only a change can repair that
+            if self._is_unverified:
+                return REJECTED
+        return CUT_OFF if self._is_strict and not self._is_current(round) else b""
 
     def _answers(self, round: int) -> int:
         return sum(one.answered >= round for one in self._members)
@@ -238,21 +275,29 @@ class Sharing:
 
     @asynccontextmanager
     async def change(
-        self, caller: int, settings: Collection[str] = (), passwords: Iterable[bytes] = ()
+        self,
+        client: Mapping[str, Any],
+        settings: Collection[str] = (),
+        passwords: Iterable[bytes] = (),
     ) -> AsyncIterator[None]:
         """Catch up, let a command make its change, then spread it. Raises CommandError.
 
         `settings` are the shared directives that it sets. If it revokes masterauth, the members
-        switch to one of its `passwords`.
+        switch to one of its `passwords`. If the `client` has a "user", catching up must not have
+        revoked the rights with which it sent the command.
         """
-        state, peers = self.state, self.peers
+        state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
+        before, was_informed = state.facets(user), self._is_informed
         is_override = bool(settings) and scopes.OVERRIDES.issuperset(settings)
         with self._waits():
             round = await peers.run_round(lambda at: not self._is_strict or self._is_current(at))
+        after = state.facets(user)
+        if users.loses_access(before, after) or (before != after and not was_informed):
+            raise CommandError(REVOKED)
+        if not is_override and (refusal := self._refusal(round)):
+            raise CommandError(refusal)
         is_strict = self._is_strict
         is_cut_off = not self._is_current(round) if is_strict else not self._answers(round)
-        if is_cut_off and is_strict and not is_override:
-            raise CommandError(CUT_OFF)
         state.commit_edits()
         login, was_valid = state.login, state.accepts(state.login)
         self._changes += 1
@@ -322,8 +367,13 @@ class Sharing:
             reply["entries"] = state.ledger.select(request.get("wants", ()))
         except (RecursionError, TypeError, ValueError):
             raise CommandError(MALFORMED) from None
-        with self._waits():
-            await self._receive(entries, caller)
+        is_trusted = not (entries and self._is_unverified)
+        if is_trusted:
+            with self._waits():
+                await self._receive(entries, caller)
+        else:  # a real member has sent the current login, with which this one can fetch the rest
+            state.hint_logins(entries)
+            self.peers.begin_round()
         if request.get("digest", state.ledger.digest) != state.ledger.digest:
             reply["index"] = state.ledger.index()
         elif "view" in request and request["view"] != fingerprint(view := state.view()):
@@ -331,7 +381,7 @@ class Sharing:
         reply["is_primary"] = self._replication.primary is None and self._is_informed
         reply["link"] = self._replication.replicator.status.link.local_address
         reply["is_changing"] = self._is_changing
-        reply["is_stored"] = not self._store_error
+        reply["is_stored"] = is_trusted and not self._store_error
         return json.dumps(reply).encode()
 
     async def _receive(self, entries: Entries, caller: int = 0) -> None:
@@ -378,7 +428,8 @@ class Sharing:
 
     async def _store(self) -> None:
         state, path, files = self.state, self._path, self.state.record
-        version = path, (state.ledger.digest, files.at_start, files.current, files.writing)
+        views = files.at_start, files.current, files.writing, files.as_of
+        version = path, (state.ledger.digest, views)
         if version == self._stored:
             return
         self._stored = None

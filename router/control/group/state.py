@@ -16,13 +16,18 @@ from router.common.log import logger
 from router.config import BY_NAME, Config, scopes
 from router.control.group import users
 from router.control.group.ledger import (
+    EDIT,
+    EXPENDABLE,
     FLUSH,
     LOGIN,
+    LOGINS_MAX,
+    REMOVED,
     SCRIPT,
     SETTING,
     USER,
     WEAK,
     Entries,
+    Entry,
     Ledger,
     fingerprint,
 )
@@ -53,7 +58,8 @@ class SharedState:
     `is_rewritten`: the config file descends from a CONFIG REWRITE, and so was not regenerated.
 
     Edits to the files take effect on this member at once, but enter the ledger only in
-    `commit_edits`. So an edit that keeps a member from joining does not spread.
+    `commit_edits`. So an edit that keeps a member from joining does not spread. Neither does one
+    that revokes masterauth, which would lock all members out.
     """
 
     def __init__(
@@ -72,7 +78,9 @@ class SharedState:
         self._files = self._file_view()
         self._edits = self._find_edits(stored, is_rewritten) if stored else set()
         self._original = stored.at_start if stored and is_rewritten else self._files
-        self.record = stored if stored and self._edits else self._new_record()
+        as_of = stored.as_of if stored else WEAK
+        self.record = stored if stored and self._edits else self._new_record(as_of)
+        self._hinted: list[Login] = []
         self._definitions = acl.definitions()  # before the command that is being recorded
         self._adopted: Entries = {}
         self._view: dict[str, str] | None = None
@@ -84,8 +92,11 @@ class SharedState:
 
     # The files
 
-    def _new_record(self) -> Record:
-        return Record(monitors_of(self._config), {}, self._original, self._files)
+    def _new_record(self, as_of: int) -> Record:
+        return Record(monitors_of(self._config), {}, self._original, self._files, None, as_of)
+
+    def _users_in_files(self) -> set[str]:
+        return set(users.by_user([*self._files.items(), *self.record.at_start.items()]))
 
     def _file_view(self) -> View:
         return _view_of(self._config.loaded, self._acl.loaded)
@@ -104,15 +115,22 @@ class SharedState:
 
     def _write_edits(self, ledger: Ledger) -> list[str]:
         """Return the users whose edited passwords were ignored."""
-        known, ignored = users.users_in(ledger), []
+        known, ignored, edits = users.users_in(ledger), [], []
+        for key in sorted(self._edits):
+            # If another member had the same edit first, repeating it would undo later changes.
+            value = fingerprint(self._files.get(key))
+            stamp, last = ledger.entries.get(EDIT + key, (WEAK, ""))
+            if last != value or stamp <= self.record.as_of:
+                ledger.put(EDIT + key, value)
+                edits.append(key)
         old, new = (users.by_user(view.items()) for view in (self.record.current, self._files))
-        for name, edited in users.by_user((key, "") for key in sorted(self._edits)).items():
+        for name, edited in users.by_user((key, "") for key in edits).items():
             facets = (one.get(name, {}) for one in (known, old, new))
             if not users.record_edit(
                 ledger, name, next(facets), next(facets), next(facets), edited
             ):
                 ignored.append(name)
-        for key in sorted(self._edits):
+        for key in edits:
             name = key.removeprefix(SETTING)
             if name in SETTINGS and not (name == "requirepass" and "default" in ignored):
                 ledger.put(key, self._files.get(key, DEFAULTS[name]))
@@ -123,11 +141,15 @@ class SharedState:
 
     @property
     def has_edits(self) -> bool:
-        return bool(self._edits)
+        """Whether there are edits to commit."""
+        if not self._edits or self.accepts(self.login):
+            return bool(self._edits)
+        prefix = users.key_of(_user_of(self.login), "")
+        return not any(key.startswith(prefix) for key in self._edits)
 
     def commit_edits(self) -> None:
         """Make the edits to this member's files a change of the group."""
-        if not self._edits:
+        if not self.has_edits:
             return
         logger.info("Sharing the edits to the config files with the group: %s", labels(self._edits))
         for name in self._write_edits(self.ledger):
@@ -136,12 +158,17 @@ class SharedState:
                 "password, or remove the last one. Use ACL SETUSER",
                 name,
             )
-        self._edits, self.record = set(), self._new_record()
+        self._end_edits()
+
+    def _end_edits(self) -> None:
+        self._edits, self.record = set(), self._new_record(self.ledger.highest)
         self._refresh()
 
     def begin_writing(self) -> None:
         """Call before CONFIG REWRITE or ACL SAVE, and store the record."""
         self.commit_edits()
+        if self._edits:  # they remain a local difference
+            self._end_edits()
         config = self._config
         values = {name: config.requested(name) for name in scopes.SHARED}
         self.record.writing = _view_of(values, self._acl.definitions())
@@ -149,7 +176,7 @@ class SharedState:
     def note_files(self) -> None:
         """Call after CONFIG REWRITE, ACL SAVE or ACL LOAD, even if it failed."""
         self._files = self.record.current = self._file_view()
-        self.record.writing, self._view = None, None
+        self.record.writing, self.record.as_of, self._view = None, self.ledger.highest, None
 
     def revoked_in(self, definitions: Mapping[bytes, Sequence[str]]) -> list[str]:
         """The users to whom these definitions would give a revoked password."""
@@ -170,12 +197,13 @@ class SharedState:
         """Call right after a command has changed these users, or deleted any."""
         self.commit_edits()
         known, acl = users.users_in(self.ledger), self._acl
-        in_files = {key.split(" ")[1] for key in (*self._files, *self.record.at_start)}
+        in_files = self._users_in_files()
         for raw in sorted({*names, *(self._definitions.keys() - acl.users.keys())}):
             name, before = text_of(raw), users.facets_of(self._definitions.pop(raw, None))
             if raw in acl.users:
                 self._definitions[raw] = acl.users[raw].definition()
-            after = users.facets_of(self._definitions.get(raw))
+            after = self.facets(raw)
+            self._edits = {key for key in self._edits if not key.startswith(users.key_of(name, ""))}
             users.record_change(
                 self.ledger, name, known.get(name, {}), before, after, is_in_file=name in in_files
             )
@@ -186,6 +214,7 @@ class SharedState:
         for name in sorted(SETTINGS.intersection(names)):
             self.ledger.put(SETTING + name, self.setting(name))
             self.due.settings.pop(name, None)
+            self._edits.discard(SETTING + name)
         self._refresh(is_in_effect=True)
 
     def record_login(self) -> None:
@@ -207,6 +236,10 @@ class SharedState:
 
     def merge(self, entries: Entries) -> None:
         if entries:
+            in_files, entries = self._users_in_files(), dict(entries)
+            for key, (stamp, value) in entries.items():
+                if value == EXPENDABLE and key.startswith(USER) and key.split(" ")[1] in in_files:
+                    entries[key] = Entry(stamp + 1, REMOVED)
             self.ledger.merge(entries)
             self._refresh()
 
@@ -244,7 +277,7 @@ class SharedState:
             due.users, self._view = set(), None
         if due.login:
             due.login = False
-            shared = (one for one, stamp in self._logins() if stamp != WEAK)
+            shared = (one for one, stamp in _logins_in(self._adopted) if stamp != WEAK)
             if login := next(filter(self.accepts, shared), None):
                 due.settings |= zip(scopes.LOGIN, login, strict=True)
         if not messages:
@@ -256,7 +289,7 @@ class SharedState:
 
     def _adopt_user(self, name: str, facets: users.Facets) -> Message | None:
         acl, raw = self._acl, bytes_of(name)
-        present = users.facets_of(self._definitions.get(raw))
+        present = self.facets(raw)
         if users.live(facets) == present:
             return None
         # If this version rejects the permissions, revocations must still apply.
@@ -292,6 +325,9 @@ class SharedState:
     def setting(self, name: str) -> str:
         return as_text(name, self._config.requested(name))
 
+    def facets(self, user: bytes) -> users.Facets:
+        return users.facets_of(self._definitions.get(user))
+
     # Logging in to other members
 
     @property
@@ -300,7 +336,7 @@ class SharedState:
 
     def accepts(self, login: Login) -> bool:
         name, password = login
-        user = self._acl.users.get(bytes_of(name if name and password else "default"))
+        user = self._acl.users.get(bytes_of(_user_of(login)))
         if user is None or not user.enabled:
             return False
         if user.nopass:
@@ -311,16 +347,12 @@ class SharedState:
         """The current login, then former ones, which a member that has missed a rotation needs."""
         loaded = self._config.loaded
         in_file = loaded["masteruser"], loaded["masterauth"]
-        return list(dict.fromkeys([self.login, *(one for one, _ in self._logins()), in_file]))
+        former = (one for one, _ in _logins_in(self._adopted))
+        return list(dict.fromkeys([self.login, *self._hinted, *former, in_file]))
 
-    def _logins(self) -> list[tuple[Login, int]]:
-        found = []
-        for key, (stamp, value) in self._adopted.items():
-            with contextlib.suppress(TypeError, ValueError):
-                if key.startswith(LOGIN):
-                    name, password = json.loads(value)
-                    found.append(((str(name), str(password)), stamp))
-        return sorted(found, key=lambda one: (one[1], one[0]), reverse=True)
+    def hint_logins(self, entries: Entries) -> None:
+        """Also try the logins in these entries, which are not trusted enough to merge."""
+        self._hinted = [one for one, _ in _logins_in(entries)[:LOGINS_MAX]]
 
     # Drift
 
@@ -344,8 +376,8 @@ class SharedState:
 
 
 def monitors_of(config: Config) -> list[str]:
-    sentinels = config["sentinel-addresses"].lower().split()
-    return [f"{config['sentinel-group']} at {one}" for one in sentinels]
+    addresses = f"{config['sentinel-addresses']} {config['sentinel-servers']}".lower().split()
+    return [f"{config['sentinel-group']} at {one}" for one in addresses]
 
 
 def labels(keys: Iterable[str], count_max: int = 10) -> str:
@@ -359,6 +391,21 @@ def labels(keys: Iterable[str], count_max: int = 10) -> str:
     names = sorted(set(map(label, keys)))
     rest = f" and {len(names) - count_max} more" * (len(names) > count_max)
     return ", ".join(names[:count_max]) + rest
+
+
+def _user_of(login: Login) -> str:
+    return login[0] if all(login) else "default"
+
+
+def _logins_in(entries: Entries) -> list[tuple[Login, int]]:
+    """With their stamps, newest first."""
+    found = []
+    for key, (stamp, value) in entries.items():
+        if key.startswith(LOGIN):
+            with contextlib.suppress(RecursionError, TypeError, ValueError):
+                name, password = json.loads(value)
+                found.append(((str(name), str(password)), stamp))
+    return sorted(found, key=lambda one: (one[1], one[0]), reverse=True)
 
 
 def _login_entry(login: Login) -> tuple[str, str]:

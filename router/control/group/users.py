@@ -74,6 +74,11 @@ def has_revoked(known: Facets, facets: Iterable[str]) -> bool:
     return any(is_credential(facet) and known.get(facet) == REMOVED for facet in facets)
 
 
+def loses_access(before: Facets, after: Facets) -> bool:
+    """Whether a client that has logged in as this user may be unable to do so again."""
+    return any(after.get(facet) != value for facet, value in before.items() if facet != RULES)
+
+
 def record_change(
     ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, *, is_in_file: bool
 ) -> None:
@@ -104,6 +109,9 @@ def record_edit(
         if EXISTS in edited:
             record_change(ledger, name, known, before, {}, is_in_file=True)
         return True
+    if EXISTS in edited and known.get(EXISTS, YES) != YES:  # the deletion may have missed some
+        for facet in sorted(live(known).keys() - after.keys()):
+            ledger.put(key_of(name, facet), REMOVED)
     old = live(known) if known else before
     added = [facet for facet in edited if is_credential(facet) and facet in after]
     would_open = NOPASS in added and any(facet.startswith("#") for facet in old)

@@ -192,6 +192,64 @@ def test_an_edit_changes_only_what_was_edited_and_spreads_once_the_member_has_jo
     assert (b.config["hz"], b"new" in b.acl.users) == (10, False)
 
 
+def test_an_edit_that_is_made_to_every_file_counts_once():
+    a, b = Member("a"), Member("b")
+    edited = FILE.replace("+get", "+@all").replace("20", "50") + "user new on >n\n"
+    a.restart(edited)
+    a.set_user("app", "-flushall")
+    a.delete("new")
+    a.set("hz", "20")
+    meet(a, b)
+    b.restart(edited)
+    meet(a, b)
+    for one in a, b:
+        assert not one.acl.permits(b"app", [b"FLUSHALL"])
+        assert (one.config["hz"], b"new" in one.acl.users) == (20, False)
+    b.rewrite()
+    b.restart(b.file.read_text().replace("hz 20", "hz 50"))
+    meet(a, b)
+    assert a.config["hz"] == 50
+
+
+@pytest.mark.parametrize("then", ["nothing", "rewrite", "set masterauth"])
+def test_an_edit_that_revokes_masterauth_stays_local(then):
+    a, b = Member("a"), Member("b")
+    a.restart(FILE.replace("requirepass old", "requirepass new"))
+    a.set("hz", "30")
+    if then == "rewrite":
+        a.rewrite()
+    elif then == "set masterauth":
+        a.set("masterauth", "new")
+    meet(a, b)
+    assert (a.accepts("default", "new"), b.config["hz"]) == (True, 30)
+    assert b.accepts("default", b.config["masterauth"])
+    assert b.accepts("default", "new") == (then == "set masterauth")
+
+
+def test_a_user_that_an_edit_recreates_has_only_the_passwords_in_the_file():
+    a, b = Member("a"), Member("b")
+    a.set_user("x", "on >leaked")
+    b.delete("x")
+    meet(a, b)
+    b.restart(FILE + "user x on >fresh")
+    assert (b.accepts("x", "leaked"), b.accepts("x", "fresh")) == (False, True)
+
+
+def test_a_deleted_user_in_the_file_of_another_member_is_never_forgotten(monkeypatch):
+    monkeypatch.setattr(ledger, "DELETED_USERS_MAX", 1)
+    a, b = Member("a"), Member("b")
+    b.set_user("x", "on >p")
+    b.rewrite()
+    for name in "xy":
+        a.set_user(name, "on >p")
+        meet(a, b)
+        a.delete(name)
+        meet(a, b)
+        meet(a, b)
+    b.restart()
+    assert not b.accepts("x", "p")
+
+
 def test_a_rewritten_file_can_be_edited_back():
     a = Member("a")
     a.set("hz", "30")

@@ -1,0 +1,209 @@
+"""The exchange of the shared configuration, among members whose network is a dict."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from persistence.files.layout import SHARED_FILE
+from protocol.errors import CommandError
+from router.acl.users import Acl
+from router.command_line import read_command_line
+from router.control.commands.sharing import shardis_share
+from router.control.group import ledger, sharing
+from router.control.group.applier import Applier
+from router.control.sentinels.queries import LoginError, QueryError
+from router.table import full_table
+
+TABLE = full_table()
+FILE = """
+sentinel-group main
+sentinel-addresses 127.0.0.1:9
+sentinel-servers 127.0.0.1:1 127.0.0.1:2 127.0.0.1:3
+min-replicas-to-write 1
+requirepass old
+masterauth old
+"""
+STRICT = FILE + "min-sync-replicas 1\n"
+CALLER = {"id": 1, "user": b"default"}
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sharing, "CONFIG_DISK", AsyncMock())
+
+
+class Member:
+    def __init__(self, network, port, text=FILE):
+        Path("member.conf").write_text(text)
+        self.network, self.port, self.denies = network, port, False
+        self.config = read_command_line(["member.conf"])
+        self.acl = Acl(self.config, TABLE)
+        self.sharing = sharing.Sharing(self.config, self.acl)
+        self.state, network[port] = self.sharing.state, self
+        replication = MagicMock(primary=("?", 0), is_link_up=False)
+        replication.replicator.status.link.local_address = ""
+        supervisor = SimpleNamespace(shards=[], client_holders=[], ask=AsyncMock(return_value=[]))
+        applier = Applier(self.state, supervisor, AsyncMock(), self.configure)
+        self.sharing.attach(applier, replication, self, str(port), contextlib.nullcontext, list)
+
+    async def configure(self, pairs):
+        self.config.commit(self.config.prepare(pairs))
+
+    async def is_announced(self, address):
+        return address[1] == self.port
+
+    async def call_as(self, address, login, *command):
+        await asyncio.sleep(0)
+        if (other := self.network.get(address[1])) is None:
+            raise QueryError("timed out")
+        if not other.state.accepts(login):
+            raise LoginError
+        if command[0] == "INFO":
+            return f"run_id:{other.port}\r\nshared_config:ok\r\n"
+        if other.denies:
+            raise QueryError("NOPERM")
+        return await other.sharing.answer(command[3].encode(), 0)
+
+    async def meet(self):
+        await self.sharing.peers.run_round(lambda _: False)
+
+    async def set_user(self, name, rules):
+        words = rules.encode().split()
+        passwords = [word[1:] for word in words if word.startswith(b">")]
+        async with self.sharing.change(CALLER, passwords=passwords):
+            self.acl.set_user(name.encode(), words)
+            self.state.record_users([name.encode()])
+
+    async def delete(self, name):
+        async with self.sharing.change(CALLER):
+            self.acl.delete([name.encode()])
+            self.state.record_users([name.encode()])
+
+
+async def group(text=FILE):
+    network = {}
+    members = [Member(network, port, text) for port in (1, 2, 3)]
+    for one in members:
+        await one.meet()
+    return network, *members
+
+
+@pytest.mark.parametrize("text", [FILE, STRICT], ids=["loose", "strict"])
+def test_the_old_password_cannot_change_the_group_through_a_member_that_missed_a_rotation(text):
+    async def main():
+        network, a, b, _ = await group(text)
+        del network[3]
+        await a.set_user("default", "resetpass >new")
+        c = Member(network, 3, text)
+        entries = {"user intruder exists": [1, "yes"]}
+        await c.sharing.answer(json.dumps({"entries": entries}).encode(), 0)
+        with pytest.raises(CommandError, match="NOREPLICAS"):
+            await c.set_user("intruder", "on nopass")
+        for one in a, c, a:
+            await one.meet()
+        for one in a, b, c:
+            assert (list(one.acl.users), one.state.login) == ([b"default"], ("", "new"))
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("revoke", ["resetpass >other", "off", "-acl", None])
+def test_a_change_is_refused_if_catching_up_revokes_its_caller(revoke):
+    async def main():
+        text = STRICT + "user admin on >leaked +@all"
+        network, a, *_ = await group(text)
+        del network[3]
+        await (a.set_user("admin", revoke) if revoke else a.delete("admin"))
+        c = Member(network, 3, text)
+        with pytest.raises(CommandError, match="TRYAGAIN"):
+            async with c.sharing.change({"id": 1, "user": b"admin"}):
+                pass
+        await c.set_user("app", "on")
+
+    asyncio.run(main())
+
+
+def test_a_group_that_has_disabled_its_masteruser_can_enable_it_again():
+    async def main():
+        _, a, b, c = await group(STRICT + "masteruser repl\nuser repl on >old +@all")
+        await a.set_user("repl", "off")
+        await b.set_user("repl", "on")
+        for one in a, c:
+            await one.meet()
+            assert one.state.accepts(("repl", "old"))
+
+    asyncio.run(main())
+
+
+def test_two_copies_are_needed_unless_all_others_deny_the_command():
+    async def main():
+        network, a, b, c = await group(STRICT)
+        c.denies = True
+        await a.set_user("x", "on")
+        del network[2]
+        with pytest.raises(CommandError, match="NOREPLICAS"):
+            await a.set_user("y", "on")
+        assert "without a second copy" not in str(a.sharing.fields)
+        network[2], b.denies = b, True
+        await a.set_user("z", "on")
+        assert "without a second copy" in str(a.sharing.fields)
+
+    asyncio.run(main())
+
+
+def test_deleted_users_are_remembered_until_every_member_knows(monkeypatch):
+    async def main():
+        monkeypatch.setattr(ledger, "DELETED_USERS_KEPT", 1)
+        network, a, b, c = await group()
+        await a.set_user("x", "on >p")
+        del network[3]
+        await a.delete("x")
+        await a.set_user("y", "on >p")
+        await a.delete("y")
+        network[3] = c
+        for one in c, a, a:
+            await one.meet()
+        for one in a, b, c:
+            assert list(one.acl.users) == [b"default"]
+            assert {key.split()[1] for key, _ in one.state.ledger.newest_first("user ")} == {"y"}
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_used"),
+    [(":9", ":8", True), (":1 ", ":4 ", True), ("main", "other", False), ("0.1:", "0.2:", False)],
+)
+def test_the_stored_record_is_used_if_a_sentinel_or_a_server_is_the_same(before, after, is_used):
+    state = Member({}, 1).state
+    state.record_script("1", "return 1")
+    Path(SHARED_FILE).write_text(state.encode())
+    assert bool(Member({}, 1, FILE.replace(before, after)).state.scripts) == is_used
+
+
+@pytest.mark.parametrize("damage", ["", "[" * 10**5, {"user x": ""}, {"set hz": 1}], ids=type)
+def test_a_damaged_record_is_ignored(damage):
+    state = Member({}, 1).state
+    state.record_script("1", "return 1")
+    stored = json.loads(state.encode()) | {"current": damage}
+    Path(SHARED_FILE).write_text(damage if isinstance(damage, str) else json.dumps(stored))
+    assert not Member({}, 1).state.scripts
+
+
+@pytest.mark.parametrize("renamed", ["acl", "config"])
+def test_after_a_rename_only_a_grant_by_name_allows_share(renamed):
+    one = Member({}, 1, FILE + "user repl on >old +@all +shardis|share")
+    admin = SimpleNamespace(**vars(one), is_renamed={renamed, "shardis"}.__contains__)
+    args = [b"SHARDIS", b"SHARE", b"main", b"{}"]
+    with pytest.raises(CommandError, match="NOPERM"):
+        asyncio.run(shardis_share(admin, CALLER, args, MagicMock()))
+    asyncio.run(shardis_share(admin, {"id": 1, "user": b"repl"}, args, reply := MagicMock()))
+    assert json.loads(reply.bulk.call_args[0][0])["is_stored"]
