@@ -50,6 +50,16 @@ def test_new_data_splits_and_merges_and_a_restart_keeps_its_shape(own_server, ex
     assert "forced by DEBUG RESHAPE" in server.info("shards")
 
 
+def test_status_says_what_holds_back_a_change(own_server):
+    server = own_server(shards=0, workers=1)
+    call(server, "DEBUG", "POPULATE", 100)
+    call(server, "CONFIG", "SET", "rdb-key-save-delay", 1_000_000)
+    call(server, "BGSAVE")
+    until(lambda: shape_of(server)["outlook"].endswith("on hold: a save is in progress"))
+    call(server, "FLUSHALL")  # cancels the save
+    until(lambda: "on hold" not in shape_of(server)["outlook"])
+
+
 def test_existing_data_keeps_its_count_until_it_opts_in(own_server):
     server = own_server(shards=3, workers=1, extra=RDB)
     assert b"shards auto is off" in call(server, "DEBUG", "RESHAPE", 1)

@@ -296,6 +296,10 @@ class Reshaper:
     def figures(self) -> dict[str, Any]:
         """The fields of INFO shards and SHARDIS SHARDS."""
         reason, outlook = self.texts()
+        obstacle = (self.obstacle() or "") if self.active else ""
+        is_replica = self._obstacles.replication.primary is not None
+        if obstacle and not (self._is_resizing or self._target or is_replica):
+            outlook = f"{outlook.rstrip('.')}. Changes are on hold: {obstacle}"
         return {
             "mode": str(self._mode.current),
             "max": self.shards_max,
@@ -306,7 +310,7 @@ class Reshaper:
             "outlook": _as_field(outlook),
             "stuck": int(self.active and self.is_stuck),
             "ticks": self.ticks,
-            "obstacle": _as_field(self.obstacle() or "") if self.active else "",
+            "obstacle": _as_field(obstacle),
             **{name: self.decisions[name] for name in DECISIONS},
         }
 
