@@ -139,6 +139,18 @@ def test_duplicates_do_not_cut_the_graph(shard):
     assert [int(name) % 3 for name in found] == [0] * 50
 
 
+def test_duplicates_of_one_vector_do_not_hide_those_of_a_nearer_one(shard):
+    rng, found = Random(9), 0
+    vectors = [blob(gaussian(rng, 16)) for _ in range(150)] * 12
+    for n, vector in enumerate(rng.sample(vectors, len(vectors))):
+        query(shard, "VADD", "k", "FP32", vector, n)
+    for _ in range(50):
+        search = ("VSIM", "k", "FP32", blob(gaussian(rng, 16)), "WITHSCORES")
+        worst = float(query(shard, *search, "TRUTH")[-1])
+        found += sum(float(score) >= worst for score in query(shard, *search)[1::2])
+    assert found / 500 > 0.95
+
+
 def test_a_large_set_moves_and_is_logged_in_pieces():
     rng, pair, log, sizes = Random(4), Pair(), Logged(), []
     record = log.record

@@ -162,7 +162,7 @@ cdef bint explore(const VectorSet *vectors, const Query *query, Hit start, uint8
     cdef uint64_t steps = 1, visits = 0, duplicates = 0
     cdef const uint32_t *links
     cdef uint32_t i, fresh
-    cdef Hit current, hit, bound
+    cdef Hit current, hit, bound, repeated = 0      # `duplicates` counts those at its distance
     frontier.used = best.used = 0
     visited[hit_number(start)] = mark
     push(&frontier, start)
@@ -184,7 +184,8 @@ cdef bint explore(const VectorSet *vectors, const Query *query, Hit start, uint8
             if hit >= bound:
                 continue
             if query.filter == NULL and are_duplicates(vectors, hit, current):
-                duplicates += 1
+                duplicates = duplicates + 1 if hit >> 32 == repeated >> 32 else 1
+                repeated = hit
                 if duplicates > query.count:    # as results, they would crowd out other paths
                     if duplicates < DUPLICATES_CROSSED_MAX:
                         push(&frontier, hit)
