@@ -218,7 +218,7 @@ def _vector_updates(plan: Plan) -> Iterator[Finding]:
         if "cmdstat_vadd" in used and "shardis_version" not in source.info("server"):
             yield risk(
                 "Redis 8.8 does not replicate a VADD that updates an existing element, and the "
-                "verification only notices that in vector sets of up to 1 MB.",
+                "verification only notices updates that precede it, in the keys that it samples.",
                 "Until the cutover, have clients send VREM before such a VADD, or use --mode scan.",
             )
 

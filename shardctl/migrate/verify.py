@@ -20,6 +20,7 @@ from shardctl.migrate.key_types import TYPES, unsupported_keys
 from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.migrate.sync import Link
 from shardctl.migrate.timeseries import TIME_SERIES, summaries
+from shardctl.migrate.vector_sets import VECTOR_SET, element_batches, read_elements
 
 ELEMENTS_MAX: Final = 1000
 STRING_BYTES_MAX: Final = 64 * 1024
@@ -42,8 +43,8 @@ READS: Final = {  # the command for a value's length, and the one for its first 
 }
 UNORDERED: Final = ("set", "hash")
 
-BusyKeys = dict[int, list[str]]
-"""The keys of one primary that kept changing, by database."""
+BusyKeys = dict[int, dict[str, list[str]]]
+"""The keys of one primary that kept changing, by database, with such elements of a vector set."""
 
 
 @dataclass(slots=True)
@@ -73,13 +74,19 @@ class Verifier:
         counts = [source.key_counts() for source in self._sources]
         total = sum(min(count, limit or count) for node in counts for count in node.values())
         compared = undecided = 0
-        busy: list[BusyKeys] = [{database: [] for database in node} for node in counts]
+        busy: list[BusyKeys] = [{database: {} for database in node} for node in counts]
         for source, databases in zip(self._sources, busy, strict=True):
             for database, found in databases.items():
                 enough = compared + limit
                 for keys in source.scan(database):
-                    differing = self._differing(source, database, keys)
-                    found += differing
+                    unread: set[str] = set()
+                    differing: dict[str, list[str]] = {
+                        key: [] for key in self._differing(source, database, keys, unread)
+                    }
+                    for key in unread:
+                        if names := self._differing_elements(source, key):
+                            differing[key] = names
+                    found |= differing
                     compared, undecided = compared + len(keys), undecided + len(differing)
                     if undecided > BUSY_KEYS_MAX:
                         reason = f"Verification failed: over {BUSY_KEYS_MAX} keys differ."
@@ -98,10 +105,16 @@ class Verifier:
         for source, databases in zip(self._sources, busy, strict=True):
             self._link.catch_up(source, self._target)
             for database, keys in databases.items():
-                if differing := self._differing(source, database, keys):
+                if differing := self._differing(source, database, list(keys), set()):
                     raise MigrationError(
                         f"Verification failed: key '{differing[0]}' in database {database} differs."
                     )
+                for key, elements in keys.items():
+                    if elements and (stale := self._differing_elements(source, key, elements)):
+                        raise MigrationError(
+                            f"Verification failed: element '{stale[0]}' of key '{key}' in database "
+                            f"{database} differs."
+                        )
             theirs.update(counts := source.key_counts())
             names = self._link.left_out(source) or []
             for database in counts if names else ():
@@ -119,7 +132,10 @@ class Verifier:
                 )
         return sum(ours.values())
 
-    def _differing(self, source: Server, database: int, keys: list[str]) -> list[str]:
+    def _differing(
+        self, source: Server, database: int, keys: list[str], unread: set[str]
+    ) -> list[str]:
+        """`unread` gets the vector sets that are too large to be compared whole."""
         for _ in range(ATTEMPTS):
             if not keys:
                 break
@@ -128,8 +144,33 @@ class Verifier:
             ours = self._read(self._target, database, keys)
             # An unsupported key must be absent. Unless it was left out, the link has broken.
             theirs |= {key: ABSENT for key, one in theirs.items() if one.type not in TYPES}
+            unread.update(
+                key
+                for key, one in theirs.items()
+                if one.type == VECTOR_SET and None in (one.digest, ours[key].digest)
+            )
             keys = [key for key in keys if not _match(theirs[key], ours[key])]
         return keys
+
+    def _differing_elements(
+        self, source: Server, key: str, names: Sequence[str] | None = None
+    ) -> list[str]:
+        """Compare some or all elements of a vector set in the selected database."""
+        differing: list[str] = []
+        for batch in element_batches(source, key, names):
+            left = batch
+            for _ in range(ATTEMPTS):
+                theirs = read_elements(source, key, left)
+                self._link.catch_up(source, self._target)
+                ours = read_elements(self._target, key, left)
+                if not (left := [name for name in left if theirs[name] != ours[name]]):
+                    break
+            differing += left
+            if len(differing) > BUSY_KEYS_MAX:
+                raise MigrationError(
+                    f"Verification failed: over {BUSY_KEYS_MAX} elements of key '{key}' differ."
+                )
+        return differing
 
     def _read(self, server: Server, database: int, keys: Sequence[str]) -> dict[str, Value]:
         def each(command: str) -> list[Any]:
