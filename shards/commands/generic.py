@@ -21,7 +21,7 @@ from protocol.replies import elements
 from protocol.scan_pages import merge_pages
 from protocol.strategies import Compute, FanOut, PerKey, Rename, Stepwise
 from shards.arguments.options import Option, Options, int32, word
-from shards.commands.propagation import propagate_flush
+from shards.commands.propagation import propagate_copy, propagate_flush
 from shards.inspect.unseen import unseen
 from shards.lane.native_only import native_only
 
@@ -184,6 +184,7 @@ def copy(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.integer(0)
         return
     ctx.copy(source, target, options.database)
+    propagate_copy(ctx, args, options.database)
     ctx.changed(target, b"copy_to", database=options.database)
     reply.integer(1)
 

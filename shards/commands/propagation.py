@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from persistence.rdb.dump import as_restore
 from persistence.rdb.libraries import pack_libraries
 from shards.lane.effects import TO_AOF, TO_REPLICAS
 
@@ -16,10 +17,20 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 UNLINK_KEYS_MAX: Final = 1024
+NOT_COPIED_BY_REDIS: Final = frozenset({b"vectorset"})
 
 
 def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:
     ctx.propagate([b"UNLINK" if lazy else b"DEL", key])
+
+
+def propagate_copy(ctx: Context, args: list[bytes], database: int) -> None:
+    """Send replicas the value of a finished COPY that Redis would refuse. O(N) then, else O(1)."""
+    if ctx.effects.replicates and ctx.type(args[1], counted=False) in NOT_COPIED_BY_REDIS:
+        with ctx.effects.only(TO_AOF):
+            ctx.propagate(args)
+        with ctx.effects.only(TO_REPLICAS):
+            ctx.propagate(as_restore(ctx, args[2], database), database)
 
 
 def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -> None:

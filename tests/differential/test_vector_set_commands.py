@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from shardctl.migrate import vector_sets
 from tests.support import migrations, replicas
 from tests.support.datasets import ask
 from tests.support.patience import until
@@ -194,3 +195,36 @@ def test_replication_in_both_directions_and_migration(source):
         write(source, rng, range(300, 320))  # each server links these in its own way
         migrations.migrate(source, ours, "--yes")
         assert state_of(ours) == state_of(source)
+
+
+def test_migrate_notices_an_update_that_redis_did_not_replicate(source, monkeypatch):
+    def add(client, name, *options):
+        vector = blob(gaussian(rng, 8000))
+        ask(client, "VADD", "k", "FP32", vector, name, "NOQUANT", "EF", 4, *options)
+
+    rng = Random(4)
+    monkeypatch.setattr(vector_sets, "PAGE_ELEMENTS", 7)
+    with replicas.running(shards=1) as ours, source.client() as client:
+        for name in [b"", b"\xff\0", *range(40)]:
+            add(client, name)
+        assert int(ask(client, "MEMORY", "USAGE", "k")) > 1 << 20
+        migrations.migrate(source, ours, "--json")
+        add(client, 9)
+        assert "element '9' of key 'k'" in migrations.migrate(source, ours, "--yes", code=1)
+        ask(client, "VREM", "k", 9)
+        add(client, 9)
+        add(client, "new", "SETATTR", "")
+        migrations.migrate(source, ours, "--yes")
+
+
+def test_a_copy_reaches_a_redis_replica(source):
+    with replicas.running(shards=1) as ours, ours.client() as client:
+        replicas.call(source, "REPLICAOF", "127.0.0.1", ours.port)
+        replicas.await_info(source, master_link_status="up")
+        ask(client, "VADD", "k", "VALUES", 2, 1, 0, "a")
+        ask(client, "COPY", "k", "copy")
+        ask(client, "COPY", "k", "k", "DB", 1)
+        ask(client, "SET", "done", 1)
+        until(lambda: replicas.call(source, "EXISTS", "done") == b":1\r\n")
+        assert replicas.call(source, "VCARD", "copy") == b":1\r\n"
+        assert replicas.info(source, "keyspace")["db1"].startswith("keys=1,")
