@@ -272,6 +272,15 @@ def test_merging_a_digest_into_itself_stops_before_its_weight_overflows():
     assert numbers(shard, "QUANTILE", 0, 1) == [1, 3]
 
 
+def test_compression_ends_when_the_weights_round_to_more_than_their_total():
+    shard, weights = new_shard(), [2.0**60, 2.0**59 + 384, 2.0**59 + 256]
+    total = float(sum(map(int, weights)))
+    assert restore(shard, payload(compression=1.0, capacity=16, weight=total, weights=weights))
+    ask(shard, "TDIGEST.ADD", "key", *range(10, 40))
+    assert info(shard)["Observations"] == sum(map(int, weights)) + 30
+    shard.keyspace.check()
+
+
 def test_extreme_values_give_finite_estimates():
     shard = built_by("TDIGEST.CREATE key COMPRESSION 5")
     ask(shard, "TDIGEST.ADD", "key", *[1.7e308, -1.7e308] * 100)

@@ -82,7 +82,8 @@ cdef inline uint32_t merge_neighbours(Centroid *nodes, uint32_t count, double to
     cdef uint32_t i, kept = 0
     for i in range(1, count):
         joined = <double>nodes[kept].weight + <double>nodes[i].weight
-        first, last = below / total, (below + joined) / total
+        # Sums beyond 2^53 may round to more than the total, and then no scale would merge.
+        first, last = min(below / total, 1.0), min((below + joined) / total, 1.0)
         if joined * scale <= first * (1 - first) and joined * scale <= last * (1 - last):
             absorb(&nodes[kept], &nodes[i])
         else:
