@@ -11,3 +11,14 @@ def encode(words: Sequence[bytes]) -> bytes:
         len(words),
         b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words),
     )
+
+
+def decode(request: bytes) -> list[bytes]:
+    """The words of one valid request."""
+    words, at = [], request.index(b"\n") + 1
+    while at < len(request):
+        start = request.index(b"\n", at) + 1
+        end = start + int(request[at + 1 : start])
+        words.append(request[start:end])
+        at = end + 2
+    return words

@@ -18,10 +18,11 @@ from protocol.glob import matching
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.replies import elements
+from protocol.requests import decode
 from protocol.scan_pages import merge_pages
 from protocol.strategies import Compute, FanOut, PerKey, Rename, Stepwise
 from shards.arguments.options import Option, Options, int32, word
-from shards.commands.propagation import propagate_copy, propagate_flush
+from shards.commands.propagation import propagate_copy, propagate_flush, restore_for_copy
 from shards.inspect.unseen import unseen
 from shards.lane.native_only import native_only
 
@@ -157,6 +158,14 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
     if database == current and args[1] == args[2]:
         raise CommandError(SAME_OBJECT)
     return CopyOptions(database, b"REPLACE" in options)
+
+
+def copy_for_redis(ctx: Context, request: bytes) -> tuple[list[bytes], int] | None:
+    """The command and database that replicas get in place of a cross-shard COPY, if any."""
+    args = decode(request)
+    database = copy_options(args, ctx.databases, ctx.database).database
+    restore = restore_for_copy(ctx, args[2], database)
+    return (restore, database) if restore else None
 
 
 @command(

@@ -1,9 +1,11 @@
 """Internal commands that run at high rates: the writes of a batch, and key counts for INFO."""
 
 from persistence.rdb.dump import as_restore
-from shards.lane.effects import TO_AOF
+from shards.commands.generic import copy_for_redis
+from shards.lane.effects import TO_AOF, TO_REPLICAS
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memchr
 
 from actors.ipc.live_counts cimport Record
 from persistence.migration.parcel cimport parcel_put
@@ -62,6 +64,17 @@ cdef int pop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef extern from "<strings.h>":
+    int strncasecmp(const char *, const char *, size_t)
+
+
+cdef bint is_copy(const Arg *whole) noexcept:
+    """Whether a command in RESP is a COPY."""
+    cdef const char *name = <const char *>memchr(whole.data, c"$", whole.length)
+    return (name != NULL and whole.data + whole.length - name > 8
+            and strncasecmp(name, b"$4\r\ncopy", 8) == 0)
+
+
 cdef int mark(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef const Arg *sequence = &argv.args[1]
     cdef const Arg *whole = &argv.args[2]
@@ -74,9 +87,15 @@ cdef int mark(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -
             ctx.runner.run_arguments(arg_list(argv, 3), reply)
     else:
         buffer_append(out, b"+OK\r\n", 5)
-    if shard_logs(shard):
-        log_mark(shard.store, shard.database, sequence.data, sequence.length, whole.data,
-                 whole.length if shard.store.changes != changes else 0)
+    if not shard_logs(shard):
+        return NATIVE_DONE
+    cdef size_t length = whole.length if shard.store.changes != changes else 0
+    instead = copy_for_redis(ctx, arg_bytes(whole)) if length and is_copy(whole) else None
+    log_mark(shard.store, shard.database, sequence.data, sequence.length, whole.data,
+             0 if instead else length)
+    if instead:
+        with ctx.effects.only(TO_REPLICAS):
+            ctx.propagate(*instead)
     return NATIVE_DONE
 
 

@@ -24,13 +24,19 @@ def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:
     ctx.propagate([b"UNLINK" if lazy else b"DEL", key])
 
 
+def restore_for_copy(ctx: Context, target: bytes, database: int) -> list[bytes] | None:
+    """What replicas get in place of a finished COPY that Redis would refuse. O(N) then, or O(1)"""
+    if ctx.effects.replicates and ctx.type(target, database, counted=False) in NOT_COPIED_BY_REDIS:
+        return as_restore(ctx, target, database)
+    return None
+
+
 def propagate_copy(ctx: Context, args: list[bytes], database: int) -> None:
-    """Send replicas the value of a finished COPY that Redis would refuse. O(N) then, else O(1)."""
-    if ctx.effects.replicates and ctx.type(args[1], counted=False) in NOT_COPIED_BY_REDIS:
+    if restore := restore_for_copy(ctx, args[2], database):
         with ctx.effects.only(TO_AOF):
             ctx.propagate(args)
         with ctx.effects.only(TO_REPLICAS):
-            ctx.propagate(as_restore(ctx, args[2], database), database)
+            ctx.propagate(restore, database)
 
 
 def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -> None:

@@ -217,14 +217,18 @@ def test_migrate_notices_an_update_that_redis_did_not_replicate(source, monkeypa
         migrations.migrate(source, ours, "--yes")
 
 
-def test_a_copy_reaches_a_redis_replica(source):
-    with replicas.running(shards=1) as ours, ours.client() as client:
+@pytest.mark.parametrize("dimension", [2, 40_000])
+def test_a_copy_reaches_a_redis_replica(source, dimension):
+    with replicas.running() as ours, ours.client() as client:
         replicas.call(source, "REPLICAOF", "127.0.0.1", ours.port)
         replicas.await_info(source, master_link_status="up")
-        ask(client, "VADD", "k", "VALUES", 2, 1, 0, "a")
-        ask(client, "COPY", "k", "copy")
-        ask(client, "COPY", "k", "k", "DB", 1)
+        ask(client, "VADD", "k", "FP32", blob([1] * dimension), "a", "NOQUANT")
+        for target in "abcd":  # on both shards
+            ask(client, "copy", "k", target)
+            ask(client, "COPY", "k", target, "DB", 1)
+        for command in ["MULTI"], *(["COPY", "k", one, "REPLACE"] for one in "efgh"), ["EXEC"]:
+            ask(client, *command)
         ask(client, "SET", "done", 1)
         until(lambda: replicas.call(source, "EXISTS", "done") == b":1\r\n")
-        assert replicas.call(source, "VCARD", "copy") == b":1\r\n"
-        assert replicas.info(source, "keyspace")["db1"].startswith("keys=1,")
+        assert [replicas.call(source, "VCARD", key) for key in "abcdefgh"] == [b":1\r\n"] * 8
+        assert replicas.info(source, "keyspace")["db1"].startswith("keys=4,")
