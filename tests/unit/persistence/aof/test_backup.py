@@ -108,7 +108,9 @@ def test_what_is_restored_or_imported_is_on_the_disk(
     assert are_begun(data), "the next start loads them"
     dump = tmp_path / "dump.rdb"
     dump.write_bytes(b"REDIS0011\xff" + bytes(8))
-    import_.callback((dump,), data, "dump.rdb", force=False, duplicates="refuse")  # type: ignore[misc]
+    import_.callback(
+        (dump,), data, "dump.rdb", force=False, duplicates="refuse", skip_unsupported=False
+    )
     there = [data, *data.rglob("*")]
     assert len(there) == 11
     assert not [path for path in there if path.stat().st_ino not in synced]
