@@ -65,6 +65,18 @@ def test_the_state_of_connections_survives(server):
                 pushes += tracker.read_reply()
 
 
+def test_broadcast_tracking_covers_new_shards(server):
+    with server.client(resp=3) as tracker:
+        tracker.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "key:")
+        for count in COUNTS:
+            reshape(server, count)
+            for key in KEYS[:8]:
+                call(server, "SET", key, count)
+                while (push := tracker.read_reply()).endswith(b"_\r\n"):
+                    pass  # a departing shard invalidates everything
+                assert push.endswith(b"invalidate\r\n" + encode(key))
+
+
 def test_subscribers_miss_nothing(server):
     with server.client() as plain, server.client() as sharded:
         plain.pipeline(("SUBSCRIBE", key) for key in KEYS[:8])
