@@ -17,7 +17,17 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 UNLINK_KEYS_MAX: Final = 1024
-NOT_COPIED_BY_REDIS: Final = frozenset({b"vectorset"})
+NOT_COPIED_BY_REDIS: Final = frozenset(
+    (
+        b"vectorset",
+        b"MBbloom--",
+        b"MBbloomCF",
+        b"CMSk-TYPE",
+        b"TopK-TYPE",
+        b"TDIS-TYPE",
+        b"trietype0",
+    )
+)
 
 
 def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:
