@@ -653,7 +653,8 @@ def shards(figures: Figures) -> Fields:
     children = joined if figures.node is None else [supervisor.shards[figures.node]]
     found = list(zip(children, figures.shards, strict=False))  # a resize may be in progress
     fields: Fields = [("shards", len(found) if figures.node is None else len(joined))]
-    fields += [(f"shape_{name}", value) for name, value in figures.admin.reshaper.figures().items()]
+    shape = figures.admin.reshaper.figures()
+    fields += [(f"shape_{name}", _as_one_value(str(value))) for name, value in shape.items()]
     for child, answer in found:
         figure = answer or {}
         keys = sum(entry[0] for entry in figure.get("databases", {}).values())
@@ -993,3 +994,8 @@ def render_sections(figures: Figures, chosen: set[str]) -> dict[str, bytes]:
         for name, section in SECTIONS.items()
         if name in chosen
     }
+
+
+def _as_one_value(text: str) -> str:
+    """One line without "," and "=", at which INFO parsers split a value."""
+    return " ".join(text.replace("=", " ").replace(", ", "; ").replace(",", "").split())

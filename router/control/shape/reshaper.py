@@ -306,19 +306,14 @@ class Reshaper:
             "on_demand": self.shards_on_demand,
             "target": self._target or self._growth.wanted,
             "resizing": int(self._is_resizing or bool(self._target)),
-            "reason": _as_field(reason),
-            "outlook": _as_field(outlook),
+            "reason": reason,
+            "outlook": outlook,
             "stuck": int(self.active and self.is_stuck),
             "ticks": self.ticks,
-            "obstacle": _as_field(obstacle),
+            "obstacle": obstacle,
             **{name: self.decisions[name] for name in DECISIONS},
         }
 
 
 def _shards(count: int) -> str:
     return f"{count} shard{'s' * (count != 1)}"
-
-
-def _as_field(text: str) -> str:
-    """One line without "=", which makes INFO parsers expect a list of pairs."""
-    return " ".join(text.replace("=", " ").split())
