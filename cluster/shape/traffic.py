@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
-
-from protocol.commands import F
-from protocol.declaration import Command, has_several
-from protocol.strategies import FanOut, PerKey
 
 
 class Kind(Enum):
@@ -46,20 +42,3 @@ class Sample:
     """The names and sizes of random keys."""
     data_bytes: int = 0
     """The size of the whole dataset."""
-
-
-def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:
-    """Classify a request by its commands, including those that its scripts have called."""
-    if any(map(_is_dependent, commands)):
-        return Kind.DEPENDENT
-    return Kind.EXEC if is_exec else Kind.SPLIT
-
-
-def needs_every_shard(commands: Collection[Command]) -> bool:
-    return any(isinstance(command.cross, FanOut) for command in commands)
-
-
-def _is_dependent(command: Command) -> bool:
-    if F.NO_MANDATORY_KEYS in command.flags:  # a script
-        return True
-    return not isinstance(command.cross, PerKey | FanOut) and has_several(command.keys)

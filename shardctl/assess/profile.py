@@ -12,7 +12,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
-from cluster.shape.traffic import Request, Sample, kind_of, needs_every_shard
+from cluster.shape.classify import kind_of, needs_every_shard
+from cluster.shape.traffic import Request, Sample
 from protocol.commands import Command, CommandTable, F
 from protocol.declaration import has_several
 from protocol.key_specs import key_positions

@@ -9,8 +9,9 @@ from dataclasses import replace
 from statistics import median
 from typing import Any, Final
 
+from cluster.shape.classify import kind_of, needs_every_shard
 from cluster.shape.policy import Load
-from cluster.shape.traffic import Kind, Request, Sample, kind_of, needs_every_shard
+from cluster.shape.traffic import Kind, Request, Sample
 from protocol.commands import CommandTable, F
 from protocol.links import appends_need_plan
 from router.control.supervisor.supervisor import Supervisor

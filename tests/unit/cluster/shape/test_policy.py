@@ -6,9 +6,10 @@ import pytest
 
 from cluster.shape import policy
 from cluster.shape.advisor import BACKOFF, RECENT_TICKS, REST_TICKS, STEADY_TICKS, Advisor
+from cluster.shape.classify import kind_of, needs_every_shard
 from cluster.shape.forecast import Forecast
 from cluster.shape.policy import Load, Machine, advise_several, advise_split
-from cluster.shape.traffic import Kind, Request, kind_of, needs_every_shard
+from cluster.shape.traffic import Kind, Request
 from protocol.key_groups import NO_GROUPS, Rule
 from router.table import full_table
 from tests.support.traffic import cache, flow, sample, script, stored

@@ -1,0 +1,27 @@
+"""Classifies requests by the declarations of their commands."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from cluster.shape.traffic import Kind
+from protocol.commands import F
+from protocol.declaration import Command, has_several
+from protocol.strategies import FanOut, PerKey
+
+
+def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:
+    """Classify a request by its commands, including those that its scripts have called."""
+    if any(map(_is_dependent, commands)):
+        return Kind.DEPENDENT
+    return Kind.EXEC if is_exec else Kind.SPLIT
+
+
+def needs_every_shard(commands: Collection[Command]) -> bool:
+    return any(isinstance(command.cross, FanOut) for command in commands)
+
+
+def _is_dependent(command: Command) -> bool:
+    if F.NO_MANDATORY_KEYS in command.flags:  # a script
+        return True
+    return not isinstance(command.cross, PerKey | FanOut) and has_several(command.keys)
