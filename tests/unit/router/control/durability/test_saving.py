@@ -96,6 +96,7 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
             coordinators=[],
         )
         supervisor.plan.rounds = Rounds()
+        supervisor.plan.shards = 1
         config: Any = {
             "appendonly": True,
             "dir": str(tmp_path),
@@ -136,6 +137,7 @@ class OneIsDown:
         )
         supervisor.plan.page.shard.return_value = 1000  # changes
         supervisor.plan.rounds = Rounds()
+        supervisor.plan.shards = 1
         self.refusals = Refusals()
         config: Any = {
             "dir": str(directory),
@@ -216,6 +218,7 @@ class Moving:
             **{"save": "", "stop-writes-on-bgsave-error": True},
         }
         supervisor = Mock(replicator=None, shards=[Mock(pid=1)], is_loading=False)
+        supervisor.plan.shards = 1
         self.saver = Saver(config, supervisor, Refusals())
         place = LogPlace(config)
         self.rewriter = Rewriter(config, supervisor, self.saver, Mock(), place)

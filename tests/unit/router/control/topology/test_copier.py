@@ -24,7 +24,7 @@ def test_only_a_large_key_is_waited_for(monkeypatch, size, polls):
     async def ask(shard, message):
         asked.append(message)
         locked = {"void": False, "bytes": 0, "listed": True, "left": size, "commands": 0}
-        return {**locked, "done": len(asked) == POLLS_UNTIL_FREE}
+        return {**locked, "hurries": False, "done": len(asked) == POLLS_UNTIL_FREE}
 
     monkeypatch.setattr(copier, "ask", ask)
     job = Job(1, [0], 1, 1, "moving")

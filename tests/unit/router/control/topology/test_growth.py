@@ -91,7 +91,7 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
         admin._check = lambda pairs, local, in_exec: dict(pairs)
         done: list[dict[str, int]] = []
 
-        async def change(changes: dict[str, int], in_exec: bool) -> None:
+        async def change(changes: dict[str, int], in_exec: bool, keeps_users: bool) -> None:
             done.append(changes)
 
         admin._change = change
