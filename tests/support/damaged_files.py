@@ -123,7 +123,9 @@ USES = {
         *("XGROUP SETID key group 6-0 ENTRIESREAD number", "XTRIM key MAXLEN ~ number"),
         *("XCLAIM key group idle 0 5-0 6-0 7-1 FORCE", "XGROUP CREATE key new $"),
     ],
+    b"TSDB-TYPE": ["TS.RANGE key - +", "TS.ADD key number 1", "TS.DEL key 0 number", "TS.INFO key"],
 }
+USES_OF_ANY = ["DUMP key", "MEMORY USAGE key"]
 # How members are listed, and looked for.
 FOUND = {b"set": ("SMEMBERS", "SMISMEMBER"), b"hash": ("HKEYS", "HMGET")}
 
@@ -324,7 +326,8 @@ class Tester:
                     found = elements(shard.call(look, key, *members, database=database)) or []
                     assert b":0\r\n" not in found, key
                     assert b"$-1\r\n" not in found, key
-                uses = [in_words(chance, use, key) for use in chance.choices(USES[kind], k=3)]
+                drawn = chance.choices(USES.get(kind, USES_OF_ANY), k=3)
+                uses = [in_words(chance, use, key) for use in drawn]
                 shard.send(run(uses, flags=RUN_MULTI, database=database))
                 shard.parts()
         keyspace.check()
