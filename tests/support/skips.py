@@ -11,6 +11,7 @@ EXPECTED = {  # reasons that installing a tool cannot remove
     "already covered over TCP",
     "needs root",
     "no permission to create network namespaces",
+    "one CPU never had a second shard",
     "release builds count no blocks",
     "sanitizers take their own time and memory",
     "SHARDIS_SCREENSHOTS is not set",

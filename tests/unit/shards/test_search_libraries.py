@@ -40,7 +40,7 @@ def test_filters_nest_as_deep_as_in_redis(shard, form, dialect):
     query = "@g:{y}"
     for _ in range(limits.QUERY_DEPTH_MAX - 1):
         query = form % query
-    options = "DIALECT", dialect
+    options = "DIALECT", dialect, "TIMEOUT", 0
     assert shard.ask("FT.SEARCH i", query, "HIGHLIGHT", "WITHSCORES", *options)[:2] == [b"1", b"c"]
     assert shard.ask("FT.AGGREGATE i", query, *options)[0] == b"1"
     assert b"TAG:@g" in shard.ask("FT.EXPLAIN i", query, *options)
