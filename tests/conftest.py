@@ -8,6 +8,7 @@ import gc
 import os
 import shutil
 import signal
+import sys
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
@@ -259,3 +260,10 @@ def ours_only() -> None:
     """Skip a test of what redis-server does not have when the stand-in is used."""
     if uses_stand_in():
         pytest.skip("the stand-in has no shards and workers")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_linked_keys() -> None:
+    """The marks of linked keys belong to the process, so one file's would reach the next."""
+    if links := sys.modules.get("protocol.links"):
+        links.renew_marks()

@@ -238,7 +238,11 @@ class Server(World):
         self.shards[index].run(list(unpublished))
         logged = self.data if self.has_aof else {}
         self.shards[index].kill()
-        self.replication.process_exited(self.supervisor.shards[index], planned=False)
+        asyncio._set_running_loop(self.loop)  # it may start a task
+        try:
+            self.replication.process_exited(self.supervisor.shards[index], planned=False)
+        finally:
+            asyncio._set_running_loop(None)
         self.revive(index)
         self._load(self.shards[index], logged)
 

@@ -33,6 +33,7 @@ class FakeSession:
     """As much of a session as these handlers see."""
 
     id: int = 7
+    slot: int = 0
     name: bytes = b""
     library_name: bytes = b""
     library_version: bytes = b""
