@@ -44,7 +44,7 @@ SERVER_MARK: Final = "clusterMember server"
 """Marks the `vars` line of a `cluster-member server` file. Redis skips unknown variables."""
 
 State = Sequence[int]
-"""A migrating or importing slot: see router/control/topology/open_slots.py."""
+"""A migrating or importing slot: see router/control/topology/shard_ports/open_slots.py."""
 
 
 @dataclass(frozen=True, slots=True)

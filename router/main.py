@@ -41,17 +41,17 @@ from router.common.log import logger
 from router.common.system import startup_obstacle
 from router.config import Config
 from router.config.sizing import default_shards
-from router.control.durability.log_place import LogPlace
+from router.control.bus.striping import stripe_new_node
+from router.control.durability.aof.location import LogPlace
 from router.control.lifecycle.runtime_state import RuntimeState
-from router.control.lifecycle.succession import REPLACED, VARIABLE, Predecessor, UpgradeError
+from router.control.lifecycle.upgrade_new import REPLACED, VARIABLE, Predecessor, UpgradeError
 from router.control.process.banner import log_startup, show_logo
 from router.control.process.supervision import Supervision
 from router.control.process.titles import name_router
 from router.control.program import Program
 from router.control.shape.mode import ShardMode
-from router.control.topology.key_groups import choose_key_groups
-from router.control.topology.members import Members
-from router.control.topology.striping import stripe_new_node
+from router.control.topology.key_groups.startup import choose_key_groups
+from router.control.topology.shard_ports.shard_nodes import Members
 from sessions.net.tls_reload import CertificateWatcher
 
 DEFAULT_PIDFILE: Final = "/var/run/redis.pid"

@@ -1,7 +1,7 @@
 """What each shard's AOF must contain, in shared memory, where it outlives a crash of the shard.
 
 A shard updates its record before it acknowledges a write. The router reads it while the shard is
-not serving: see router/control/durability/audit.
+not serving: see router/control/durability/aof/audit.
 """
 
 from __future__ import annotations

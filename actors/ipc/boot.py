@@ -28,7 +28,7 @@ Every request gets a reply. The router sends:
     {"op": "pause-cron", "paused": bool}    pause or resume periodic work (DEBUG PAUSE-CRON)
     {"op": "refuse", ...}           see router/control/clients/refusals.py
     {"op": "open-slots", "slots": [[node, slot, other node, gives], ...]}
-                                    see router/control/topology/open_slots.py
+                                    see router/control/topology/shard_ports/open_slots.py
     {"op": "slot-size", "slot": int}        (to shards) -> the number of keys in the slot
     {"op": "join"}                  (to a new shard) adopt the shared state and start the AOF
     {"op": "hold"}, {"op": "save"}, ...     (to shards) -> see shards/durability/saving.py

@@ -27,7 +27,7 @@ dir/before-resharding. A rewrite with `appendonly no` also commits through dir/l
 with its slot map (`commit_detached`).
 
 CONFIG SET dir leaves the AOFs in place, and the next rewrite moves them
-(router/control/durability/log_place). In a directory without them, dir/log-elsewhere points to
+(router/control/durability/aof/location). In a directory without them, dir/log-elsewhere points to
 their location (`place_of`).
 
 With `shards auto`, all of the above is under dir/appendonlydir/shards instead of `dir` once the

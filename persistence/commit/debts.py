@@ -2,8 +2,8 @@
 
 A shard can die with its part of a cross-shard transaction unanswered, after other shards have
 executed theirs. The worker records that here before it releases the other shards' locks. The
-shard's replacement fetches the records before it serves (router/control/durability/recovery), and
-by then the worker may have died too.
+shard's replacement fetches the records before it serves (router/control/durability/aof/recovery),
+and by then the worker may have died too.
 
     debts.owe(shard, number, time_ms, database, raw)    redo: this part must be applied
     debts.disown(shard, number)                         abort: this part must be discarded

@@ -8,7 +8,8 @@ renames (`settle`).
 Without a manifest there is a plain dump.rdb, possibly from redis-server, and each shard loads the
 keys of its own slots from it. Shards read each other's files in the same way if the shard count or
 the slots have changed, and all files if the key groups have. A slot that was migrating key by key
-(router/control/topology/open_slots) has keys in two files, and its owner loads them from both.
+(router/control/topology/shard_ports/open_slots) has keys in two files, and its owner loads them
+from both.
 
 Beside a manifest, the plain file is our merged copy or an operator's backup; see merged_copy.py.
 """

@@ -1,4 +1,4 @@
-"""Requests from a replica's replicator to the router (router/control/replication/resync.py)."""
+"""Requests from a replica's replicator to the router (router/control/replication/sync_target)."""
 
 from __future__ import annotations
 

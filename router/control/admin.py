@@ -36,19 +36,19 @@ from router.config import Config, SetError, is_sensitive, set_failed
 from router.config.directives import lookup
 from router.config.scopes import SHARED
 from router.config.sizing import AUTO, note_shards
-from router.control.clients.feed import MonitorFeed
+from router.control.clients.monitor_stream import MonitorFeed
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
-from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import Saver
+from router.control.durability.snapshots.saving import Saver
 from router.control.group.sharing import Sharing
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
-from router.control.lifecycle.upgrading import Upgrade
+from router.control.lifecycle.upgrade_old import Upgrade
 from router.control.lifecycle.workers import Workers
 from router.control.replication.failover import Failover
-from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
+from router.control.replication.sync_target import Resync
 from router.control.sentinels.elections import Elections
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.ledger import Ledgers
@@ -57,13 +57,13 @@ from router.control.stats.samples import Freshness, Samples
 from router.control.supervisor.child import Child
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.claims import Claims
-from router.control.topology.growth import Growth, GrowthError
-from router.control.topology.migrations import Migrations
-from router.control.topology.moves import Moves
-from router.control.topology.open_slots import OpenSlots
-from router.control.topology.regrouping import Regrouping
+from router.control.topology.key_groups.regrouping import Regrouping
+from router.control.topology.resizing.resizer import Growth, GrowthError
 from router.control.topology.retry import MoveError
+from router.control.topology.shard_ports.open_slots import OpenSlots
+from router.control.topology.shard_ports.slot_assignment import Claims
+from router.control.topology.slot_migration.migrateslots import Migrations
+from router.control.topology.slot_migration.mover import Moves
 from sessions.acl.denials import MULTI, TOPLEVEL, Denials
 from sessions.acl.permissions import DENIED_COMMAND
 from sessions.net.tls_context import TlsError

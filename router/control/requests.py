@@ -11,15 +11,15 @@ from replication.primary.request import waits_path
 from replication.replica.cluster_commands import NOTICES
 from replication.replica.messages import ADMIT, ResyncRequest
 from router.control.admin import Admin
+from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.redirections import find_client
 from router.control.clients.refusals import Refusals, log_failure
-from router.control.durability import exporting
-from router.control.durability.libraries import libraries_beside
-from router.control.durability.recovery import OPERATIONS, Recovery
+from router.control.durability.aof.recovery import OPERATIONS, Recovery
+from router.control.lifecycle.libraries import libraries_beside
+from router.control.replication import sync_source
 from router.control.supervisor.child import Child, Role
-from router.control.topology.node_data import NodeData
-from router.control.topology.uniting import Uniting
+from router.control.topology.slot_migration.colocation import Uniting
 from sessions.host import admin_blocks
 
 
@@ -83,8 +83,8 @@ class Requests:
             return libraries_beside(supervisor, child)
         if message.get("op") in OPERATIONS:
             return self.recovery.answer(child, message)
-        if message.get("op") in exporting.OPERATIONS:
-            return exporting.Exporter(admin.config, supervisor, saver, child).answer(message)
+        if message.get("op") in sync_source.OPERATIONS:
+            return sync_source.Exporter(admin.config, supervisor, saver, child).answer(message)
         if message.get("op") == "flushed":
             saver.flushed(child, message["changes"])
             return None

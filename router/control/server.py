@@ -30,21 +30,22 @@ from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
 from router.control.admin import Admin, command_waits
+from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.busy_scripts import require_none
 from router.control.clients.refusals import Refusals
 from router.control.data_directory import follow_rename
-from router.control.durability.audit import AofAudit
-from router.control.durability.log_place import LogPlace
-from router.control.durability.recovery import Recovery
-from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import Saver
+from router.control.durability.aof.audit import AofAudit
+from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.recovery import Recovery
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.saving import Saver
 from router.control.group.applier import Applier
 from router.control.group.sharing import Sharing
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.shutdown import Shutdown
-from router.control.lifecycle.succession import GO_ON, Predecessor
-from router.control.lifecycle.upgrading import Upgrade
+from router.control.lifecycle.upgrade_new import GO_ON, Predecessor
+from router.control.lifecycle.upgrade_old import Upgrade
 from router.control.process.banner import say_ready
 from router.control.process.dashboard import Dashboard
 from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
@@ -54,9 +55,9 @@ from router.control.publisher import Publisher
 from router.control.replication.continuity import Continuity
 from router.control.replication.failover import Failover
 from router.control.replication.port_gate import PortGate
-from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
 from router.control.replication.stepping_aside import step_aside
+from router.control.replication.sync_target import Resync
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
 from router.control.sentinels.guarantee import fields_without_group
@@ -75,13 +76,12 @@ from router.control.supervisor.child import Child, Role
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
 from router.control.supervisor.watchdog import Watchdog
-from router.control.topology.growth import Growth
-from router.control.topology.members import Members
-from router.control.topology.moves import Moves
-from router.control.topology.node_data import NodeData
-from router.control.topology.rebalancing import Rebalancing
+from router.control.topology.resizing.resizer import Growth
 from router.control.topology.retry import MoveError
-from router.control.topology.uniting import Uniting
+from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.slot_migration.colocation import Uniting
+from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.rebalancing import Rebalancing
 from sessions.acl.renames import RenameError, renames_of
 from sessions.cluster.messages import BOOT_VIEW
 from sessions.net.tls_reload import CertificateWatcher

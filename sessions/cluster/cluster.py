@@ -29,7 +29,7 @@ DROPPED: Final = 1
 DROPPED_ANOTHERS: Final = 2
 """The marks for a slot that a node has dropped: one of its own, or another node's.
 
-See router/control/topology/claims.py.
+See router/control/topology/shard_ports/slot_assignment.py.
 """
 
 
@@ -87,7 +87,7 @@ class Cluster:
         self.by_id = {node.id.encode(): index for index, node in enumerate(self.nodes)}
 
     def set_open(self, states: Iterable[Sequence[int]]) -> None:
-        """Set this node's migrating and importing slots: router/control/topology/open_slots.py."""
+        """Set this node's migrating and importing slots: router/control/topology/shard_ports."""
         self.open = sorted(
             (slot, peer, bool(gives)) for node, slot, peer, gives in states if node == self.myself
         )

@@ -1,7 +1,7 @@
 """MONITOR within one process: records its clients' commands, and serves its monitor clients.
 
-The router merges the streams of all processes (router/control/clients/feed.py), using these control
-messages:
+The router merges the streams of all processes (router/control/clients/monitor_stream), using these
+control messages:
 
     {"op": "monitored", "on"}     whether any client is monitoring
     {"op": "feed-take"}           -> the lines since the last call (Feed.take), and the number

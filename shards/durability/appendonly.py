@@ -378,7 +378,7 @@ class AppendOnly:
         self.cut(pieces.append, is_base=True).step(0)
         return b"".join(pieces)
 
-    # Rewriting: router/control/durability/rewriting.py
+    # Rewriting: router/control/durability/aof/rewriting.py
 
     async def prepare(self, log: bool, root: Path) -> None:
         """Create the next incr file and add it to the manifest, if `log` is set. Raises OSError.

@@ -1,4 +1,4 @@
-"""A shard's side of AOF recovery; the router's is router/control/durability/recovery.
+"""A shard's side of AOF recovery; the router's is router/control/durability/aof/recovery.
 
 When all shards start, one of them recovers all AOFs while the others wait. A shard that restarts
 alone only repairs its own, because the others have gone on.

@@ -15,7 +15,8 @@
     {"op": "release", "abandon"}        resume; "abandon" also aborts a save in progress
 
 The router pauses all shards before any takes its cut. So all files reflect one point in time, at
-which each transaction has been applied everywhere or nowhere (router/control/durability/saving.py).
+which each transaction has been applied everywhere or nowhere
+(router/control/durability/snapshots/saving).
 
 A thread compresses and writes the data that the shard serializes
 (persistence/snapshot/snapshot_file). While clients are active, the shard spends a twentieth of its

@@ -1,4 +1,4 @@
-"""A shard's side of slot migration between shards, driven by router/control/topology/moves.
+"""A shard's side of slot migration, driven by router/control/topology/slot_migration.
 
     source  slots-fit       -> how many of the leading slots fit in "bytes"
             slots-blocked   -> how many blocked commands the move would return to workers
@@ -23,7 +23,7 @@
             topology        assign the slots to the target; the source deletes their keys in the
                             background
             open-slots      the keys of these slots are migrating one by one
-                            (router/control/topology/open_slots.py)
+                            (router/control/topology/shard_ports/open_slots.py)
             slots-stay, slots-drop      abort the move
             slots-size      like slots-await, but allowed at any time
             slots-count     -> the key count of each slot, four bytes each, in one or all databases

@@ -58,7 +58,7 @@ def without(
 ) -> list[tuple[int, int, int]]:
     """Remove the slots that a node has dropped from these ranges. O(slots)
 
-    See router/control/topology/claims.py.
+    See router/control/topology/shard_ports/slot_assignment.py.
     """
     found = []
     for first, last, owner in ranges:
@@ -125,7 +125,9 @@ class ShardPort(Barriers):
         self.clients = ClientControl(self.dispatcher, loop, self.schedule_flush)
         self.monitors = Monitors(self.dispatcher.feed, self.dispatcher, self.schedule_flush)
         self.topology: Topology | None = None
-        self.dropped: bytes | None = None  # see router/control/topology/claims.py
+        self.dropped: bytes | None = (
+            None  # see router/control/topology/shard_ports/slot_assignment.py
+        )
         self.owned = bytes(SLOTS)  # one byte per slot, 1 if this node owns it
 
     def install(self, topology: Topology) -> None:
@@ -160,7 +162,7 @@ class ShardPort(Barriers):
         self.schedule_flush()
 
     def drop_slots(self, slots: bytes | None) -> None:
-        """Apply CLUSTER DELSLOTS: a mask as in router/control/topology/claims.py, or None."""
+        """Apply CLUSTER DELSLOTS: a mask as in router/control/topology/shard_ports, or None."""
         self.dropped = slots
         assert self.topology is not None
         self.install(self.topology)

@@ -1,4 +1,4 @@
-"""The sole shard's part in changing the key groups (router/control/topology/regrouping).
+"""The sole shard's part in changing the key groups (router/control/topology/key_groups/regrouping).
 
 {"op": "regroup-begin", "groups", "generation"}  -> "" once it has switched, or else the error
 {"op": "regroup-step"}     -> the number of relinked keys once all are done, or else None

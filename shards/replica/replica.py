@@ -1,6 +1,6 @@
 """Applies the primary's data in one shard: the parts of rounds, and a full sync.
 
-The router frames a full sync (router/control/replication/resync.py), and the replicator sends the
+The router frames a full sync (router/control/replication/sync_target), and the replicator sends the
 keys. They stay invisible until all shards commit together.
 """
 

@@ -11,7 +11,7 @@ import pytest
 from cluster.bus.core import machine, ownership
 from cluster.bus.core.assignment import Assignment, take
 from cluster.bus.runtime.assigner import Assigner
-from router.control.topology.node_data import NodeData
+from router.control.bus.node_data import NodeData
 from sessions.cluster.shared_view import SharedView
 from sessions.cluster.view import ClusterView
 from tests.bus.checked import CheckedWorld

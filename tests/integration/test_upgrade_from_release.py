@@ -30,12 +30,12 @@ new = {new!r}
 os.execv(new, [new, *sys.argv[1:]])
 """
 DIES_ONCE_LOADED = """
-from router.control.lifecycle.succession import Predecessor
+from router.control.lifecycle.upgrade_new import Predecessor
 Predecessor.relieve = lambda self: os._exit(1)
 """
 DIES_AFTER_A_WRITE = """
 import asyncio
-from router.control.lifecycle.succession import Predecessor
+from router.control.lifecycle.upgrade_new import Predecessor
 async def relieve(self):
     reader, writer = await asyncio.open_connection("127.0.0.1", {port})
     writer.write(b"MSET a late b late c late\\r\\n")

@@ -13,7 +13,7 @@ import pytest
 from router.acl.users import Acl
 from router.command_line import read_command_line
 from router.control.lifecycle.legacy_state import probe
-from router.control.lifecycle.succession import UpgradeError
+from router.control.lifecycle.upgrade_new import UpgradeError
 from router.table import full_table
 from tests.support.patience import until
 from tests.support.servers import Shardis

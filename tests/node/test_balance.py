@@ -11,8 +11,8 @@ from cluster.balance import make_plan
 from cluster.slot_map import first_slots, owners_of
 from protocol.slots import SLOTS
 from router.config import Config
-from router.control.durability.log_place import LogPlace
-from router.control.topology.striping import stripe_new_node
+from router.control.bus.striping import stripe_new_node
+from router.control.durability.aof.location import LogPlace
 
 
 def initial_owners(directory: Path, shards: int) -> list[int]:

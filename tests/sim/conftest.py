@@ -11,7 +11,7 @@ from replication.process import replicator
 from replication.replica import connection, link
 from router.control.replication import role
 from router.control.supervisor import requests
-from router.control.topology import copier, cutover, moves
+from router.control.topology.slot_migration import copier, cutover, mover
 from sessions.host import clients
 from shards.migration import moving
 from tests.sim.clock import Clock
@@ -30,5 +30,5 @@ def simulated_time(monkeypatch):
 
     monkeypatch.setattr(Clock, "__init__", use)
     replication = served, full_sync, replicas, replicator, connection, link, role, requests
-    for module in (copier, cutover, moves, moving, clients, *replication):
+    for module in (copier, cutover, mover, moving, clients, *replication):
         monkeypatch.setattr(module, "time", time)

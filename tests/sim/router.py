@@ -1,4 +1,4 @@
-"""The part of a router that moves slots (router/control/topology/moves), in a world whose processes
+"""The part of a router that moves slots, in a world whose processes
 may die."""
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from actors.ipc.control import ControlClosed, Message
 from actors.ipc.passage import Passage
 from protocol.slots import mask_of
 from router.config import Config
-from router.control.durability.log_place import LogPlace
-from router.control.topology.job import Job
-from router.control.topology.moves import Moves
+from router.control.durability.aof.location import LogPlace
+from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_migration.mover import Moves
 from shards.migration.moving import Moving
 from tests.sim.clock import VirtualLoop
 from tests.sim.world import Options, SimShard, SimWorker, World

@@ -12,7 +12,8 @@ import pytest
 
 from actors.ipc.control import Message
 from protocol.slots import mask_of
-from router.control.topology import copier, cutover, holds, moves, retry
+from router.control.topology import retry, slot_pauses
+from router.control.topology.slot_migration import copier, cutover, mover
 from sessions.core.dispatcher import WRITES_HELD
 from shards.migration import moving
 from shards.migration.moving import Leaving, Moving
@@ -66,14 +67,14 @@ def test_few_slots_move_at_once_unless_a_shard_is_known_to_be_small(
     why: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     if why == "memory":
-        monkeypatch.setattr(moves, "SMALL_SHARD_BYTES", 0)
+        monkeypatch.setattr(mover, "SMALL_SHARD_BYTES", 0)
     else:
         monkeypatch.setattr(Moving, "_count", lambda *_: None)
     world = Watched(1, tmp_path, moves=2)
     world.run()
     assert all(job.state == "done" for job in world.jobs)
     batches = [len(message["slots"]) for message in world.of("slots-leave")]
-    assert max(batches) == moves.SLOTS_AT_ONCE
+    assert max(batches) == mover.SLOTS_AT_ONCE
 
 
 def test_writes_wait_on_while_something_takes_too_long(
@@ -140,7 +141,7 @@ def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
         assert [job.state for job in world.jobs] == ["done"]
         if world.pauses_us:  # else all these slots were there already
             assert world.times == 0
-            assert max(world.pauses_us) < 2 * holds.HELD_SECONDS_MAX * 1e6
+            assert max(world.pauses_us) < 2 * slot_pauses.HELD_SECONDS_MAX * 1e6
 
 
 class Unasked(Busy):
@@ -161,7 +162,7 @@ def test_an_optional_move_gives_up_before_100_ms(operation: str, tmp_path: Path)
         world.times = 100
         world.run()
         assert [job.state for job in world.jobs] == ["failed"]
-        assert 0 < len(world.pauses_us) <= moves.OPTIONAL_FLIPS_MAX
+        assert 0 < len(world.pauses_us) <= mover.OPTIONAL_FLIPS_MAX
         assert max(world.pauses_us) < 100_000
 
 

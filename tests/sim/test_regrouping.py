@@ -17,8 +17,8 @@ from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.regrouping import change_groups, end_relinking
 from protocol.slots import SLOTS, active_groups, key_slot
 from router.config import Config
-from router.control.durability.log_place import LogPlace
-from router.control.topology.regrouping import RegroupError, Regrouping
+from router.control.durability.aof.location import LogPlace
+from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 from shards.process import regrouping as shard_side
 from tests.sim.router import MovingWorld, SimSupervisor
 from tests.sim.sharers import Call, Sharer, each_seed, live
@@ -35,7 +35,7 @@ TAGGED = KeyGroups.of([Rule(b"q", tag=b"a")])
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(shard_side, "STEP_US", 0)
-    monkeypatch.setattr("router.control.topology.regrouping.STEP_PAUSE_SECONDS", 0)
+    monkeypatch.setattr("router.control.topology.key_groups.regrouping.STEP_PAUSE_SECONDS", 0)
     yield
     change_groups(NO_GROUPS, 0)
 

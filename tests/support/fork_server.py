@@ -25,7 +25,7 @@ from protocol.version import REPORTED
 from router import main
 from router.acl import users
 from router.config import Config
-from router.control.lifecycle import succession, upgrading
+from router.control.lifecycle import upgrade_new, upgrade_old
 from router.control.program import Program
 
 PACKET_BYTES_MAX = 1 << 17
@@ -52,7 +52,7 @@ def become_router(request: dict[str, Any], parent: int) -> None:
         os.dup2(log.fileno(), 1)
         os.dup2(log.fileno(), 2)
     os.chdir(request["directory"])
-    vars(succession)["STARTED_IN"] = vars(upgrading)["STARTED_IN"] = os.getcwd()
+    vars(upgrade_new)["STARTED_IN"] = vars(upgrade_old)["STARTED_IN"] = os.getcwd()
     os.environ.update(request["environment"])
     if configure := getattr(ctypes.CDLL(None), "faulty_disk_configure", None):
         configure()

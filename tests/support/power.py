@@ -25,7 +25,7 @@ from persistence.aof.log_layout import groups_of_logs
 from persistence.snapshot.snapshot import Snapshot
 from protocol.key_groups import NO_GROUPS
 from protocol.slots import use_groups
-from router.control.durability.recovery import Recovery
+from router.control.durability.aof.recovery import Recovery
 from router.control.supervisor.child import Child, Role
 from shards.durability.appendonly import AppendOnly
 from shards.execution.scripts.scripts import ShardScripts

@@ -59,7 +59,7 @@ LONG_SWEEPS = [
     "sim/test_pipelined_calls.py::test_a_kill_at_every_hop_*",
     "unit/shards/keyspace/test_keyspace.py::test_a_slot_grows_and_shrinks_past_*",
     "unit/shards/keyspace/test_eviction.py::test_keys_go_from_a_table_too_large_*",
-    *files("unit/router/control/topology", "rebalancing"),
+    *files("unit/router/control/topology/slot_migration", "rebalancing"),
     *files("unit/shards", "longest_commands"),
 ]
 EXTENDED = [*THIRD_PARTY, *BUILD_AND_TOOLS, *OPERATIONS, *LONG_SWEEPS]

@@ -11,8 +11,8 @@ from typing import Final
 from cluster.bus.core.assignment import Assignment
 from cluster.bus.core.state import ServerStatus
 from cluster.bus.runtime.messages import now_ms
+from router.control.bus.node_data import NodeData
 from router.control.replication.role import Replication
-from router.control.topology.node_data import NodeData
 from sessions.cluster.view import ClusterView
 
 POLL_SECONDS: Final = 0.4

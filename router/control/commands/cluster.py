@@ -1,6 +1,6 @@
 """The CLUSTER subcommands that change slot ownership, and CLUSTER SLOT-STATS.
 
-See open_slots.py and claims.py in router/control/topology. On the main port they act for the first
+See router/control/topology/shard_ports. On the main port they act for the first
 node, as all CLUSTER subcommands do.
 """
 

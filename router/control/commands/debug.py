@@ -14,10 +14,10 @@ from replication.history import new_id
 from router.common.log import logger
 from router.config.directives import PROCESSES_MAX
 from router.control.commands.config import rewrite_config
-from router.control.durability import reloading
 from router.control.durability.errors import SaveError
+from router.control.durability.snapshots import reloading
 from router.control.replication.stepping_aside import could_be_deposed
-from router.control.topology.growth import GrowthError
+from router.control.topology.resizing.resizer import GrowthError
 from shards.arguments.options import word
 
 if TYPE_CHECKING:

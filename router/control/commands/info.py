@@ -54,7 +54,7 @@ from router.control.stats.stats import (
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from router.control.admin import Admin, Caller
-    from router.control.durability.rewriting import Rewriter
+    from router.control.durability.aof.rewriting import Rewriter
 
 DAY_SECONDS: Final = 86400
 BUILD_ID: Final = hashlib.sha1(SHARDIS_VERSION.encode()).hexdigest()[:16]

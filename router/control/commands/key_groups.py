@@ -30,7 +30,7 @@ from router.config.key_groups import (
 from router.config.reader import read_text
 from router.config.rewriter import rewrite_file
 from router.control.commands.shardis import DATA, SERVER
-from router.control.topology.regrouping import RegroupError
+from router.control.topology.key_groups.regrouping import RegroupError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -18,7 +18,7 @@ from router.control.commands.cluster import ids_of, node_of
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from router.control.admin import Admin, Caller
-    from router.control.topology.migrations import Migration, Ranges
+    from router.control.topology.slot_migration.migrateslots import Migration, Ranges
 
 MIGRATES: dict[str, Any] = {
     "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
@@ -54,7 +54,7 @@ class Wishes:
         self.seen: set[int] = set()
         self.found: list[
             tuple[bytes, Ranges, bytes, int]
-        ] = []  # for router/control/topology/migrations
+        ] = []  # for router/control/topology/slot_migration/migrateslots
 
     def read(self, args: list[bytes]) -> None:
         """Parse one or more `SLOTSRANGE first last ... NODE id` clauses. Raises CommandError."""

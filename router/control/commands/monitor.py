@@ -1,4 +1,4 @@
-"""MONITOR: see router/control/clients/feed.py."""
+"""MONITOR: see router/control/clients/monitor_stream.py."""
 
 from __future__ import annotations
 

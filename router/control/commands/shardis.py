@@ -19,9 +19,9 @@ from router.config import ConfigError, SetError, saved_primary
 from router.config.kinds import ValueRefused
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.durability.errors import SaveError
-from router.control.lifecycle.succession import UpgradeError
+from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.sentinels.elections import Refused
-from router.control.topology.growth import GrowthError
+from router.control.topology.resizing.resizer import GrowthError
 from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:

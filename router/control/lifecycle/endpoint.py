@@ -14,7 +14,7 @@ from router.common import listeners
 from router.common.listeners import ListenError, Listeners, Staged
 from router.config import Config, set_failed
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.members import Members
+from router.control.topology.shard_ports.shard_nodes import Members
 from sessions.net import tls_context
 from sessions.net.tls_reload import CertificateWatcher, FileVersions, file_versions
 

@@ -28,7 +28,7 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import DIRECTIVES, Config
 from router.control.lifecycle.runtime_state import RuntimeState, as_text, is_carried, is_open
-from router.control.lifecycle.succession import STATE_BYTES_MAX, UpgradeError
+from router.control.lifecycle.upgrade_new import STATE_BYTES_MAX, UpgradeError
 from sessions.acl.accounts import DEFAULT_USER
 
 TIMEOUT_SECONDS: Final = 10.0

@@ -23,14 +23,14 @@ from typing import Any, Final
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.system.disk_queue import DATA_DISK
 from router.config import Config
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
-from router.control.durability.handover import save_for_successor
-from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import Saver
+from router.control.durability.snapshots.saving import Saver
+from router.control.lifecycle.shard_handover import save_for_successor
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.moves import Moves
 from router.control.topology.retry import MoveError
+from router.control.topology.slot_migration.mover import Moves
 from sessions.host.draining import FAREWELL_SECONDS
 
 HELD_SECONDS_MAX: Final = 30.0

@@ -21,7 +21,7 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import BY_NAME, Config, Mark, SetError
 from router.config.sizing import resolve_sizing
-from router.control.lifecycle.succession import UpgradeError
+from router.control.lifecycle.upgrade_new import UpgradeError
 
 UserRules = list[str] | None
 """A user's ACL rules, or None if the user does not exist."""

@@ -22,9 +22,9 @@ from typing import Final
 from actors.system.disk_queue import DATA_DISK
 from router.common.log import logger
 from router.config import Config
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError, ShardDown
-from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import Saver
+from router.control.durability.snapshots.saving import Saver
 from router.control.replication.continuity import Continuity
 
 NOW_SECONDS: Final = 1.0

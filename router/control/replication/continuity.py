@@ -18,8 +18,8 @@ from replication.status import ReplicaStatus, Status
 from replication.stream.endpoint import record_from_boot
 from router.common.log import logger
 from router.config import Config
-from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import Saver
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.saving import Saver
 from router.control.replication.markers import take_position, write_position
 from router.control.replication.role import Replication
 from router.control.supervisor.supervisor import Supervisor

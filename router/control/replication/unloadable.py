@@ -20,8 +20,8 @@ from persistence.files.snapshot_set import shard_files
 from protocol.slots import active_groups
 from router.common.log import logger
 from router.config import Config
-from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import Saver
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.saving import Saver
 from router.control.replication.role import Replication
 from router.control.supervisor.child import Child
 from router.control.supervisor.plan import Plan

@@ -15,7 +15,7 @@ from router.common.log import logger
 from router.common.resolver import Resolver
 from router.config import Config
 from router.config.endpoints import endpoints_of
-from router.control.durability.rewriting import Rewriter
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.replication.role import UNKNOWN_PRIMARY, Replication
 from router.control.sentinels.decision import (
     Address,

@@ -18,7 +18,7 @@ from persistence.files.layout import MEMBER_FILE
 from replication.status import Status
 from router.common.log import logger
 from router.config import Config
-from router.control.durability.rewriting import Rewriter
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.replication.role import Replication
 from router.control.sentinels.decision import named_primary, position_in
 from router.control.sentinels.position import PENDING, Position, Record, Sizes

@@ -15,7 +15,7 @@ from router.common.log import logger
 from router.config import Config
 from router.control.shape.meter import Meter
 from router.control.shape.reshaper import Reshaper
-from router.control.topology.regrouping import RegroupError, Regrouping
+from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 
 TICK_MS: Final = knob("shape-tick-ms", 1000, lowest=20)
 RETRY_SECONDS: Final = 60.0

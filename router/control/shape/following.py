@@ -17,7 +17,7 @@ from router.control.replication.role import Replication
 from router.control.sentinels.queries import Queries, QueryError
 from router.control.shape.reshaper import Reshaper
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.regrouping import RegroupError, Regrouping
+from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 
 POLL_SECONDS: Final = 2.0
 SHARDS_PER_CPU_MAX: Final = 2

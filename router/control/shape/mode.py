@@ -9,8 +9,8 @@ from persistence.files.mode_file import Mode, ModeRecord, read_mode, remember_mo
 from router.common.log import logger
 from router.config import Config
 from router.config.sizing import AUTO, has_explicit_shards, resolve_sizing
-from router.control.durability.log_place import LogPlace
-from router.control.topology.stored import stored_shards
+from router.control.durability.aof.location import LogPlace
+from router.control.topology.resizing.stored_count import stored_shards
 
 
 class ShardMode:

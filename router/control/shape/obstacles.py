@@ -13,17 +13,17 @@ from actors.system.disk_queue import DATA_DISK
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.clients.refusals import Refusals
-from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import Saver
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.replication.failover import Failover
-from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
+from router.control.replication.sync_target import Resync
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.growth import Growth
-from router.control.topology.moves import SLOTS_AT_ONCE, SMALL_SHARD_BYTES, Moves
-from router.control.topology.regrouping import Regrouping
+from router.control.topology.key_groups.regrouping import Regrouping
+from router.control.topology.resizing.resizer import Growth
+from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SMALL_SHARD_BYTES, Moves
 
 PROCESS_BYTES: Final = 24 << 20
 """The private memory of a process without data."""

@@ -1,7 +1,7 @@
 """Carries out the decisions of `shards auto`, and gives way to the operator.
 
 A resize is recorded before it starts. If a crash, a failover or a full disk interrupts it, every
-slot still has one owner (router/control/topology/growth), and `run` finishes it later.
+slot still has one owner (router/control/topology/resizing/resizer), and `run` finishes it later.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from router.config.sizing import AUTO, default_shards, has_explicit_shards
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.growth import Growth, GrowthError
-from router.control.topology.moves import Moves
+from router.control.topology.resizing.resizer import Growth, GrowthError
+from router.control.topology.slot_migration.mover import Moves
 
 CHECK_SECONDS: Final = 1.0
 WATCH_SECONDS: Final = 0.05

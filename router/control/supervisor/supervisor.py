@@ -39,9 +39,9 @@ from actors.system.disk_queue import DATA_DISK
 from router.control.supervisor import requests
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.forking import fork_child
+from router.control.supervisor.in_doubt import Settlement
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.relinking import Relinker
-from router.control.supervisor.settlement import Settlement
 
 STABLE_SECONDS: Final = 5.0
 """A process that ran this long is restarted immediately; otherwise with exponential backoff."""

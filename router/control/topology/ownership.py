@@ -1,7 +1,7 @@
 """The slot map of a running server, and how a change to it is committed.
 
 `Ownership.assign` changes a slot's owner after redis-cli has migrated its keys one by one
-(router/control/topology/open_slots).
+(router/control/topology/shard_ports/open_slots).
 """
 
 from __future__ import annotations
@@ -22,10 +22,9 @@ from persistence.files import durable, layout, slot_files
 from persistence.files.mode_file import remember_mode
 from protocol.slots import SLOTS
 from router.config import Config
-from router.control.durability.log_place import LogPlace
+from router.control.durability.aof.location import LogPlace
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.holds import HELD_SECONDS_MAX, Holds, PauseBudget
 from router.control.topology.retry import (
     Again,
     MoveError,
@@ -33,6 +32,7 @@ from router.control.topology.retry import (
     in_time,
     insist,
 )
+from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds, PauseBudget
 from sessions.core.dispatcher import SHARD_AWAY
 
 SYNC_SECONDS_MAX: Final = 2.0

@@ -4,7 +4,7 @@ Each move is a transaction over both shards, so a key is always in exactly one o
 process dies. MIGRATE's usual RESTORE followed by DEL could leave it in both.
 
 Shards have no links to each other, so the router delegates to a worker with these control messages
-(router/control/topology/open_slots.py):
+(router/control/topology/shard_ports/open_slots.py):
 
     {"op": "move-keys", "keys", "source", "target", "replace"}  -> MIGRATE's raw reply, or b"" if
                                     the slot is not migrating to that target

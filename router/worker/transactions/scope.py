@@ -183,7 +183,7 @@ class Shards(Caller):
         return groups
 
     async def locate(self, keys: Iterable[bytes]) -> None:
-        """Let `of` find locked keys of migrating slots (router/control/topology/open_slots).
+        """Let `of` find locked keys of migrating slots (router/control/topology/shard_ports).
 
         Such a key is at the source if that has it, and otherwise at the target.
         """

@@ -6,7 +6,7 @@ import os
 from unittest.mock import Mock
 
 from persistence.commit.debts import Debts, Owed
-from router.control.supervisor.settlement import Settlement
+from router.control.supervisor.in_doubt import Settlement
 
 
 def test_what_is_noted_is_there_until_the_shard_has_paid() -> None:

@@ -22,8 +22,8 @@ from actors.system.disk_queue import DiskQueue
 from persistence.files import layout, snapshot_set
 from persistence.rdb.interleaving import interleave
 from router.control.clients.refusals import Refusals
-from router.control.durability import copy_keeper, merge_job, restoring
-from router.control.durability.saving import Saver
+from router.control.durability.snapshots import copy_keeper, merge_job, restoring
+from router.control.durability.snapshots.saving import Saver
 from tests.support.rdb_writer import sealed
 
 NAME = "dump.rdb"

@@ -15,7 +15,7 @@ from persistence.files import replacement
 from persistence.files.layout import LayoutError
 from router.config import Config
 from router.control.durability import startup
-from router.control.durability.log_place import LogPlace
+from router.control.durability.aof.location import LogPlace
 from shardctl.main import main
 from tests.support.rdb_writer import LIBRARY
 from tests.unit.persistence.aof.test_backup import ERA, NAME, A, B, C, logs

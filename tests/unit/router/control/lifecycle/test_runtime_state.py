@@ -12,7 +12,7 @@ from router.acl.users import Acl
 from router.command_line import read_command_line
 from router.config import DIRECTIVES
 from router.control.lifecycle.runtime_state import RuntimeState, as_text, is_carried
-from router.control.lifecycle.succession import UpgradeError
+from router.control.lifecycle.upgrade_new import UpgradeError
 from router.table import full_table
 
 TABLE = full_table()

@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from actors.ipc.control import ControlFailure
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import ShardDown
-from router.control.durability.rewriting import Rewriter
 from router.control.lifecycle.shutdown import Shutdown, ShutdownRefused
-from router.control.lifecycle.succession import UpgradeError
-from router.control.lifecycle.upgrading import Upgrade
+from router.control.lifecycle.upgrade_new import UpgradeError
+from router.control.lifecycle.upgrade_old import Upgrade
 from router.control.supervisor.child import Child, Role
 
 CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}

@@ -1,0 +1,26 @@
+"""The initial slot-to-shard map of a `cluster-member server` node."""
+
+from __future__ import annotations
+
+from cluster.balance import STRIPE_SLOTS
+from cluster.slot_map import ranges_of
+from persistence.files import durable, layout, slot_files
+from protocol.cluster_mode import is_cluster_node
+from protocol.slots import SLOTS
+from router.config import Config
+from router.control.durability.aof.location import LogPlace
+
+
+def stripe_new_node(config: Config, place: LogPlace) -> None:
+    """Store a striped slot map, so that whichever range the node gets uses all of its shards.
+
+    An existing AOF depends on the map that it was written with, so that map stays.
+    Raises LayoutError, OSError.
+    """
+    shards = config["shards"]
+    if not is_cluster_node(config.values) or shards == 1 or place.has_aof:
+        return
+    if len(slot_files.read_slot_map(place.path) or ()) != shards:
+        slots = ranges_of([slot // STRIPE_SLOTS % shards for slot in range(SLOTS)])
+        text = slot_files.slot_map(layout.ranges_of(slots, shards))
+        durable.replace_file(place.path / slot_files.SLOT_MAP, text)

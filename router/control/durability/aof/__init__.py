@@ -1,0 +1,1 @@
+"""Rewrites, locates and recovers the AOFs of all shards."""

@@ -1,0 +1,94 @@
+"""Detects that a shard's AOF lacks acknowledged writes, before its successor serves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from actors.ipc.aof_records import LOG_LOST
+from actors.ipc.page import ROOM_FOR_WORKERS
+from persistence.aof import log_layout, manifest
+from router.config import Config
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.plan import Plan
+
+
+class AofAudit:
+    """Detects lost AOF data.
+
+    `on_loss` receives the reason, and the shard if restoring its files would repair the loss. Once
+    that shard is up, `on_reload` is called with whether it loaded all its writes.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        plan: Plan,
+        rewriter: Rewriter,
+        on_loss: Callable[[str, int | None], None],
+        on_reload: Callable[[int, bool], None],
+    ) -> None:
+        self._config = config
+        self._plan = plan
+        self._rewriter = rewriter
+        self._on_loss = on_loss
+        self._on_reload = on_reload
+        self._reported: set[int] = set()  # shards that are down, and whose files have shrunk
+        # The last incr file of each shard that is down: its sequence number and size.
+        self._written: dict[int, tuple[int, int]] = {}
+
+    def process_exited(self, child: Child) -> None:
+        if child.role is not Role.SHARD:
+            return
+        record = self._plan.aof_records[child.index]
+        if child.joined and self._config["appendonly"]:
+            if record.has_gap:
+                self._on_loss(f"{child.name} exited with writes missing from its AOF", None)
+            elif self._plan.notes.read(ROOM_FOR_WORKERS + child.index) == LOG_LOST:
+                self._on_loss(f"{child.name} exited after a failed fsync of its AOF", None)
+            elif record.sequence and self._rewriter.has_base:
+                self._check_reload(child)  # it may have died just after loading
+                self._written[child.index] = record.sequence, record.size[0]
+                if self._has_shrunk(child.index, {}):
+                    self._reported.add(child.index)
+                    self._on_loss(f"the AOF of {child.name} was truncated or deleted", child.index)
+        record.has_gap = False
+        record.begin_file(0)
+
+    def process_ready(self, child: Child) -> None:
+        if child.role is Role.SHARD:
+            self._check_reload(child)
+
+    def _check_reload(self, child: Child) -> None:
+        """Loading or a manual repair may have cut off a corrupt part, or a file may be back."""
+        if (shard := child.index) not in self._written:
+            return
+        record = self._plan.aof_records[shard]
+        opened = {record.sequence: record.opened_size}  # it has been appended to since
+        is_logged = child.joined and self._rewriter.is_on and self._rewriter.has_base
+        has_shrunk = is_logged and self._has_shrunk(shard, opened)
+        if shard in self._reported:
+            self._reported.remove(shard)
+            self._on_reload(shard, is_logged and not has_shrunk)
+        elif has_shrunk:
+            self._on_loss(f"the AOF of {child.name} was loaded only in part", None)
+        del self._written[shard]
+
+    def _has_shrunk(self, shard: int, known_sizes: dict[int, int]) -> bool:
+        folder, name = self._config["appenddirname"], self._config["appendfilename"]
+        root = self._rewriter.place.path
+        directory = log_layout.log_directory(root, folder, shard, self._plan.shards)
+        try:
+            files = manifest.read(directory, name)
+            base = files.base
+            if base and base.name.endswith(".rdb") and not (directory / base.name).stat().st_size:
+                return True  # an empty file loads without an error
+            sizes = {
+                part.sequence: (directory / part.name).stat().st_size for part in files.increments
+            }
+        except FileNotFoundError:
+            return True
+        except (OSError, manifest.ManifestError):
+            return False  # the successor stays down until it can read the files
+        sequence, size = self._written[shard]
+        return (sizes | known_sizes).get(sequence, -1) < size

@@ -1,0 +1,372 @@
+"""Tracks the directory that holds the AOF, which is `dir` unless that has changed since.
+
+As in Redis, CONFIG SET dir leaves the AOF where it is, and the next rewrite creates the new files
+in `dir`. Unlike Redis, the server still finds its AOF if it stops before the rewrite, or starts
+with the old `dir` after it: a pointer file leads from one directory to the other
+(persistence/aof/log_layout.place_of). The server locks both directories
+(persistence/files/ownership).
+
+`find` also decides whether startup loads the AOF. If the AOF had no base file yet when the server
+stopped, it loads the last snapshot or the previous AOF, whichever is newer, and starts a new AOF.
+The previous AOF comes with the slot map that it was written under.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import glob
+import logging
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from actors.system.disk_queue import DATA_DISK
+from persistence.aof import log_layout, nesting
+from persistence.aof.recency import Newer, note_end, which_is_newer
+from persistence.aof.signpost import is_signpost
+from persistence.aof.stored import AofName, stored_names
+from persistence.files import layout, replacement, slot_files, snapshot_set
+from persistence.files.mode_file import has_mode
+from persistence.files.ownership import POLL_SECONDS, DirectoryInUse, DirectoryLocks, Patterns
+from persistence.files.renaming import Rename
+from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
+from router.config import Config
+from router.control.durability.snapshots.restoring import settle_copy
+
+NOT_LOADED: Final = {
+    RDB: "The snapshot in %s was not loaded because appendonly is yes, and the next save will "
+    "replace it. To load it, run SHUTDOWN NOSAVE, start with --appendonly no, then run CONFIG SET "
+    "appendonly yes",
+    AOF: "The AOF in %s is restored or newer than the snapshot, but was not loaded because "
+    "appendonly is no. To load it, restart with --appendonly yes",
+}
+SHARED: Final = "Another server is using %s too. Give each its own directory"
+TAKE_BACK_SECONDS_MAX: Final = 3.0
+"""How long to wait for a failed successor to exit, which releases its locks."""
+_log = logging.getLogger("shardis")
+
+
+class LogPlace:
+    """The directory that holds all shards' AOFs and their slot map."""
+
+    def __init__(self, config: Config, *, is_successor: bool = False) -> None:
+        self._config = config
+        self._is_inherited = is_successor  # an upgrade must not fail over a lock
+        self._elsewhere: Path | None = None
+        self._nested: set[Path] = set()  # directories whose AOF is nested (persistence/aof/nesting)
+        self._starts: set[Path] = set()  # directories in which the server may restart
+        self._locks = DirectoryLocks()
+        self.is_loaded = False  # startup loads the AOF
+        self._unloaded: tuple[DataFiles, str] | None = None  # with their fingerprint at the start
+
+    @property
+    def base(self) -> Path:
+        """The data directory that has the AOF, or in which it would be created."""
+        return self._elsewhere or Path(self._config["dir"])
+
+    @property
+    def path(self) -> Path:
+        """The root of the AOF layout: `base`, or the nested root in it."""
+        base = self.base
+        return log_layout.nested_root(base, self._name.folder) if base in self._nested else base
+
+    @property
+    def home(self) -> Path:
+        """The root in `dir`, to which a rewrite moves the AOF."""
+        directory = Path(self._config["dir"])
+        if self._nested.isdisjoint((self.base, directory)):
+            return directory
+        return log_layout.nested_root(directory, self._name.folder)
+
+    @property
+    def _name(self) -> AofName:
+        return AofName(self._config["appenddirname"], self._config["appendfilename"])
+
+    @property
+    def awaits_nesting(self) -> bool:
+        """Whether `nest` must run before several shards write an AOF."""
+        return has_mode() and self.base not in self._nested
+
+    def nest(self) -> None:
+        """A disk job. The shards must then be told the new `path`. Raises OSError."""
+        base = self.base
+        if self.awaits_nesting and nesting.can_nest(base, self._name):
+            try:
+                nesting.nest(base, self._name)
+            finally:  # it may have failed after the commit
+                self._find_nested(base)
+            _log.info("The AOF files of all shards are now in %s", self.path)
+
+    def unnest(self) -> None:
+        """Before the one shard of a server starts. If that fails, the AOF stays where it is."""
+        if self.is_loaded and (base := self.base) in self._nested:
+            with contextlib.suppress(OSError):
+                nesting.unnest(base, self._name)
+            self._find_nested(base)
+
+    def _find_nested(self, base: Path) -> None:
+        if log_layout.root_in(base, self._name.folder) == base:
+            self._nested.discard(base)
+        else:
+            self._nested.add(base)
+            nesting.tidy(base, self._name)
+
+    def follow_rename(self, rename: Rename) -> None:
+        self._elsewhere = self._elsewhere and rename(self._elsewhere)
+        self._starts = set(map(rename, self._starts))
+        self._nested = set(map(rename, self._nested))
+        if self._unloaded is not None:
+            files, fingerprint = self._unloaded
+            self._unloaded = replace(files, directory=rename(files.directory)), fingerprint
+
+    def claim(self) -> None:
+        """At startup, before anything in `dir` changes. Raises DirectoryInUse."""
+        self._claim(Path(self._config["dir"]), exclusive=self._persists({}))
+
+    def _claim(self, directory: Path, *, exclusive: bool) -> None:
+        if not self._is_inherited:
+            self._locks.claim(directory, self._patterns({}), exclusive=exclusive)
+        elif not self._locks.lock(directory, exclusive=exclusive):
+            _log.warning(SHARED, directory)
+
+    def claim_for(self, changes: Mapping[str, Any]) -> None:
+        """Before a CONFIG SET, which `hold` must follow. Raises DirectoryInUse."""
+        directory = Path(changes.get("dir", self._config["dir"]))
+        if "dir" in changes or changes.get("appendonly") or changes.get("save"):
+            names, exclusive = self._patterns(changes), self._persists(changes)
+            self._locks.claim(directory, names, exclusive=exclusive, may_wait=False)
+        if "dir" in changes and log_layout.root_in(directory, self._name.folder) != directory:
+            self._nested.add(directory)
+
+    def _persists(self, changes: Mapping[str, Any]) -> bool:
+        return any(changes.get(name, self._config[name]) for name in ("appendonly", "save"))
+
+    def _patterns(self, changes: Mapping[str, Any]) -> Patterns:
+        names = ("dbfilename", "appenddirname", "appendfilename")
+        return Patterns.exactly(*(changes.get(name, self._config[name]) for name in names))
+
+    def hold(self) -> bool:
+        """Lock `dir` and the AOF's directory, and no others. False: another process has one."""
+        directories = {Path(self._config["dir"]), self.base}
+        locked = [self._locks.lock(one, exclusive=self._persists({})) for one in directories]
+        self._locks.keep_only(directories)
+        return all(locked)
+
+    def let_go(self) -> None:
+        """The successor of an upgrade takes over."""
+        self._locks.keep_only()
+
+    async def take_back(self) -> None:
+        """Lock the directories again after the successor has failed."""
+        deadline = time.monotonic() + TAKE_BACK_SECONDS_MAX
+        while not self.hold():
+            if time.monotonic() > deadline:
+                _log.warning(SHARED, self.base)
+                return
+            await asyncio.sleep(POLL_SECONDS)
+
+    def keep_start(self) -> None:
+        """Record that a restart would use the current `dir`, per the arguments or config file."""
+        self._starts.add(Path(self._config["dir"]))
+
+    def find(self) -> None:
+        """Locate the AOF at startup. Raises LayoutError, OSError."""
+        self.is_loaded = bool(self._config["appendonly"])
+        self.keep_start()
+        self.claim()
+        replacement.finish(Path(self._config["dir"]))
+        settle_copy(Path(self._config["dir"]), str(self._config["dbfilename"]))
+        if self.is_loaded:
+            self._find_elsewhere()
+            nesting.require_root(self.base, self._name)
+        self._find_nested(self.base)
+        log_layout.finish_beginning(self.path)
+        if self.is_loaded:
+            self.is_loaded = self._counts()
+        if not self.is_loaded:
+            self.keep_logged_map(self.path)
+        if self._config["appendonly"]:
+            self._require_restored_name()
+        self._find_unloaded()
+        if self.is_loaded:
+            log_layout.forget_beginning(self.path)  # it will not match the AOF after new writes
+            slot_files.restore_logged_map(self.path)
+
+    @property
+    def unloaded(self) -> str:
+        """The kind of data ("rdb" or "aof") that was skipped at startup and is still on disk."""
+        if self._unloaded is None:
+            return ""
+        files, fingerprint = self._unloaded
+        return files.kind if files.fingerprint() == fingerprint else ""
+
+    def _require_restored_name(self) -> None:
+        """A restore into an empty directory cannot know the server's names. Raises LayoutError."""
+        own = self._name
+        if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
+            for name in names:
+                if DataFiles(self.path, AOF, name.folder).is_marked():
+                    raise layout.LayoutError(
+                        f"The AOF restored to {self.path} has other names than this server's. "
+                        f"Start with {name}, or repeat shardctl restore with --force {own}"
+                    )
+
+    def _find_unloaded(self) -> None:
+        """Warn if `appendonly` makes this start skip data that was probably meant to be loaded."""
+        directory = Path(self._config["dir"])
+        if self.is_loaded:
+            skipped = DataFiles(directory, RDB, str(self._config["dbfilename"]))
+            is_wanted = self._has_only_snapshot(directory)
+            with contextlib.suppress(
+                OSError, layout.LayoutError
+            ):  # the AOF loads without that file
+                is_wanted |= snapshot_set.is_restored(directory, skipped.name)
+        else:
+            skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
+            newer = self._which_is_newer() if self._has_logs(self.path) else Newer.SNAPSHOT
+            is_wanted = newer is Newer.AOF
+            if newer is Newer.UNKNOWN:
+                _log.warning(
+                    "Not loading the AOF in %s. It may be newer than the snapshot, which comes "
+                    "from another server or an earlier release",
+                    self.path,
+                )
+        if skipped.is_marked():
+            is_wanted = True
+        else:
+            for place in {directory, self.home}:
+                with contextlib.suppress(OSError):
+                    (place / MARKER).unlink()
+        self._unloaded = (skipped, skipped.fingerprint()) if is_wanted else None
+        if is_wanted:
+            _log.warning(NOT_LOADED[skipped.kind], directory)
+
+    def _has_only_snapshot(self, directory: Path) -> bool:
+        if self._has_logs(self.path) or (directory / self._config["appendfilename"]).exists():
+            return False
+        name = str(self._config["dbfilename"])
+        return (directory / name).exists() or bool(snapshot_set.shard_files(directory, name))
+
+    def _find_elsewhere(self) -> None:
+        directory = Path(self._config["dir"])
+        place = log_layout.base_of(directory)
+        self._elsewhere = place if place != directory else None
+        if place != directory:
+            try:
+                self._claim(place, exclusive=True)
+            except DirectoryInUse:
+                raise layout.LayoutError(
+                    f"{directory / log_layout.ELSEWHERE} points to AOF files in {place}, which "
+                    "another server is using. Start this server in its own directory, or delete "
+                    "that file"
+                ) from None
+            _log.warning(
+                "Using the AOF files in %s because dir was changed at run time. The next rewrite "
+                "will move them to %s",
+                place,
+                directory,
+            )
+
+    @property
+    def has_aof(self) -> bool:
+        """Whether there is an AOF of any shard count or format, loaded or not."""
+        return self._has_logs(self.path) or (self.path / self._config["appendfilename"]).exists()
+
+    def _has_logs(self, directory: Path) -> bool:
+        logs = f"{glob.escape(self._config['appenddirname'])}/*.manifest"
+        paths = (path for where in (logs, f"shard-*/{logs}") for path in directory.glob(where))
+        return not all(map(is_signpost, paths))
+
+    def _counts(self) -> bool:
+        if log_layout.are_begun(self.path):
+            return True
+        if self._which_is_newer() is Newer.AOF:
+            _log.warning(
+                "The initial AOF rewrite did not finish. Loading the previous AOF, which is "
+                "newer than the last snapshot"
+            )
+            return True
+        _log.warning("The initial AOF rewrite did not finish. Loading the last snapshot instead")
+        return False
+
+    def _which_is_newer(self) -> Newer:
+        return which_is_newer(*self._files())
+
+    def _files(self) -> tuple[Path, str, str, Path, str]:
+        """Where the AOF and the snapshot are."""
+        folder, file, name = (
+            str(self._config[one]) for one in ("appenddirname", "appendfilename", "dbfilename")
+        )
+        return self.path, folder, file, Path(self._config["dir"]), name
+
+    def stay(self, directory: Path) -> None:
+        """Keep the open AOF where it is, as `dir` is about to change to `directory`."""
+        place = self.base
+        if Path(self._config["dir"]) != directory:
+            self._forget_note()
+        self._elsewhere = place if place != directory else None
+        if self._elsewhere is not None:
+            DATA_DISK.post(_note_place, directory, place)
+
+    def _forget_note(self) -> None:
+        """Remove the pointer file from the current `dir`, unless a restart may need it."""
+
+        def forget() -> None:
+            if not self._has_logs(directory):
+                with contextlib.suppress(OSError):  # a server started there would use our AOF
+                    log_layout.forget_place(directory)
+
+        directory = Path(self._config["dir"])
+        if directory not in (self.base, *self._starts):
+            DATA_DISK.post(forget)
+
+    def leave(self, *, is_whole: bool) -> None:
+        """Record that the AOF is being disabled. `is_whole`: it has every write so far."""
+        self._forget_note()
+        DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
+        if is_whole:
+            DATA_DISK.post(note_end, *self._files())
+        self._elsewhere = None
+
+    def _close_logs(self, place: Path, *, is_whole: bool) -> None:
+        """A disk job."""
+        with contextlib.suppress(OSError):  # the next start then creates a new AOF
+            log_layout.finish_beginning(place)
+            log_layout.forget_beginning(place)
+            if is_whole:
+                slot_files.keep_logged_map(place)
+            else:
+                self.keep_logged_map(place)
+
+    def keep_logged_map(self, place: Path) -> None:
+        """Give an AOF that is no longer written its own copy of the slot map. Raises OSError."""
+        if self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists():
+            slot_files.keep_logged_map(place)
+
+    def move(self, root: Path) -> None:
+        """Switch to the complete copy of the AOF in `root`, an earlier `home`. Raises OSError."""
+        before, directory = self.base, root
+        if root.parts[-2:] == (self._name.folder, log_layout.NESTED):
+            nesting.seal(directory := root.parent.parent, self._name)
+        log_layout.forget_place(directory)
+        self._find_nested(directory)
+        self._elsewhere = directory if directory != Path(self._config["dir"]) else None
+        self.hold()
+        _log.info("Moved the AOF to %s. The AOF files in %s are obsolete", directory, before)
+        for start in {before, *self._starts} - {directory}:
+            with contextlib.suppress(OSError):  # a server started there would load the old AOF
+                log_layout.note_place(start, directory)
+
+
+def _note_place(directory: Path, place: Path) -> None:
+    try:
+        log_layout.note_place(directory, place)
+    except OSError as error:
+        _log.warning(
+            "The AOF files stay in %s until the next rewrite. Until then, a restart with dir "
+            "%s will not find them, because that directory is not writable: %s",
+            *(place, directory, error.strerror),
+        )

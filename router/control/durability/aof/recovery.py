@@ -1,0 +1,139 @@
+"""Coordinates AOF recovery, which the shards carry out (shards/durability/log_recovery).
+
+    {"op": "recover"}           -> the outcome. If all shards are starting, shard 0 is instead
+                                   told to recover all AOFs, once every shard has asked
+    {"op": "recovered", ...}    shard 0's result -> the outcome
+    {"op": "together", "step"}  -> returns once all shards have finished the step
+                                   (shards/durability/resharding)
+
+A shard that restarts alone receives the outcomes of the transactions that were in flight when it
+died (persistence/commit/debts): parts to redo unless its AOF has them, and parts to discard.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
+
+from actors.ipc.aof_board import AofBoard
+from persistence.aof.annotations import Generation
+from persistence.commit.debts import Owed
+from router.control.supervisor.child import Child
+from router.control.supervisor.in_doubt import Settlement
+
+OPERATIONS: Final = frozenset({"recover", "recovered", "together"})
+LEADER: Final = 0
+
+
+class Recovery:
+    """The state of one recovery, at server startup or after all shards have restarted."""
+
+    settlement: Settlement | None = None  # None until a process can have died
+
+    def __init__(self, shards: int) -> None:
+        self.shards = shards  # the shard count
+        self.board = AofBoard()
+        self.skip_serials: Callable[[int], object] = lambda used: None  # see SharedPage
+        self.generation: Generation | None = None  # None: one shard, or no AOF yet
+        self._last_number = 0  # the highest AOF generation number
+        self.begin_anew()
+
+    def begin_anew(self) -> None:
+        """Reset for a joint recovery of all shards. No shard that has served may still be alive."""
+        self._resolved: set[int] = set()  # transactions in the workers' notes that this decides
+        self._repaired: set[int] = set()  # shards that can replay their AOF as it is
+        self._is_released = False  # the AOFs were in an earlier format
+        self._recovered = asyncio.Event()
+        self._steps: dict[str, Step] = {}
+        self._serving = False
+
+    def begin_serving(self) -> None:
+        """Mark the recovery as finished. From now on, a shard restarts alone."""
+        self._serving = True
+        self._recovered.set()
+
+    def next_generation(self, positions: Iterable[Sequence[int] | None]) -> Generation | None:
+        """Begin one while all shards are held, and their AOFs are durable up to here."""
+        generation = Generation.after(self._last_number, positions, is_start=False)
+        self._last_number = generation.number
+        self.generation = generation if len(generation.checkpoint) > 1 else None
+        return self.generation
+
+    def answer(self, shard: Child, message: dict[str, Any]) -> Any:
+        """Handle a shard's message. Return the reply, or an awaitable of it."""
+        match message["op"]:
+            case "recover":
+                return self._recover(shard)
+            case "recovered":
+                self._adopt(message)
+                return self._outcome(shard.index)
+            case _:
+                return None if self._serving else self._step(message["step"]).done(shard.index)
+
+    def _step(self, name: str) -> Step:
+        return self._steps.setdefault(name, Step(self.shards))
+
+    async def _recover(self, shard: Child) -> dict[str, Any] | None:
+        """Return a shard's recovery instructions, or None if it has died meanwhile."""
+        index, epoch = shard.index, shard.epoch
+        if self.settlement is not None:
+            await self.settlement.over()
+            in_doubt = {*self._owed(index).doubted} - self._resolved
+            if shard.epoch == epoch and self._recovered.is_set() and in_doubt:
+                await self.settlement.ask_logs(index)
+        if shard.epoch == epoch and not self._recovered.is_set():
+            await self._step("recover").done(index)
+            if index == LEADER and shard.epoch == epoch:
+                return self._order()
+            await self._recovered.wait()
+        return self._outcome(index) if shard.epoch == epoch else None
+
+    def _order(self) -> dict[str, Any]:
+        debts = []
+        for index in range(self.shards):
+            owed = self._owed(index)
+            debts += [[index, *part] for part in owed.parts if part[0] not in owed.disowned]
+            self._resolved.update(owed.doubted, owed.disowned, (part[0] for part in owed.parts))
+        return {"lead": self.shards, "debts": debts}
+
+    def _adopt(self, result: dict[str, Any]) -> None:
+        self.generation = Generation.decode(result["generation"])
+        assert self.generation is not None
+        self._last_number = self.generation.number
+        for index, position in enumerate(self.generation.checkpoint):
+            self.board.resume(index, position.sequence)
+        self.skip_serials(result["serial"])
+        self._is_released = result["released"]
+        self._repaired = set(range(self.shards)) - set(result["debtors"])
+        self._recovered.set()
+
+    def _outcome(self, index: int) -> dict[str, Any]:
+        owed = self._owed(index)
+        is_repaired = index in self._repaired
+        self._repaired.discard(index)  # its successor may find a torn write
+        return {
+            "generation": self.generation,
+            "released": self._is_released and not self._serving,
+            "scan": not is_repaired,
+            "owed": [[index, *part] for part in owed.parts if part[0] not in self._resolved],
+            "aborted": [number for number in owed.disowned if number not in self._resolved],
+        }
+
+    def _owed(self, index: int) -> Owed:
+        return Owed() if self.settlement is None else self.settlement.owed_by(index)
+
+
+class Step:
+    """A barrier that all shards must reach before any of them continues."""
+
+    def __init__(self, shards: int) -> None:
+        self._missing = set(range(shards))
+        self._all = asyncio.Event()
+
+    async def done(self, index: int) -> None:
+        """Wait until all shards have finished the step. A restarted shard does not wait again."""
+        self._missing.discard(index)
+        if not self._missing:
+            self._all.set()
+        await self._all.wait()

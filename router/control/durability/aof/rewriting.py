@@ -1,0 +1,625 @@
+"""AOF rewrites: by BGREWRITEAOF, automatically on growth, and when `appendonly` is enabled.
+
+    prepare     each shard creates its next incr file, and adds it to its manifest
+    cut         with all shards paused: every AOF is fsynced, and each shard switches to its new
+                incr file and starts writing a base file of its current data
+    saved       the base files are on disk
+    finish      each shard writes a manifest in which the new base replaces the files it covers
+    commit      that manifest replaces the old one
+
+Until the commit, an AOF consists of the old base, the old incr files and the new one, so it is
+complete whenever the server stops. The cut starts a new AOF generation (persistence/aof/recovery).
+All AOFs are fsynced at the cut, so every earlier transaction is durable on all its shards, and it
+does not matter which shards have committed the rewrite.
+
+After `appendonly` is enabled, there is no AOF until the first base is committed (`has_base`); a
+shard that dies before then loads its last snapshot. After a failed fsync, the files may be missing
+any data. In both cases WAITAOF waits for a new base (`is_whole`), and the rewrite is retried until
+it succeeds.
+
+After CONFIG SET dir, the new incr and base files are created in the new directory. Until all bases
+are complete, the old AOFs remain authoritative and link to the new incr files (`_move`). If the
+rewrite fails, another one is scheduled to bring the files back into one directory (`_gather`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+import signal
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Final, ParamSpec
+
+from actors.ipc.control import ControlFailure, Message
+from actors.system.disk_queue import DATA_DISK
+from persistence.aof import log_layout
+from persistence.aof import manifest as manifests
+from persistence.directory import Names, validate
+from persistence.files.disk import make_directory
+from persistence.files.durable import replace_file
+from persistence.files.group_file import remember_groups
+from persistence.files.layout import LayoutError, ranges_of
+from persistence.files.mode_file import remember_mode
+from persistence.files.renaming import Rename
+from persistence.files.save_stamp import new_save_id
+from persistence.files.slot_files import (
+    MOVED_SLOTS,
+    SLOT_MAP,
+    copy_slot_map,
+    forget_moved,
+    slot_map,
+)
+from router.config import Config
+from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.recovery import Recovery
+from router.control.durability.aof.respawns import Respawns
+from router.control.durability.errors import SaveError
+from router.control.durability.requesters import Requesters
+from router.control.durability.snapshots.saving import Saver
+from router.control.supervisor.supervisor import Supervisor
+
+LOOK_SECONDS: Final = 1.0
+"""Interval between checks of the AOF's growth."""
+FAILURES_IN_A_ROW: Final = 3
+"""After this many consecutive failures, automatic rewrites back off."""
+DELAY_MINUTES_MAX: Final = 60
+START_SECONDS_MAX: Final = 30.0
+"""How long to wait for a scheduled rewrite. One that has started may take longer."""
+BACKUPS: Final = "backups"
+"""The subdirectory of `dir` that holds AOF backups."""
+UNFINISHED: Final = "temp-"
+"""Name prefix of a backup that is still to be copied elsewhere, and then deleted."""
+NOT_NESTED: Final = (
+    "Cannot keep the AOF files of all shards inside %s: %s. A backup of that directory alone will "
+    "be incomplete; use 'shardctl backup'"
+)
+P = ParamSpec("P")
+_log = logging.getLogger("shardis")
+
+
+class Rewriter:
+    """Coordinates AOF rewrites across the shards, and tracks their status for INFO."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        saver: Saver,
+        recovery: Recovery,
+        place: LogPlace,
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._barrier = saver.barrier
+        self._recovery = recovery
+        self.place = place
+        self._target = Path()  # the directory of the rewrite in flight
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.scheduled = False
+        self.started: float | None = None  # monotonic; None if no rewrite is running
+        self.requesters = Requesters()
+        self.respawns = Respawns()
+        self.last_seconds = -1
+        self.failed = False
+        self.rewrites = 0
+        self.failures = 0  # consecutive failures
+        self.copied_bytes = 0
+        self.has_base = True  # also True if the AOF is disabled
+        self.is_whole = asyncio.Event()  # everything fsynced is recoverable
+        self.is_whole.set()
+        self._has_stale_aof = False  # whose slot map has yet to be set aside
+        self._switched = 0  # incremented to invalidate a running rewrite
+        self.map_stays = asyncio.Lock()  # hold this to keep slots from changing shards
+        self.committing = asyncio.Lock()  # `appendonly` and `dir` must not change meanwhile
+        self._wait_until = 0.0
+
+    def settle(self) -> bool:
+        """Clean up at startup, and return whether to load the AOF."""
+        for left in (self.place.base / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
+            shutil.rmtree(left, ignore_errors=True)
+        if self.is_on and not self.place.is_loaded:
+            self._begin_anew()
+            self.scheduled = True
+        return self.place.is_loaded
+
+    @property
+    def _directory(self) -> Path:
+        return self.place.path
+
+    def follow_rename(self, rename: Rename) -> None:
+        self._target = rename(self._target)
+        self.place.follow_rename(rename)
+        for index, path in self.respawns.pinned.items():
+            self.respawns.pinned[index] = rename(path)
+
+    def begin_serving(self) -> None:
+        """Call once the dataset is loaded."""
+        self._recovery.begin_serving()
+        self._gather()
+
+    @property
+    def is_on(self) -> bool:
+        """Whether `appendonly` is set. The first rewrite may still be pending."""
+        return bool(self._config["appendonly"])
+
+    @property
+    def in_background(self) -> bool:
+        return self.started is not None
+
+    async def start(self) -> None:
+        """Start a background rewrite, and return after the cut. Raises SaveError."""
+        await self._saver.busy.acquire()
+        await self._begin()
+
+    async def _begin(self) -> None:
+        """Like `start`, for a caller that holds `busy`.
+
+        The lock is released when the rewrite ends.
+        """
+        self.scheduled = False
+        self.started = time.monotonic()
+        self.rewrites += 1
+        switched, second = self._switched, int(time.time())
+        self._supervisor.plan.locate_files()
+        try:
+            # After a merge, the AOF is still named for the count at startup.
+            if max(len(self._supervisor.shards), self._supervisor.plan.shards) > 1:
+                await self.nest(is_required=False)
+            directory = self._target = self.place.home if self.has_base else self._directory
+            if not self.has_base or directory != self._directory:
+                await self._note_beginning(directory)
+            elif not self.is_on:
+                # A shard may have died during the last commit, which must not cover this rewrite.
+                await _on_disk(log_layout.finish_beginning, directory)
+            self._require_unswitched(switched)
+            epochs = await self._cut(self._target, base=True)
+        except BaseException:
+            self._barrier.let_go(abandon=True)
+            self._end(None)
+            raise
+        _log.info("Background append only file rewriting started")
+        task = asyncio.get_running_loop().create_task(self._finish(switched, second, epochs))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _cut(self, directory: Path, *, base: bool) -> list[int]:
+        """Switch all AOFs to new incr files in `directory` at one point in time.
+
+        Return the epochs of the shards that took part. Raises SaveError.
+        """
+        return await (await self._prepare_cut(directory, base=base))()
+
+    async def _prepare_cut(
+        self, directory: Path, *, base: bool
+    ) -> Callable[[], Awaitable[list[int]]]:
+        """The part of `_cut` that pauses nothing. Returns the rest."""
+        epochs, switched = self._barrier.epochs, self._switched
+        await self._barrier.ask_all(
+            {
+                "op": "rewrite-prepare",
+                "log": self._config["appendonly"],
+                "directory": str(directory),
+            }
+        )
+        await self._barrier.ask_all({"op": "sync-log"})  # shortens the fsync during the pause
+
+        def cut(positions: list[Sequence[int] | None]) -> Message:
+            self._require_unswitched(switched)
+            # Start the generation only now, when the cut can no longer fail early. Otherwise a
+            # shard that restarts later would be alone in the new generation, and its transaction
+            # parts would lack the other shards' parts.
+            return {
+                "op": "rewrite-cut",
+                "generation": self._recovery.next_generation(positions),
+                "second": int(time.time()),
+                "base": base,
+                "save": new_save_id(),
+            }
+
+        async def switch() -> list[int]:
+            # Fsync first: later writes must never be on disk without the earlier ones. Even a
+            # read-only transaction logs parts, which must all be on one side of the cut.
+            alone = len(self._supervisor.shards) > 1
+            await self._barrier.at_one_moment({"op": "settle-log"}, cut, alone=alone, epochs=epochs)
+            return epochs
+
+        return switch
+
+    def _require_unswitched(self, switched: int) -> None:
+        if switched != self._switched:
+            raise SaveError("appendonly was changed during the rewrite")
+
+    async def nest(self, *, is_required: bool) -> None:
+        """Before several shards write an AOF (persistence/aof/nesting). Needs `busy`.
+
+        Raises SaveError if it `is_required`.
+        """
+        if not self.place.awaits_nesting:
+            return
+        async with self.map_stays, self.committing:
+            before = self._directory
+            try:
+                # One that is loading would miss its files. One that dies now waits for the job.
+                if not all(shard.ready for shard in self._supervisor.shards):
+                    raise SaveError("a shard is restarting")
+                await _on_disk(self.place.nest)
+            except SaveError as error:
+                if is_required:
+                    raise
+                _log.warning(NOT_NESTED, self._config["appenddirname"], error)
+            finally:
+                message = {"op": "log-renamed", "old": str(before), "new": str(self._directory)}
+                self._supervisor.notify(self._supervisor.shards, message)
+
+    async def prepare_era(self) -> Callable[[], Awaitable[None]]:
+        """Create the files of a new AOF generation, if the AOF is on, and return what starts it.
+
+        Both steps need `busy`, and raise SaveError. Only the second pauses clients.
+        """
+        switch = await self._prepare_cut(self._directory, base=False) if self.is_on else None
+
+        async def begin() -> None:
+            if switch is not None:
+                await switch()
+                await self._barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
+            elif self.is_on:
+                raise SaveError("appendonly was changed meanwhile")
+
+        return begin
+
+    @contextlib.asynccontextmanager
+    async def when_complete(self) -> AsyncIterator[None]:
+        """Exclude saves and rewrites, once the AOF is complete or off. Raises SaveError."""
+        while True:
+            async with self._saver.busy:
+                if self.is_whole.is_set():
+                    yield
+                    return
+                if self.failed:
+                    raise SaveError("the AOF is incomplete, and the last rewrite failed")
+            try:
+                await asyncio.wait_for(self.is_whole.wait(), START_SECONDS_MAX)
+            except TimeoutError:
+                if not (self.in_background or self.failed):
+                    raise SaveError("the AOF is incomplete, and no rewrite started") from None
+
+    async def back_up(self) -> Path:
+        """Back up the current AOFs into a new directory, and return its path. Raises SaveError."""
+        async with self.when_complete(), self.map_stays:
+            if not self.is_on:
+                raise SaveError("AOF is disabled")
+            directory = _new_backup(self.place.base)
+            await self._cut(self._directory, base=False)
+            try:
+                await self._link_logs(directory)
+            except BaseException:
+                # Its hard links would keep old AOF files on disk.
+                await DATA_DISK.run(shutil.rmtree, directory, ignore_errors=True)
+                raise
+        _log.info("Created an AOF backup in %s", directory)
+        return directory
+
+    async def _link_logs(self, directory: Path) -> None:
+        """Hard-link all shards' AOF files into `directory`. Raises SaveError, OSError."""
+        shards = len(self._supervisor.shards)
+        message = {"op": "link-log", "target": str(directory), "shards": shards}
+        await self._barrier.ask_all(message, to_the_end=True)
+        slots = ranges_of(self._supervisor.plan.slots, shards)
+
+        def write() -> None:
+            replace_file(directory / SLOT_MAP, slot_map(slots))
+            remember_groups(directory)
+            remember_mode(directory)
+            with contextlib.suppress(FileNotFoundError):
+                shutil.copy(self._directory / MOVED_SLOTS, directory)
+
+        await DATA_DISK.run(write)
+
+    async def _finish(self, switched: int, second: int, epochs: Sequence[int]) -> None:
+        """Wait for the base files, and commit them. No base is older than Unix time `second`."""
+        began = self.started or time.monotonic()
+        counts = False  # whether some shards may have committed the new base
+        try:
+            outcomes = await self._barrier.ask_all({"op": "saved"})
+            self._supervisor.plan.locate_files()
+            errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
+            if errors:
+                raise SaveError(errors[0])
+            self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)
+            await self._barrier.ask_all({"op": "rewrite-finish"})
+            counts = True
+            if not self.has_base:
+                await self._let_begin(switched)
+            elif self._target != self._directory:
+                await self._move(self._target, switched, epochs)
+            elif not self.is_on:
+                await self._commit_detached()
+            await self._barrier.ask_all({"op": "rewrite-commit"})
+        except SaveError as error:
+            if not counts:
+                await self._give_up()
+            if switched != self._switched:
+                _log.warning("Background AOF rewrite terminated by signal %d", signal.SIGUSR1)
+                self._end(0.0)
+                return
+            _log.warning("Background AOF rewrite terminated with error: %s", error)
+            self._end(None)
+            return
+        try:
+            await DATA_DISK.run(forget_moved, self._directory, second)
+        except OSError:
+            pass  # the next rewrite retries it
+        except LayoutError as error:
+            _log.warning(
+                "%s. Backups cannot be restored to a time before this slot migration", error
+            )
+        _log.info("Background AOF rewrite finished successfully")
+        if switched == self._switched:
+            self.has_base = True
+            self.is_whole.set()
+            with contextlib.suppress(OSError):  # the next start retries it
+                await DATA_DISK.run(log_layout.finish_beginning, self._directory)
+        self._end(time.monotonic() - began)
+
+    async def _commit_detached(self) -> None:
+        """Commit all bases and their slot map at once, with `appendonly no`. Raises SaveError."""
+        plan, shards = self._supervisor.plan, len(self._supervisor.shards)
+        directory = self._directory
+        began = plan.shards if shards != plan.shards else 0
+        # The stored map will not do: it stays behind after CONFIG SET dir.
+        slots = slot_map(ranges_of(plan.slots, shards), began) if began or shards > 1 else ""
+        async with self.committing:
+            await _on_disk(log_layout.commit_detached, directory, self._manifests(directory), slots)
+
+    async def _give_up(self) -> None:
+        """Abort the rewrite, and wait until its files are deleted, as the disk may be full."""
+        self._barrier.let_go(abandon=True)
+        with contextlib.suppress(SaveError):
+            await self._barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
+
+    async def _let_begin(self, switched: int) -> None:
+        """Commit the first rewrite, making every shard's previous AOF obsolete.
+
+        Raises SaveError.
+        """
+        async with self.committing:
+            self._require_unswitched(switched)
+            await _on_disk(log_layout.let_begin, self._directory)
+
+    async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
+        """Make the new base and incr files in `directory` the AOF, leaving the old files behind.
+
+        A shard that has restarted since the cut still writes to the old files. Raises SaveError.
+        """
+
+        def move() -> None:
+            log_layout.let_begin(directory)
+            log_layout.finish_beginning(directory)
+            copy_slot_map(self._directory, directory)
+            remember_mode(directory)
+            self.place.move(directory)
+
+        async with self.map_stays, self.committing:
+            self._require_unswitched(switched)
+            if epochs != self._barrier.epochs:
+                raise SaveError("a shard restarted during the operation")
+            await _on_disk(move)
+
+    def _end(self, seconds: float | None) -> None:
+        self.started = None
+        self.requesters.clear()
+        self.failed = seconds is None
+        self.failures = 0 if seconds is not None else self.failures + 1
+        if seconds is not None:
+            self.last_seconds = int(seconds)
+        if self.failures >= FAILURES_IN_A_ROW:
+            minutes = min(2 ** (self.failures - FAILURES_IN_A_ROW), DELAY_MINUTES_MAX)
+            self._wait_until = time.monotonic() + minutes * 60
+            _log.warning(
+                "Background AOF rewrite has repeatedly failed and triggered the limit, will retry "
+                "in %d minutes",
+                minutes,
+            )
+        self.scheduled = self.scheduled or not self.is_whole.is_set()
+        if not seconds:
+            self._gather()
+        self._saver.busy.release()
+
+    def _gather(self) -> None:
+        """Schedule another rewrite if the last one left AOF files in two directories."""
+        if not (self.is_on and self.has_base):
+            return
+        name = str(self._config["appendfilename"])
+        with contextlib.suppress(OSError, manifests.ManifestError):  # the shard reports these
+            for log in self._logs(self._directory):
+                for path in log_layout.strays(log, manifests.read(log, name)):
+                    self.scheduled = True
+                    _log.warning(
+                        "A rewrite failed to move the AOF in %s, which still depends on %s. Keep "
+                        "that file until the scheduled retry succeeds",
+                        log,
+                        path,
+                    )
+
+    def _logs(self, directory: Path) -> list[Path]:
+        """Return each shard's AOF directory under `directory`."""
+        folder, count = str(self._config["appenddirname"]), self._supervisor.plan.shards
+        return [
+            log_layout.log_directory(directory, folder, shard.index, count)
+            for shard in self._supervisor.shards
+        ]
+
+    def _manifests(self, directory: Path) -> list[Path]:
+        name = str(self._config["appendfilename"])
+        return [manifests.path_of(log, name) for log in self._logs(directory)]
+
+    def _begin_anew(self) -> None:
+        self._switched += 1
+        self.has_base = False
+        self._has_stale_aof = True
+        self.is_whole.clear()
+
+    def switched(self, on: bool) -> None:
+        """Call just before `appendonly` changes."""
+        if on:
+            self._begin_anew()
+            return
+        self._switched += 1
+        if self.has_base:
+            self.respawns.pin(self._supervisor.shards, self._directory)
+        self.place.leave(is_whole=self.has_base)
+        self.has_base = True
+        self.is_whole.set()
+        self.scheduled = False
+        if self.in_background:
+            _log.info("Killing running AOF rewrite child: %d", self._supervisor.shards[0].pid)
+            self._barrier.let_go(abandon=True)
+
+    def abandon(self) -> None:
+        """At shutdown, abort a running rewrite, unless the AOF is incomplete without it."""
+        if self._tasks and self.is_whole.is_set():
+            _log.warning("There is a child rewriting the AOF. Killing it!")
+            self._switched += 1
+            self._barrier.let_go(abandon=True)
+
+    def distrust(self) -> None:
+        """Schedule a rewrite after a failed fsync, as earlier writes may be lost."""
+        if self._config["appendonly"]:
+            self._switched += 1  # a running rewrite may predate the failure
+            self.is_whole.clear()
+            self.scheduled = True
+
+    async def _note_beginning(self, directory: Path) -> None:
+        """Mark the AOF in `directory` as not yet valid, for the next start. Raises SaveError."""
+
+        def note(paths: list[Path], has_stale_aof: bool) -> None:
+            if directory.name == log_layout.NESTED:
+                make_directory(directory.parent)
+                make_directory(directory)
+            log_layout.finish_beginning(directory)  # a shard died before finishing it
+            if has_stale_aof:  # slots can move after a failed rewrite, and a start may load it
+                self.place.keep_logged_map(directory)
+            remember_groups(directory)
+            log_layout.note_beginning(directory, paths)
+            if directory == self._directory:
+                log_layout.forget_place(directory)
+
+        try:
+            async with self.committing:
+                await DATA_DISK.run(note, self._manifests(directory), self._has_stale_aof)
+                self._has_stale_aof = False
+        except OSError as error:
+            _log.warning("Cannot initialize the AOF: %s", error.strerror)
+            raise SaveError(str(error)) from None
+
+    async def require_loadable(self) -> None:
+        """Check the AOF before shards exit on purpose to reload it. Raises SaveError."""
+        names = Names.of(self._config.values)
+        try:
+            for log in self._logs(self._directory):
+                await DATA_DISK.run(validate, self._directory, names, aof=True, own=log)
+        except (OSError, LayoutError, manifests.ManifestError) as error:
+            raise SaveError(f"{error}. Run BGREWRITEAOF to recreate the AOF") from None
+
+    async def is_complete(self, seconds_max: float) -> bool:
+        """Fsync the AOFs. Return whether they are loadable and have all acknowledged writes.
+
+        A shard that does not reply in time has already written its acknowledged commands, and
+        fsyncs them when it exits.
+        """
+        message = {"op": "settle-log"}
+        links = [shard.link for shard in self._supervisor.shards if shard.link is not None]
+        requests = [link.start_request(message) for link in links]
+        if requests:
+            await asyncio.wait(requests, timeout=seconds_max)
+        problems = [request.exception() for request in requests if request.done()]
+        for request in requests:
+            request.cancel()
+        failed = any(isinstance(problem, ControlFailure) for problem in problems)
+        if not self.is_whole.is_set():
+            self.failures = 0  # shutdown is waiting, so skip the backoff
+        return not failed and self.is_whole.is_set()
+
+    async def begin_log(self, in_exec: bool) -> None:
+        """Enable the AOF by starting a rewrite. Writes are logged from the cut on.
+
+        Inside an EXEC the rewrite is only scheduled, because the cut waits for all locks, including
+        the EXEC's own. Raises SaveError.
+        """
+        if in_exec or self._saver.is_busy:
+            await self._note_beginning(self._directory)
+            self.scheduled = True
+            _log.info(
+                "AOF was enabled %s. An AOF background was scheduled to start when possible.",
+                "during a transaction"
+                if in_exec
+                else "but there is already another background operation",
+            )
+            return
+        await self.start()
+
+    async def reload(self) -> None:
+        """Run DEBUG LOADAOF: flush the dataset, and load it from the AOF. Raises SaveError."""
+        async with self._saver.busy:
+            await self._barrier.at_one_moment({"op": "reload-log"}, alone=True)
+        _log.info("Append Only File loaded by DEBUG LOADAOF")
+
+    async def run(self) -> None:
+        """Start scheduled and automatic rewrites, for the lifetime of the server."""
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            await self._saver.barrier.client_pause.after_block()  # which may schedule a rewrite
+            # A scheduled rewrite queues behind a save, or back-to-back saves would starve it.
+            if self.in_background or (self._saver.in_background and not self.scheduled):
+                continue
+            if not (self._config["appendonly"] or self.scheduled):
+                continue
+            if not all(shard.ready for shard in self._supervisor.shards):
+                continue
+            waits = self.failures and time.monotonic() < self._wait_until
+            before = self._switched, self.rewrites
+            if not ((self.scheduled and not waits) or await self._has_grown()):
+                continue
+            await self._saver.busy.acquire()  # queue up: a slot migration keeps retaking it
+            is_ready = all(shard.ready for shard in self._supervisor.shards)
+            if self._saver.is_ending or not is_ready or before != (self._switched, self.rewrites):
+                self._saver.busy.release()
+                continue
+            with contextlib.suppress(SaveError):
+                await self._begin()
+
+    async def _has_grown(self) -> bool:
+        percentage = int(self._config["auto-aof-rewrite-percentage"])
+        if not percentage or time.monotonic() < self._wait_until:
+            return False
+        answers = await self._supervisor.ask(
+            self._supervisor.shards, {"op": "log-sizes"}, LOOK_SECONDS
+        )
+        if not all(answers):
+            return False
+        size, base = (sum(answer[at] for answer in answers) for at in range(2))
+        growth = size * 100 // max(base, 1) - 100
+        if size <= int(self._config["auto-aof-rewrite-min-size"]) or growth < percentage:
+            return False
+        _log.info("Starting automatic rewriting of AOF on %d%% growth", growth)
+        return True
+
+
+async def _on_disk(job: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
+    """Run a disk job. Raises SaveError."""
+    try:
+        await DATA_DISK.run(job, *args, **kwargs)
+    except OSError as error:
+        raise SaveError(str(error)) from None
+
+
+def _new_backup(directory: Path) -> Path:
+    """Return an unused path for a backup directory."""
+    stamp = time.strftime("%Y%m%dT%H%M%S")
+    return Path(os.path.abspath(directory), BACKUPS, f"{UNFINISHED}{stamp}-{time.monotonic_ns()}")

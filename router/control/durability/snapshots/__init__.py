@@ -1,0 +1,1 @@
+"""Saves and loads RDB snapshots of all shards."""

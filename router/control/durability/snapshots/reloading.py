@@ -1,0 +1,65 @@
+"""DEBUG RELOAD: replaces the data in memory with the snapshot on disk."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+
+from actors.system.disk_queue import DATA_DISK
+from persistence.files import layout, snapshot_set
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.restoring import begin_restore, finish_restore
+from router.control.durability.snapshots.saving import Saver, file_failure
+from router.control.supervisor.supervisor import Supervisor
+
+_log = logging.getLogger("shardis")
+
+
+async def reload(
+    saver: Saver, supervisor: Supervisor, *, save: bool, flush: bool, replace: bool
+) -> None:
+    """Run DEBUG RELOAD: save, flush and load with clients paused. Raises SaveError."""
+    async with saver.busy:
+        try:
+            if save:
+                await saver.save_exclusively()
+            else:
+                try:
+                    await saver.barrier.hold(alone=True)
+                finally:
+                    await saver.barrier.pause(False)
+            shards = supervisor.shards
+            directory, name = saver.saved_in if save else saver.place()
+            slots = layout.ranges_of(supervisor.plan.slots, len(shards))
+            restored = await DATA_DISK.run(begin_restore, directory, name)
+            find = partial(snapshot_set.sources, directory, name, slots, restored=restored)
+            sources = [await DATA_DISK.run(find, shard.index) for shard in shards]
+            outcomes = await asyncio.gather(
+                *(
+                    saver.barrier.ask(
+                        shard,
+                        {
+                            "op": "reload",
+                            "flush": flush,
+                            "replace": replace,
+                            "sources": [
+                                [str(source.path), source.whole] for source in sources[shard.index]
+                            ],
+                        },
+                    )
+                    for shard in shards
+                )
+            )
+            if restored and not any(outcome["error"] for outcome in outcomes):
+                saver.copy.forget()
+                await DATA_DISK.run(finish_restore, directory, name)
+                saver.saved_in = directory, name
+        except (OSError, layout.LayoutError) as error:
+            raise file_failure(str(error)) from None
+        finally:
+            saver.barrier.let_go()
+    errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
+    if errors:
+        raise SaveError(errors[0])
+    _log.info("DB reloaded by DEBUG RELOAD")

@@ -1,0 +1,66 @@
+"""Decides between dir/dbfilename and the shards' files when a snapshot is loaded.
+
+The shards' files give way only after an operator's file has loaded, so a bad file changes nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from persistence.files import merged_copy, snapshot_set, superseded
+from persistence.files.layout import LayoutError, read_manifest
+from persistence.files.merged_copy import Standing
+from router.common.log import logger
+from router.control.durability.snapshots.merge_job import TEMPORARY
+
+
+def settle_copy(directory: Path, name: str) -> None:
+    """At startup, move an obsolete file aside and update the record."""
+    path = directory / name
+    try:
+        for left in directory.glob(TEMPORARY.format("*")):
+            left.unlink()
+        manifest = read_manifest(directory)
+        if manifest is None or not merged_copy.has_shard_files(directory, name, manifest):
+            return
+        standing = merged_copy.standing(directory, name, manifest)
+        if standing is Standing.RESTORED:
+            return
+        if standing is Standing.OLDER:
+            logger.warning(
+                "Ignoring %s, which is this server's copy of an earlier snapshot. To load it "
+                "anyway, use shardctl import --force",
+                path,
+            )
+        elif standing in (Standing.SUPERSEDED, Standing.UNRECORDED):
+            logger.warning(
+                "Ignoring %s, which is not known to be newer than the snapshot in the shard "
+                "directories. To load it instead, stop the server and use shardctl import --force",
+                path,
+            )
+            logger.warning("Moved %s to %s", path, superseded.set_aside_plain(directory, name))
+        merged_copy.record_present(directory, name, manifest)
+    except LayoutError:
+        pass  # the code that loads the snapshot reports it
+    except OSError as error:
+        logger.warning("Cannot check or update %s: %s", path, error)
+
+
+def begin_restore(directory: Path, name: str) -> bool:
+    """Whether to load dir/dbfilename instead of the shards' files. Raises LayoutError, OSError."""
+    if is_restored := snapshot_set.is_restored(directory, name):
+        logger.warning(
+            "Loading %s instead of the snapshot in the shard directories, which it has replaced",
+            directory / name,
+        )
+    elif read_manifest(directory) is None and (directory / name).is_file():
+        logger.info("Loading %s", directory / name)
+    return is_restored
+
+
+def finish_restore(directory: Path, name: str) -> None:
+    """Adopt the operator's file as the snapshot, now that it has loaded. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        kept = superseded.set_aside_shards(directory, name)
+        logger.warning("Moved the previous snapshot to %s. Delete it if you do not need it", kept)

@@ -1,0 +1,517 @@
+"""Snapshots of all shards: on request, at save points and at shutdown.
+
+    pause all shards -> each takes its snapshot point (the "cut") -> resume -> all files on disk
+    -> commit them together (persistence/files/snapshot_set) -> the merged copy (copy_keeper.py)
+
+See ../barrier.py for the pause, and shards/durability/saving for the shard's side.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from actors.system.disk_queue import DATA_DISK
+from persistence.files import layout, merged_copy, snapshot_set
+from persistence.files.mode_file import remember_mode
+from persistence.files.rdb_header import Position
+from persistence.files.renaming import Rename
+from persistence.files.save_stamp import new_save_id
+from protocol.slots import active_groups
+from router.config import Config
+from router.control.clients.refusals import NOT_SAVED, Refusals
+from router.control.durability import startup
+from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
+from router.control.durability.errors import NotNow, SaveError
+from router.control.durability.pinned_directory import run_pinned
+from router.control.durability.requesters import Requesters
+from router.control.durability.snapshots import restoring
+from router.control.durability.snapshots.copy_keeper import CopyKeeper
+from router.control.durability.snapshots.merge_job import delete_files
+from router.control.durability.snapshots.unsaved import UnsavedChanges
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+
+RETRY_SECONDS: Final = 5
+"""Save points wait this long after a save fails or cannot start."""
+SAVE_POINT_SECONDS: Final = 0.25
+"""Interval between checks of the save points."""
+_log = logging.getLogger("shardis")
+
+
+def file_failure(text: str) -> SaveError:
+    """Log a problem with the snapshot files, and return the error to raise."""
+    _log.warning("Error moving temp DB file on the final destination: %s", text)
+    return SaveError(text)
+
+
+async def _nothing() -> None:
+    pass
+
+
+class Saver:
+    """Coordinates snapshots across the shards, and tracks their status for INFO."""
+
+    def __init__(self, config: Config, supervisor: Supervisor, refusals: Refusals) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._refusals = refusals
+        self._busy = asyncio.Lock()
+        self._finishing_restore = asyncio.Lock()
+        self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, change counter at last cut
+        self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at the last cut
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.barrier = Barrier(supervisor)
+        self.unsaved = UnsavedChanges(supervisor)
+        self.copy = CopyKeeper(config, supervisor)
+        self.is_restoring = False  # an operator's file is loaded instead of the shards' files
+        self._last_save, self._saved_at = time.time(), time.monotonic()
+        self._failed = False  # the last background save failed
+        self._refuses = False  # it failed on disk, so writes may be refused
+        self._next_try = 0.0  # monotonic time until which save points wait
+        self.last_seconds = -1
+        self.started: float | None = None  # start of the background save; monotonic
+        self.scheduled = False
+        self.requesters = Requesters()
+        self._flushes = 0  # FLUSHALL notifications, one per shard
+        self._flushes_cut = self._flushes_saved = 0  # `_flushes` at the last cut, and last save
+        self.saves = 0
+        self.has_saved = False  # until then, last_save is the start time
+        self.copied_bytes = 0  # copy-on-write bytes of the last save
+        # Stops long-running holders of `busy`.
+        self.before_end: Callable[[], Awaitable[None]] = _nothing
+        self.is_ending = False  # the final save is due, so start nothing else
+        self.is_flushed_for_sync = False
+        self._given_up = False  # the background save was aborted
+        self._saves_flushed = False  # the holder of `busy` is saving after FLUSHALL
+        self._unfinished: list[Path] = []  # the last save's files, until committed
+        self._target = Path(), ""  # `dir` and `dbfilename` at the last cut
+        # Where the last committed snapshot is. CONFIG SET may have changed both since.
+        self.saved_in = self._target
+        # Yields the replication position for a snapshot, while the shards are held.
+        self.position: Callable[[], Awaitable[Position | None]] = _nothing
+        self.loaded_position: Position | None = None  # from the snapshot loaded at startup
+
+    def settle(self, logs: Path, *, logged: bool) -> None:
+        """Finish file operations that a previous run left incomplete. Raises LayoutError, OSError.
+
+        `logs` is the AOF's directory. `logged` means that the AOF is loaded instead of a snapshot.
+        """
+        self.saved_in = self.place()
+        startup.settle(self._config, logs, logged=logged)
+        if not logged:
+            self.is_restoring = restoring.begin_restore(*self.saved_in)
+            self.loaded_position = startup.saved_position(*self.saved_in)
+
+    async def loaded(self, *, skipped: bool = False) -> None:
+        """Finish up after the shards have loaded.
+
+        `skipped`: leave the unloaded snapshot as it is.
+        """
+        if not skipped:
+            self.copy.found(*self.saved_in)
+        with contextlib.suppress(SaveError):  # the next save tries again
+            await self._finish_restore()
+        await self.copy.tick(may_merge=False)
+
+    async def _finish_restore(self) -> None:
+        async with self._finishing_restore:
+            if self.is_restoring:
+                try:
+                    await DATA_DISK.run(restoring.finish_restore, *self.saved_in)
+                except OSError as error:
+                    _log.warning("Cannot move the previous snapshot aside: %s", error)
+                    raise SaveError(str(error)) from None
+                self.is_restoring = False
+
+    @property
+    def last_save(self) -> float:
+        """LASTSAVE: it advances only once dir/dbfilename can be copied."""
+        return self._last_save if self.copy.held_at is None else self.copy.held_at
+
+    @property
+    def failed(self) -> bool:
+        return self._failed or bool(self.copy.error)
+
+    def place(self) -> tuple[Path, str]:
+        """Return the configured snapshot directory and file name."""
+        return Path(self._config["dir"]), str(self._config["dbfilename"])
+
+    def follow_rename(self, rename: Rename) -> None:
+        self.saved_in = rename(self.saved_in[0]), self.saved_in[1]
+        self._target = rename(self._target[0]), self._target[1]
+        self._unfinished[:] = map(rename, self._unfinished)
+        self.copy.follow_rename(rename)
+
+    async def begin(self) -> None:
+        """Stop refusing commands, now that the dataset is loaded."""
+        self._last_save, self._saved_at = time.time(), time.monotonic()
+        self.is_ending = False  # reset after a rolled-back upgrade
+        await self._refusals.tell()
+
+    # Saving
+
+    @property
+    def busy(self) -> asyncio.Lock:
+        """The lock that serializes operations which read or write the whole dataset."""
+        return self._busy
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether an operation holds `busy`."""
+        return self._busy.locked()
+
+    @property
+    def in_background(self) -> bool:
+        return self.started is not None
+
+    def require_intact(self) -> None:
+        """A damaged dataset must reach neither the files nor a replica. Raises SaveError."""
+        if self._refusals.restrictions.saving:
+            raise NotNow("the dataset is damaged")
+
+    async def save(self, *, keep: bool = False) -> str:
+        """Save the dataset, and wait until it is on disk. Raises SaveError.
+
+        With `keep`, the shards stay paused until `let_go`. Return why the merged copy is out of
+        date, or "" if it is current.
+        """
+        async with self._busy:
+            return await self._save(keep=keep)
+
+    async def _save(self, *, keep: bool = False) -> str:
+        """Like `save`, for a caller that holds `busy`."""
+        number = await self._cut(keep=keep, pid=os.getpid())
+        self.saves += 1
+        try:
+            not_merged = await self._finish(number)
+        except BaseException:
+            self.barrier.let_go()
+            raise
+        self._failed = self._refuses = False
+        await self.apply()
+        return not_merged
+
+    async def save_exclusively(self) -> None:
+        """Save with reads blocked too, and keep the shards paused. The caller holds `busy`."""
+        await self._finish(await self._cut(keep=True, alone=True))
+
+    async def save_at_the_end(self) -> None:
+        """Take the final snapshot, and leave writes paused. On SaveError, the server continues."""
+        self.is_ending = True
+        try:
+            self.abandon()
+            await self.before_end()
+            # A half-loaded dataset must not replace the files.
+            if not self._supervisor.is_loading and not self.is_flushed_for_sync:
+                await self.save(keep=True)
+        except BaseException:
+            self.is_ending = False
+            raise
+
+    def abandon(self) -> None:
+        """Abort a background save, without counting it as a failure."""
+        if self.in_background:
+            _log.warning("There is a child saving an .rdb. Killing it!")
+            self._given_up = True
+            self.copy.cancel()
+            self.barrier.let_go(abandon=True)
+
+    def forget_unfinished(self) -> None:
+        """Delete the files of an unfinished save, before an immediate exit."""
+        self.copy.cancel()
+        DATA_DISK.post(delete_files, self._unfinished)  # after a commit in flight
+
+    async def save_in_background(self) -> None:
+        """Start a background save, and return after the cut. Raises SaveError."""
+        await self._busy.acquire()
+        await self._begin_background()
+
+    async def covers(self, index: int) -> bool:
+        """Whether the running snapshot has all of this shard's writes so far."""
+        shard = self._supervisor.shards[index]
+        (changes,) = await self._supervisor.ask([shard], {"op": "changes"}, HOLD_SECONDS_MAX)
+        return self._cuts.get(index) == (shard.epoch, changes)
+
+    async def _begin_background(self) -> None:
+        """Like `save_in_background`, for a caller that holds `busy`. The save releases it."""
+        scheduled, self.scheduled = self.scheduled, False
+        try:
+            number = await self._cut(keep=False)
+        except BaseException as error:
+            self._busy.release()
+            self.requesters.clear()
+            self.scheduled |= scheduled  # keep the request: save points may never trigger
+            if isinstance(error, SaveError):
+                await self._note_failure(error)
+            raise
+        _log.info("Background saving started by pid %d", self._supervisor.shards[0].pid)
+        self.saves += 1
+        self.run_in_background(self._end_background(number, scheduled))
+
+    def run_in_background(self, work: Awaitable[None]) -> None:
+        """Count `work` as the background save. The caller holds `busy`, which ends with it."""
+
+        async def run() -> None:
+            try:
+                await work
+            finally:
+                self.started = None
+                self.requesters.clear()
+                self._busy.release()
+
+        self._given_up = False
+        self.started = time.monotonic()
+        task = asyncio.get_running_loop().create_task(run())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _end_background(self, number: int, scheduled: bool) -> None:
+        began = time.monotonic()
+        try:
+            not_merged = await self._finish(number)
+        except SaveError as error:
+            if self._given_up:
+                _log.warning("Background saving terminated by signal %d", signal.SIGUSR1)
+            else:
+                _log.warning("Background saving error")
+                self._failed = True
+                self.scheduled |= scheduled
+                await self._note_failure(error)
+        else:
+            if not_merged:
+                _log.warning("Background saving ended without a merged copy: %s", not_merged)
+            else:
+                _log.info("Background saving terminated with success")
+            self.last_seconds = int(time.monotonic() - began)
+            self._failed = self._refuses = False
+            await self.apply()
+
+    async def _note_failure(self, error: SaveError) -> None:
+        """Schedule a retry. With stop-writes-on-bgsave-error, refuse writes until it succeeds."""
+        self._next_try = time.monotonic() + RETRY_SECONDS
+        if not isinstance(error, NotNow):
+            self._failed = self._refuses = True
+            await self.apply()
+
+    async def apply(self) -> None:
+        """Refuse or allow writes, according to the last save's result and the configuration."""
+        stops = (
+            self._refuses and self._config["stop-writes-on-bgsave-error"] and self._config["save"]
+        )
+        await self._refusals.refuse_writes("rdb", NOT_SAVED if stops else b"")
+
+    async def reconfigure(self) -> None:
+        """Apply a CONFIG SET."""
+        await self.copy.tick(may_merge=False)
+        await self.apply()
+
+    def flushed(self, shard: Child, changes: int) -> None:
+        """Handle a shard's FLUSHALL: abort any background save of the old data.
+
+        With save points, an empty snapshot will replace the file, so the change count is reset.
+        """
+        self.abandon()
+        if self._config["save"]:
+            self.unsaved.reset_shard(shard, changes)
+            self._flushes += 1
+
+    async def save_flushed(self, *, patiently: bool) -> None:
+        """Save the empty dataset, so that a restart cannot bring back what FLUSHALL deleted.
+
+        With the AOF on, that is already guaranteed, and the snapshot is written in the background.
+        It is also left to the background while another operation holds `busy`, since all clients
+        may be waiting for this one, unless `patiently` is set. A failed save is retried later.
+        """
+        if not self._config["save"] or self._config["appendonly"]:
+            return
+        if patiently:
+            # A round trip ensures that the shards' flush notifications have arrived.
+            shards = self._supervisor.shards
+            await self._supervisor.ask(shards, {"op": "heartbeat"}, HOLD_SECONDS_MAX)
+        else:
+            if self.in_background and self._given_up:
+                await asyncio.wait(self._tasks)
+            # The save point timer may have begun the empty file already.
+            is_begun = self._flushes_saved < self._flushes_cut == self._flushes
+            if self._busy.locked() and not (self._saves_flushed or is_begun):
+                return
+        # Finish even if the requester dies, or the half-done save would block the next one.
+        await self._supervisor.to_its_end(self._save_empty(self._flushes))
+
+    async def _save_empty(self, flushes: int) -> None:
+        async with self._busy:
+            if self._flushes_saved < flushes and not self.is_ending:
+                self._saves_flushed = True
+                try:
+                    await self._save()
+                except SaveError:
+                    pass  # `run` retries it
+                finally:
+                    self._saves_flushed = False
+
+    async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
+        """Make all shards start their snapshots at one point in time. Return the save's number.
+
+        `alone` pauses reads too. With a single shard, `pid` names the temporary file instead of the
+        shard's own PID. Raises SaveError.
+        """
+        shards = self._supervisor.shards
+        self._supervisor.plan.locate_files()
+        self._flushes_cut = self._flushes
+        await self._finish_restore()
+        self._target = directory, _ = self.place()
+        try:
+            manifest = await DATA_DISK.run(layout.read_manifest, directory)
+        except (OSError, layout.LayoutError) as error:
+            raise file_failure(str(error)) from None
+        number = manifest.saving + 1 if manifest is not None else 1
+        self._unfinished = [self._path(shard, number, pid) for shard in shards]
+        try:
+            await self.barrier.hold(alone)
+            self.require_intact()
+            epochs = self.barrier.epochs
+            save = {"op": "save", "keep": keep, "position": await self.position()}
+            save |= {"id": new_save_id(), "shards": len(shards), "directory": str(self._target[0])}
+            if self.barrier.epochs != epochs:
+                raise NotNow("a shard restarted during the operation")
+            cuts = await asyncio.gather(
+                *(
+                    self.barrier.ask(shard, {**save, "path": str(path), "index": shard.index})
+                    for shard, path in zip(shards, self._unfinished, strict=True)
+                )
+            )
+        except BaseException:
+            self.barrier.let_go(abandon=True)
+            raise
+        finally:
+            await self.barrier.pause(False)
+        self._cuts = {
+            shard.index: (shard.epoch, cut["changes"])
+            for shard, cut in zip(shards, cuts, strict=True)
+        }
+        self._slots = tuple(tuple((a, b) for a, b in cut["slots"]) for cut in cuts)
+        return number
+
+    def folder_of(self, shard: Child) -> Path:
+        """Return the directory in which a shard writes its snapshots."""
+        shards = len(self._supervisor.shards)
+        return layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
+
+    def _path(self, shard: Child, number: int, pid: int) -> Path:
+        shards = len(self._supervisor.shards)
+        name = f"temp-{pid or shard.pid}.rdb" if shards == 1 else layout.unfinished(number)
+        return layout.shard_directory(self._target[0], shard.index, shards) / name
+
+    async def _finish(self, number: int) -> str:
+        """Commit the snapshot and merge its copy; the result is as for `save`. Raises SaveError."""
+        self.copy.follow(*self._target, self._unfinished)
+        try:
+            await self._finish_files(number)
+            not_merged = ""
+            if len(self._unfinished) > 1:
+                not_merged = await self.copy.publish(*self._target, self.last_save)
+            else:
+                self.copy.forget()
+        finally:
+            self.copy.cancel()
+        self._last_save = time.time()
+        return not_merged
+
+    async def _finish_files(self, number: int) -> None:
+        """Wait for the shards' files, and commit them. Raises SaveError."""
+        shards = self._supervisor.shards
+        cuts = self._cuts
+        paths = self._unfinished
+        outcomes = await asyncio.gather(
+            *(self.barrier.ask(shard, {"op": "saved"}) for shard in shards), return_exceptions=True
+        )
+        errors = [
+            outcome if isinstance(outcome, BaseException) else SaveError(outcome["error"])
+            for outcome in outcomes
+            if isinstance(outcome, BaseException) or outcome["error"]
+        ]
+        self._supervisor.plan.locate_files()
+        if errors:
+            await DATA_DISK.run(delete_files, paths)
+            raise min(errors, key=lambda error: isinstance(error, NotNow))
+        try:
+            await run_pinned(self._target[0], partial(self._commit, paths[0].name, number))
+        except OSError as error:
+            raise file_failure(error.strerror or str(error)) from None
+        self._supervisor.plan.locate_files()
+        _log.info("DB saved on disk")
+        self.saved_in = self._target
+        self.unsaved.reset(cuts)
+        self.has_saved = True
+        self._flushes_saved = self._flushes_cut
+        self._saved_at = time.monotonic()
+        self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
+
+    async def adopt(self, path: Path) -> None:
+        """Make an fsynced RDB file of the whole dataset the snapshot. The caller holds `busy`."""
+        directory, name = path.parent, self._config["dbfilename"]
+        self.copy.forget()
+        try:
+            await DATA_DISK.run(snapshot_set.replace_with_plain, path, directory / name)
+        except OSError as error:
+            _log.warning("Cannot keep the RDB file of the full sync: %s", error)
+        else:
+            self.saved_in = directory, name
+
+    def _commit(self, temporary: str, number: int, directory: Path) -> None:
+        """A disk job. `busy` keeps the state that it reads from changing."""
+        _, name = self._target
+        shards = len(self._supervisor.shards)
+        if shards == 1:
+            snapshot_set.replace_with_plain(directory / temporary, directory / name)
+            return
+        remember_mode(directory)
+        before = layout.read_manifest(directory)
+        others = merged_copy.lines_for_commit(directory, name, before, number)
+        manifest = layout.Manifest(self._slots, number, others, active_groups())
+        snapshot_set.commit(directory, name, manifest)
+
+    # Save points
+
+    async def run(self) -> None:
+        """Start a save whenever a save point is reached, for the lifetime of the server."""
+        while True:
+            await asyncio.sleep(SAVE_POINT_SECONDS)
+            await self.barrier.client_pause.after_block()  # which may schedule a save
+            await self.copy.tick(may_merge=not self.is_busy and not self.is_ending)
+            if not self._why_now():
+                continue
+            await self._busy.acquire()  # queue up: a slot migration keeps retaking it
+            reason = self._why_now()  # another save may have run meanwhile
+            if not reason:
+                self._busy.release()
+                continue
+            _log.info("%s. Saving...", reason)
+            with contextlib.suppress(SaveError):
+                await self._begin_background()
+
+    def _why_now(self) -> str:
+        """Return the reason to save now, or "" if there is none."""
+        if self.in_background or self.is_ending or time.monotonic() < self._next_try:
+            return ""
+        if self._refusals.restrictions.saving:
+            return ""
+        if not all(shard.ready for shard in self._supervisor.shards):
+            return ""
+        if self.scheduled or self._flushes_saved < self._flushes:
+            return "A save was scheduled"
+        numbers = [int(word) for word in str(self._config["save"]).split()]
+        elapsed = time.monotonic() - self._saved_at
+        for seconds, changes in zip(numbers[::2], numbers[1::2], strict=True):
+            if elapsed > seconds and self.unsaved.now() >= changes:
+                return f"{changes} changes in {seconds} seconds"
+        return ""

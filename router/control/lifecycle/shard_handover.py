@@ -1,0 +1,30 @@
+"""Passes a shard's data to its replacement when it restarts without an AOF."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from persistence.files import layout
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
+from router.control.supervisor.child import Child
+
+
+async def save_for_successor(saver: Saver, shard: Child) -> tuple[Path, int]:
+    """Write a shard's data to a file that is not part of any snapshot. Raises SaveError.
+
+    Return the file and the shard's unsaved changes. No command may need the shard meanwhile, and it
+    stays paused afterwards.
+    """
+    path = saver.folder_of(shard) / layout.FOR_SUCCESSOR
+    try:
+        await saver.barrier.ask(shard, {"op": "hold", "alone": False})
+        cut = await saver.barrier.ask(shard, {"op": "save", "path": str(path), "keep": True})
+        outcome = await saver.barrier.ask(shard, {"op": "saved"})
+        if outcome["error"]:
+            raise SaveError(outcome["error"])
+    except BaseException:
+        if shard.link is not None:
+            shard.link.notify({"op": "release", "abandon": True})
+        raise
+    return path, saver.unsaved.of(shard, cut["changes"])

@@ -1,0 +1,167 @@
+"""The new server's side of a live upgrade. The old side is router/control/lifecycle/upgrade_old.
+
+The two exchange JSON messages, one per packet, over a socket pair that the new process inherits:
+
+    old  {"listeners": [kind, ...]}, with their descriptors. An empty list ends the series,
+         and has "has_state" if the old server supports the next two messages
+    new  {"wants_state": true}
+    old  {"state": true}                with a memory file that holds its RuntimeState
+    new  {"error"}                      it cannot take over, and exits; or else:
+    new  {"pid", "version", "data"}     its configuration is valid, and it has imported everything
+    old  {"since": monotonic time}      clients have been paused since then, and all data is on
+                                        disk; with a memory file of the cached scripts, after 0.2.0
+    new  {"serves": true}
+    old  {"relieved": true}             the init system knows the new process; the old one exits
+
+Until the last message, the pid file and the Unix socket's path belong to the old server. If the new
+server exits before it serves, the old one resumes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import socket
+import struct
+import time
+from collections.abc import Iterable
+from typing import Any, Final
+
+from actors.ipc.listening import LISTENERS_MAX, Listener, listener_from
+from protocol.version import SHARDIS_VERSION
+from router.common.listeners import ListenError, Listeners
+from router.common.log import logger
+from router.config import Config
+
+VARIABLE: Final = "SHARDIS_PREDECESSOR"
+"""The environment variable that holds the new process's end of the socket pair."""
+STARTED_IN: Final = os.getcwd()
+"""The working directory before `dir` was applied. Paths in the arguments are relative to it."""
+PACKET_BYTES_MAX: Final = 64 << 10
+STATE_BYTES_MAX: Final = 256 << 20
+RELIEF_SECONDS_MAX: Final = 10.0
+"""How long to wait for the old server to notify the init system before assuming it has exited."""
+DATA: Final = (
+    *("dir", "dbfilename", "appendonly", "appenddirname", "appendfilename", "aclfile"),
+    *("cluster-enabled", "cluster-member", "cluster-config-file"),
+)
+"""The directives that locate the data. They must match in both servers."""
+
+GO_ON: Final = -1
+REPLACED: Final = -2
+"""The old server's result after a successful upgrade, distinct from any exit code."""
+
+
+class UpgradeError(Exception):
+    """The upgrade failed, and the old server is still running."""
+
+
+class Predecessor:
+    """The link to the server that this process replaces. Without one, the methods do nothing."""
+
+    def __init__(self, channel: socket.socket | None) -> None:
+        self._channel = channel
+        self.sockets: list[Listener] = []
+        self.since = 0.0
+        self.scripts = None if channel is None else b""
+        self.pause_seconds = 0.0  # how long clients were paused; 0 without a predecessor
+        self._has_state = False
+        while channel is not None:
+            data, descriptors, _, _ = socket.recv_fds(channel, PACKET_BYTES_MAX, LISTENERS_MAX)
+            message = unpack(data)
+            if not (kinds := message.get("listeners")):
+                self._has_state = bool(message.get("has_state"))
+                break
+            self.sockets += [listener_from(*pair) for pair in zip(descriptors, kinds, strict=True)]
+
+    @classmethod
+    def found(cls) -> Predecessor:
+        """Create from the SHARDIS_PREDECESSOR variable, and remove it from the environment."""
+        descriptor = os.environ.pop(VARIABLE, "")
+        if not descriptor:
+            return cls(None)
+        channel = socket.socket(fileno=int(descriptor))
+        channel.set_inheritable(False)
+        return cls(channel)
+
+    @property
+    def lives(self) -> bool:
+        """Whether the old server would resume if this process exited now."""
+        return self._channel is not None
+
+    @property
+    def pid(self) -> int:
+        """The process ID of the old server."""
+        assert self._channel is not None
+        size = struct.calcsize("3i")
+        credentials = self._channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
+        return int(struct.unpack("3i", credentials)[0])
+
+    def fetch_state(self) -> bytes | None:
+        """Fetch the old server's RuntimeState; None if it is too old. Raises UpgradeError."""
+        if self._channel is None or not self._has_state:
+            return None
+        try:
+            self._channel.send(pack(wants_state=True))
+            _, (descriptor,), _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
+            with open(descriptor, "rb") as file:
+                return file.read(STATE_BYTES_MAX)
+        except (OSError, ValueError):
+            raise UpgradeError("the running server did not send its runtime settings") from None
+
+    def refuse(self, reason: str) -> None:
+        """Log why this process cannot take over, and notify the old server if it supports that."""
+        logger.critical("Upgrade aborted: %s", reason)
+        if self._channel is not None and self._has_state:
+            with contextlib.suppress(OSError):
+                self._channel.send(pack(error=reason))
+
+    def wait_for_turn(self, config: Config) -> None:
+        """Wait until the old server has released the data directory. Raises ListenError."""
+        if self._channel is None:
+            return
+        data = {name: config.show(name) for name in DATA}
+        with contextlib.suppress(OSError):
+            self._channel.send(pack(pid=os.getpid(), version=SHARDIS_VERSION, data=data))
+        packet, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
+        for descriptor in descriptors:
+            with open(descriptor, "rb") as file:
+                self.scripts = file.read(STATE_BYTES_MAX)
+        answer = unpack(packet)
+        if "since" not in answer:
+            logger.warning("The running server aborted the upgrade")
+            raise ListenError("none")
+        self.since = answer["since"]
+
+    def forget_unused(self, groups: Iterable[Listeners]) -> None:
+        """Close the inherited sockets that the new configuration does not use."""
+        used = [listener for listeners in groups for listener in listeners.sockets]
+        for listener in self.sockets:
+            if listener not in used:
+                listener.close()
+
+    async def relieve(self) -> None:
+        """Report that we are serving, and wait for the old server to notify the init system."""
+        if self._channel is None:
+            return
+        self.pause_seconds = time.monotonic() - self.since
+        channel, self._channel = self._channel, None
+        channel.setblocking(False)
+        with contextlib.suppress(OSError, TimeoutError):
+            channel.send(pack(serves=True))
+            async with asyncio.timeout(RELIEF_SECONDS_MAX):
+                await asyncio.get_running_loop().sock_recv(channel, PACKET_BYTES_MAX)
+        channel.close()
+        logger.info("Upgrade complete; clients paused for %.0f ms", self.pause_seconds * 1000)
+
+
+def pack(**message: Any) -> bytes:
+    """Encode a message as a packet."""
+    return json.dumps(message).encode()
+
+
+def unpack(packet: bytes) -> dict[str, Any]:
+    """Decode a packet. Return {} if the other process has exited."""
+    return dict(json.loads(packet)) if packet else {}

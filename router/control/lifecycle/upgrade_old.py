@@ -1,0 +1,384 @@
+"""The old server's side of a live upgrade, during which new connections wait.
+
+    prepare     start the program again with the same command line. It receives the listening
+                sockets, and reports when its configuration is valid and its imports are done
+    end         close clients between two commands (sessions/host/draining), put all data on
+                disk, and stop the workers and shards
+    hand over   the new server loads and serves; then notify the init system, and exit
+
+Clients are served normally until the second step. If the new server fails at any point before it
+serves, this process restarts the workers and shards from the old code, which it still has in
+memory. The new side is router/control/lifecycle/upgrade_new.
+
+An exec would keep the PID, but leave nothing to fall back to. Handing over client connections would
+require both versions to agree on all session state, only to save clients a reconnect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from actors.ipc.listening import LISTENERS_MAX, Listener
+from actors.system.disk_queue import DATA_DISK
+from actors.system.memory_file import memory_file
+from protocol.version import SHARDIS_VERSION
+from router.acl.users import Acl
+from router.common.listeners import Listeners
+from router.common.log import logger
+from router.config import Config
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
+from router.control.lifecycle.restarting import Restarts
+from router.control.lifecycle.runtime_state import RuntimeState
+from router.control.lifecycle.script_cache import collect_scripts, restore_scripts
+from router.control.lifecycle.shutdown import Shutdown
+from router.control.lifecycle.upgrade_new import (
+    DATA,
+    GO_ON,
+    PACKET_BYTES_MAX,
+    REPLACED,
+    STARTED_IN,
+    VARIABLE,
+    Predecessor,
+    UpgradeError,
+    pack,
+    unpack,
+)
+from router.control.process.container import waiting_init
+from router.control.process.supervision import Supervision
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.shard_ports.shard_nodes import Members
+
+PREPARE_SECONDS_MAX: Final = 60.0
+"""How long the new program may take to start and import its modules."""
+REPLICAS_SECONDS_MAX: Final = 2.0
+"""How long clients are paused for replicas to catch up. Slower replicas need a full sync later."""
+KILLED_SECONDS: Final = 0.1
+"""Time for the kernel to kill a failed successor's children before the data is used again."""
+
+
+class Successor:
+    """The new server process. It is not our child, because it outlives this process."""
+
+    def __init__(self, sockets: Sequence[Listener]) -> None:
+        """Start the process, and send it the listeners. Raises OSError."""
+        self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        try:
+            _start_program(theirs)
+        finally:
+            theirs.close()
+        self._channel.setblocking(False)
+        for at in range(0, len(sockets), LISTENERS_MAX):
+            some = sockets[at : at + LISTENERS_MAX]
+            kinds = pack(listeners=[listener.kind for listener in some])
+            socket.send_fds(self._channel, [kinds], [listener.fileno() for listener in some])
+        self._channel.send(pack(listeners=[], has_state=True))
+        self.pid = 0
+
+    async def hear(self) -> dict[str, Any]:
+        """Receive its next message, or {} if it has exited."""
+        try:
+            packet = await asyncio.get_running_loop().sock_recv(self._channel, PACKET_BYTES_MAX)
+        except OSError:
+            return {}
+        message = unpack(packet)
+        if "pid" in message:
+            self.pid = message["pid"]
+        return message
+
+    def send_file(self, content: bytes, **message: Any) -> None:
+        """Attach a memory file: the content may hold passwords, and not fit in a packet."""
+        with open(memory_file("runtime-state"), "wb") as file:
+            file.write(content)
+            file.flush()
+            file.seek(0)
+            socket.send_fds(self._channel, [pack(**message)], [file.fileno()])
+
+    def tell(self, **message: Any) -> None:
+        with contextlib.suppress(OSError):  # it has exited, which `hear` reports
+            self._channel.send(pack(**message))
+
+    def leave(self) -> None:
+        """Close the channel. A successor that is still waiting to take over then exits."""
+        self._channel.close()
+
+
+def _start_program(channel: socket.socket) -> None:
+    """Run this program's command line again, in a double-forked process.
+
+    The process is reparented to the init system, such as systemd, which can then see it exit.
+    """
+    command = [sys.executable, *sys.orig_argv[1:]]
+    environment = {**os.environ, VARIABLE: str(channel.fileno())}
+    between = os.fork()
+    if between:
+        os.waitpid(between, 0)
+        return
+    try:
+        if os.fork():
+            os._exit(0)
+        os.set_inheritable(channel.fileno(), True)
+        # Relative paths must fail rather than lead into the data directory.
+        os.chdir(STARTED_IN if os.path.isdir(STARTED_IN) else "/")
+        os.execve(command[0], command, environment)
+    except OSError as error:
+        _discard_input(channel)
+        channel.send(pack(error=f"can't start the new process: {error}"))
+    finally:
+        os._exit(1)  # the parent sees the channel close
+
+
+def _discard_input(channel: socket.socket) -> None:
+    """Read the listeners. Exiting with unread packets would reset the channel."""
+    while unpack(channel.recv(PACKET_BYTES_MAX)).get("listeners"):
+        pass
+
+
+class Upgrade:
+    """Runs a live upgrade, and keeps the result of the last one."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        saver: Saver,
+        rewriter: Rewriter,
+        shutdown: Shutdown,
+        restarts: Restarts,
+        listeners: Listeners,
+        members: Members,
+        supervision: Supervision,
+        predecessor: Predecessor,
+        go_on: Callable[[], None],
+        acl: Acl,
+    ) -> None:
+        """`go_on` reacquires this server's resources if the successor fails."""
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._rewriter = rewriter
+        self._shutdown = shutdown
+        self._restarts = restarts
+        self._listeners = listeners
+        self._members = members
+        self._supervision = supervision
+        self._go_on = go_on
+        self._acl = acl
+        self.predecessor = predecessor
+        self.close_primary_port: Callable[[], Awaitable[None]] | None = None
+        self._successor: Successor | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._since = 0.0
+        self._scripts = predecessor.scripts  # None unless the next start ends an upgrade
+        self.state = "none"  # "preparing", "ending", "failed"
+        self.error = ""
+
+    def figures(self) -> dict[str, Any]:
+        """Return the upgrade's status for shardctl."""
+        pause = self.predecessor.pause_seconds
+        return {
+            "state": "done" if pause and self.state == "none" else self.state,
+            "error": self.error,
+            "is_taking_over": self.predecessor.lives,
+            "hands_over": True,  # 0.3.0 needs shardctl to do that
+            "pid": os.getpid(),
+            "version": SHARDIS_VERSION,
+            "pause_ms": round(pause * 1000, 1),
+        }
+
+    def resumption(self) -> Callable[[], Awaitable[None]] | None:
+        """Return the work to do before serving clients after an upgrade or a rollback, if any."""
+        scripts, self._scripts, self.predecessor.scripts = self._scripts, None, None
+        return None if scripts is None else partial(restore_scripts, self._supervisor, scripts)
+
+    def begin(self, grace_seconds: float) -> None:
+        """Start an upgrade in the background; `figures` reports progress. Raises UpgradeError."""
+        if self.state in ("preparing", "ending"):
+            raise UpgradeError("an upgrade is already in progress")
+        if self._supervisor.is_loading:
+            raise UpgradeError("the dataset is still loading")
+        if os.getpid() == 1:
+            raise UpgradeError(
+                "can't upgrade a server running as PID 1; start a new container instead"
+            )
+        # After an upgrade the server is an orphan, for which no script waits.
+        if not self.predecessor.pause_seconds and (init := waiting_init()):
+            raise UpgradeError(
+                f"can't upgrade under {init}, which would exit with the old process; start a new "
+                "container instead"
+            )
+        if "-" in sys.argv:
+            raise UpgradeError("can't upgrade a server that read its configuration from stdin")
+        self.state, self.error = "preparing", ""
+        self._task = asyncio.get_running_loop().create_task(self._run(grace_seconds))
+
+    async def _run(self, grace_seconds: float) -> None:
+        successor: Successor | None = None
+        try:
+            async with self._restarts.turn:
+                if not self._rewriter.is_whole.is_set():
+                    async with self._rewriter.when_complete():
+                        pass
+                step_aside = self._restarts.step_aside
+                if step_aside is not None and (refusal := await step_aside()):
+                    raise UpgradeError(refusal)
+                before = self._settings()
+                successor = await self._prepared(RuntimeState.capture(self._config, self._acl))
+                self.state = "ending"
+                if self.close_primary_port is not None:  # other members can serve its clients
+                    await self.close_primary_port()
+                await self._end_clients(grace_seconds)
+                if self._settings() != before:
+                    await self._supervisor.hand_listeners(self._supervisor.client_holders)
+                    raise UpgradeError("the configuration or ACL changed meanwhile; try again")
+                await self._shutdown.continuity.wait_for_replicas(
+                    REPLICAS_SECONDS_MAX, asyncio.Event()
+                )
+                scripts = await collect_scripts(self._supervisor)
+                await self._save()
+        except Exception as error:
+            self._shutdown.continuity.cancel()
+            if successor is not None:
+                successor.leave()
+            if not isinstance(error, UpgradeError | SaveError):
+                logger.exception("The upgrade failed")
+            self._fail(str(error) or "internal error, see the log")
+            return
+        self._successor, self._scripts = successor, scripts
+        self._shutdown.begun.set()
+
+    def _settings(self) -> object:
+        """Not the values that the server derives, which an automatic resize changes."""
+        config = self._config
+        return {name: config.requested(name) for name in config.values}, self._acl.definitions()
+
+    def _fail(self, reason: str) -> None:
+        self.state, self.error = "failed", reason
+        logger.warning("Upgrade aborted: %s", reason)
+
+    # Prepare
+
+    async def _prepared(self, state: RuntimeState) -> Successor:
+        sockets = [*self._listeners.sockets]
+        for listening in self._members.listeners:
+            sockets += listening.sockets
+        try:
+            successor = Successor(sockets)
+        except OSError as error:
+            raise UpgradeError(f"can't start the new process: {error.strerror}") from None
+        try:
+            async with asyncio.timeout(PREPARE_SECONDS_MAX):
+                message = await successor.hear()
+                if "wants_state" in message:
+                    successor.send_file(state.encode(), state=True)
+                    message = await successor.hear()
+                elif "pid" in message and state != RuntimeState():
+                    raise UpgradeError(
+                        "the installed version can't take over runtime settings; save them with "
+                        "CONFIG REWRITE or ACL SAVE first"
+                    )
+            if "error" in message:
+                raise UpgradeError(message["error"])
+            if not message:
+                raise UpgradeError("the new process exited during startup; see the server log")
+            for name in DATA:
+                here = self._config.show(name)
+                there = message["data"].get(name, here)  # an older version may not know it
+                if here != there:
+                    raise UpgradeError(
+                        f"{name} would change from {here!r} to {there!r}; run CONFIG REWRITE first"
+                    )
+        except TimeoutError:
+            successor.leave()
+            raise UpgradeError("timed out waiting for the new process") from None
+        except (OSError, UpgradeError) as error:
+            successor.leave()
+            if os.path.isdir(STARTED_IN):  # noqa: ASYNC240
+                raise
+            raise UpgradeError(
+                f"{error}. The server was started in {STARTED_IN}, which no longer exists; "
+                "recreate it if the command line or configuration has relative paths"
+            ) from None
+        logger.info("Upgrading to version %s (pid %d)", message["version"], successor.pid)
+        return successor
+
+    # End
+
+    async def _end_clients(self, grace_seconds: float) -> None:
+        """Stop accepting connections, and drain all clients."""
+        began = time.monotonic()
+        holders = self._supervisor.client_holders
+        answers = await self._restarts.drain(holders, grace_seconds, alone=True)
+        self._since = max((answer["since"] for answer in answers), default=began)
+
+    async def _save(self) -> None:
+        try:
+            if self._config["appendonly"]:  # the shards fsync their AOFs on exit
+                await self._saver.barrier.ask_all({"op": "settle-log"})
+                if not self._rewriter.is_whole.is_set():
+                    raise SaveError("AOF fsync failed")
+                await self._rewriter.require_loadable()
+            else:
+                await self._saver.save_at_the_end()
+        except SaveError as error:
+            await self._supervisor.hand_listeners(self._supervisor.client_holders)
+            raise UpgradeError(f"the data can't be saved: {error}") from None
+
+    # Hand over
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the server is stopping for an upgrade."""
+        return self._successor is not None
+
+    async def hand_over(self) -> int:
+        """Stop all child processes, and let the successor take over.
+
+        Return REPLACED if it does, GO_ON if it fails, or an exit code if a shutdown was requested.
+        """
+        successor, self._successor = self._successor, None
+        assert successor is not None
+        await self._shutdown.continuity.stop_processes(self._shutdown.timeout_seconds)
+        await DATA_DISK.drain()  # the files are about to be the successor's
+        self._shutdown.rest()
+        if self._members.file is not None:
+            self._members.file.close()
+        self._rewriter.place.let_go()
+        try:
+            successor.send_file(self._scripts or b"", since=self._since)
+        except OSError:  # the upgrade can do without the scripts
+            successor.tell(since=self._since)
+        serves = asyncio.ensure_future(successor.hear())
+        told_to_end = asyncio.ensure_future(self._shutdown.begun.wait())
+        await asyncio.wait([serves, told_to_end], return_when=asyncio.FIRST_COMPLETED)
+        told_to_end.cancel()
+        if not serves.done():
+            serves.cancel()
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(successor.pid, signal.SIGTERM)
+            successor.leave()
+            return 0
+        if serves.result():
+            self._supervision.hand_over(successor.pid)
+            successor.tell(relieved=True)
+            successor.leave()
+            logger.warning("The new process (pid %d) has taken over; exiting", successor.pid)
+            return REPLACED
+        successor.leave()
+        await self._rewriter.place.take_back()
+        await asyncio.sleep(KILLED_SECONDS)
+        self._fail("the new process exited before it was ready; see the server log")
+        self._shutdown.resume()
+        self._supervisor.revive()
+        self._go_on()
+        return GO_ON

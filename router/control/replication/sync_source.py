@@ -1,0 +1,113 @@
+"""The router's part of the replication stream: switching it on, and the cut for a full sync.
+
+A sync's snapshot counts as a background save until the shards have sent it. Slots cannot move
+meanwhile, and whatever aborts a background save aborts it too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable
+from typing import Any, Final, cast
+
+from actors.ipc.control import ControlClosed, Message
+from replication.stream.endpoint import Cut, Export, SnapshotReply, SnapshotRequest
+from router.config import Config
+from router.control.durability.barrier import HOLD_SECONDS_MAX
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+
+OPERATIONS: Final = frozenset({"stream-switch", "stream-snapshot"})
+
+_log = logging.getLogger("shardis")
+
+
+class Exporter:
+    """Answers one request of the replicator."""
+
+    def __init__(
+        self, config: Config, supervisor: Supervisor, saver: Saver, replicator: Child
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._replicator = replicator
+
+    def answer(self, message: Message) -> Awaitable[Any]:
+        if message["op"] == "stream-switch":
+            return self._switch(message)
+        return self._supervisor.to_its_end(self._snapshot(cast("SnapshotRequest", message)))
+
+    async def _switch(self, message: Message) -> None:
+        """Send a stream switch to all live shards. Raises ControlFailure.
+
+        A shard that is down finds the stream when it starts.
+        """
+        for shard in list(self._supervisor.shards):
+            if shard.link is not None:
+                with contextlib.suppress(ControlClosed):
+                    await shard.link.start_request(message)
+
+    async def _snapshot(self, request: SnapshotRequest) -> SnapshotReply:
+        reply = SnapshotReply(
+            error="",
+            directory=str(self._config["dir"]),
+            checked=bool(self._config["rdbchecksum"]),
+            sizes=[],
+        )
+        await self._saver.busy.acquire()
+        try:
+            reply["sizes"] = await self._cut(request)
+        except BaseException as error:
+            self._saver.busy.release()
+            if not isinstance(error, SaveError):
+                raise
+            reply["error"] = str(error)
+        else:
+            self._saver.run_in_background(self._finish(request["diskless"]))
+        return reply
+
+    async def _cut(self, request: SnapshotRequest) -> list[Any]:
+        barrier = self._saver.barrier
+        if self._saver.is_ending:
+            raise SaveError("the server is shutting down")
+        try:
+            # Even a read-only transaction has parts, which must all be recorded or none.
+            await barrier.hold(alone=request["starts_stream"])
+            self._saver.require_intact()
+            epochs = barrier.epochs
+            cut = Cut(op="stream-cut", path=request["path"])
+            (position,) = await self._supervisor.ask([self._replicator], {**cut}, HOLD_SECONDS_MAX)
+            if position is None or barrier.epochs != epochs:
+                raise SaveError("the replication offset is not available")
+            exports = [
+                Export(
+                    op="export",
+                    path=request["path"],
+                    position=position if shard.index == 0 else None,
+                    only_functions=request["only_functions"],
+                )
+                for shard in self._supervisor.shards
+            ]
+            return await asyncio.gather(
+                *map(barrier.ask, self._supervisor.shards, map(dict, exports))
+            )
+        except BaseException:
+            barrier.let_go(abandon=True)
+            raise
+        finally:
+            await barrier.pause(False)
+
+    async def _finish(self, diskless: bool) -> None:
+        kind = "RDB transfer" if diskless else "saving"
+        _log.info("Background %s started by pid %d", kind, self._supervisor.shards[0].pid)
+        with contextlib.suppress(SaveError):
+            outcomes = await self._saver.barrier.ask_all({"op": "saved"}, to_the_end=True)
+            if not any(outcome["error"] for outcome in outcomes):
+                _log.info("Background %s terminated with success", kind)
+                return
+        _log.warning("Background %s error", "transfer" if diskless else "saving")

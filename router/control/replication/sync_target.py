@@ -1,0 +1,229 @@
+"""The router's part in a replica's full sync. The replicator sends the keys to the shards.
+
+From "begin" until "commit" or "abort" the sync holds `Saver.busy`, so nothing is saved and no slot
+moves. The old AOF stays valid until the end: a crash during the load brings back the old dataset.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from actors.system.disk_queue import DATA_DISK
+from router.control.durability.errors import SaveError
+
+if TYPE_CHECKING:
+    from actors.ipc.control import Message
+    from replication.replica.messages import ResyncAnswer, ResyncRequest
+    from router.config import Config
+    from router.control.clients.refusals import Refusals
+    from router.control.durability.aof.rewriting import Rewriter
+    from router.control.durability.snapshots.saving import Saver
+    from router.control.supervisor.child import Child
+    from router.control.supervisor.supervisor import Supervisor
+
+POLL_SECONDS: Final = 0.05
+BRIEF_SECONDS: Final = 1.0
+"""Commands wait this long before they get LOADING, which Redis never answers for a small sync."""
+SHUTTING_DOWN: Final = "the server is shutting down"
+
+_log = logging.getLogger("shardis")
+
+
+def _step(step: str, libraries: Sequence[bytes] = ()) -> Message:
+    return {"op": "resync", "step": step, "libraries": libraries}
+
+
+class Resync:
+    """Coordinates a replica's full sync.
+
+    `on_loss` is called if a failed sync or round leaves the dataset incomplete, and `on_replaced`
+    once a sync has replaced it.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        saver: Saver,
+        rewriter: Rewriter,
+        refusals: Refusals,
+        on_loss: Callable[[str], None],
+        on_replaced: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._barrier = saver.barrier
+        self._rewriter = rewriter
+        self.refusals = refusals
+        self._on_loss = on_loss
+        self._on_replaced = on_replaced
+        self._in_order = asyncio.Lock()
+        self._epochs: list[int] = []  # the shards' epochs when the sync began
+        self._waiting: asyncio.Task[None] | None = None  # for `Saver.busy`
+        self._watch: asyncio.Task[None] | None = None
+        self._indexing: asyncio.Task[None] | None = None
+        self._changed = False  # the dataset no longer matches the files
+        self.is_active = False
+        self.serves_reads = False
+        self._dropped_keys = False
+        self.progress = {"started": 0.0, "total_bytes": 0, "loaded_bytes": 0, "used_memory": 0}
+
+    async def answer(self, replicator: Child, request: ResyncRequest) -> ResyncAnswer:
+        result = True
+        try:
+            match request["step"]:
+                case "fsync":
+                    result = self._rewriter.is_whole.is_set() and all(
+                        await self._supervisor.ask(
+                            self._supervisor.shards, {"op": "sync-log"}, None
+                        )
+                    )
+                    result &= self._rewriter.is_whole.is_set()
+                case "is-empty":
+                    result = not await self._has_keys()
+                case "has-aof-error":
+                    result = self.refusals.has_aof_error
+                case "damage":
+                    self._on_loss("a command from the primary failed among others that ran")
+                    await self.refusals.tell()
+                case "progress":
+                    self.progress["total_bytes"] = request["total_bytes"]
+                    self.progress["loaded_bytes"] = request["loaded_bytes"]
+                case _:
+                    await self._advance(replicator, request)
+        except SaveError as error:
+            return {"error": str(error), "result": False}
+        return {"error": "", "result": result}
+
+    async def _has_keys(self) -> bool:
+        return any(await self._barrier.ask_all(_step("count")))
+
+    async def _advance(self, replicator: Child, request: ResyncRequest) -> None:
+        step, epoch = request["step"], replicator.epoch
+        if self._waiting is not None:
+            self._waiting.cancel()
+        async with self._in_order:
+            if step in ("begin", "abort"):
+                await self._end()
+            elif not self.is_active or self._saver.is_ending:
+                raise SaveError(SHUTTING_DOWN)
+            if step == "begin":
+                self.serves_reads = request["serves_reads"]
+                await self._begin(replicator, epoch)
+            elif step == "flush":
+                flush = partial(self._flush, await self._has_keys())
+                await self._barrier.at_one_moment(
+                    lambda _: flush(), alone=True, epochs=self._epochs
+                )
+            elif step == "commit":
+                self._changed = True
+                commit = _step("commit", request["libraries"])
+                await self._barrier.at_one_moment(
+                    lambda _: self._stop_log(), commit, alone=True, epochs=self._epochs
+                )
+                self._dropped_keys = False
+                if request["path"]:
+                    await self._saver.adopt(Path(request["path"]))
+                if self._barrier.epochs == self._epochs:
+                    self._on_replaced()
+                    await DATA_DISK.drain()  # the damage marker
+                if not self.serves_reads and self._awaits_indexes():
+                    self.refusals.awaits_indexes = True
+                    self._indexing = asyncio.create_task(self._end_when_indexed())
+                    await asyncio.wait([self._indexing], timeout=BRIEF_SECONDS)
+                await self._end()
+
+    def _awaits_indexes(self) -> bool:
+        return bool(
+            self._config["search-wait-on-load"] and self._supervisor.plan.page.index_builds()
+        )
+
+    async def _end_when_indexed(self) -> None:
+        """Admit clients once the indexes are built. The primary's stream is applied meanwhile."""
+        while self._awaits_indexes():  # noqa: ASYNC110
+            await asyncio.sleep(POLL_SECONDS)
+        self.refusals.awaits_indexes = False
+        await self.refusals.tell()
+
+    async def _begin(self, replicator: Child, epoch: int) -> None:
+        waiting = self._waiting = asyncio.create_task(self._take_turn())
+        await asyncio.wait([waiting])
+        if waiting.cancelled():
+            raise SaveError("it was cancelled")
+        self.is_active = True
+        self._epochs = self._barrier.epochs
+        self.progress.update(started=time.time(), total_bytes=0, loaded_bytes=0)
+        self._watch = asyncio.create_task(self._end_if_abandoned(replicator, epoch))
+        briefly = not self._config["key-load-delay"]
+        await self.refusals.set_loading(True, serves_reads=self.serves_reads, briefly=briefly)
+        await self._barrier.ask_all(_step("begin"), to_the_end=True)
+
+    async def _take_turn(self) -> None:
+        while not all(shard.ready for shard in self._supervisor.shards):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_SECONDS)
+        self._saver.abandon()
+        self._rewriter.abandon()
+        await self._saver.busy.acquire()
+
+    async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
+        """End the sync if the replicator dies, or if a shutdown needs `Saver.busy` to save."""
+        refuses_at = time.monotonic() + BRIEF_SECONDS
+        while replicator.epoch == epoch:
+            if time.monotonic() > refuses_at:
+                await self.refusals.set_loading(True, serves_reads=self.serves_reads)
+            if self._saver.is_ending and not self._saver.is_flushed_for_sync:
+                break
+            await asyncio.sleep(POLL_SECONDS)
+        async with self._in_order:
+            self._watch = None
+            await self._end()
+
+    def _flush(self, has_keys: bool) -> Message:
+        """Build the flush step.
+
+        Called once the shards are paused, which a busy script can prevent.
+        """
+        if self._saver.is_ending:
+            raise SaveError(SHUTTING_DOWN)
+        self._saver.is_flushed_for_sync = self._changed = True
+        self._dropped_keys = has_keys
+        return _step("flush")
+
+    def _stop_log(self) -> Message:
+        if self._rewriter.is_on:
+            self._rewriter.switched(True)
+        return _step("stop-log")
+
+    async def _end(self) -> None:
+        """Drop whatever is still staged, and bring the files in line with the dataset."""
+        if not self.is_active or (self._saver.is_flushed_for_sync and self._saver.is_ending):
+            return
+        if self._dropped_keys:
+            self._dropped_keys = False
+            self._on_loss("a full sync failed after the old data was flushed")
+        changed, self._changed = self._changed, False
+        for message in [_step("abort"), *([self._stop_log()] if changed else [])]:
+            with contextlib.suppress(SaveError):  # a shard that restarts has neither
+                await self._barrier.ask_all(message, to_the_end=True)
+        self._saver.is_flushed_for_sync = False
+        self._saver.busy.release()
+        if changed and self._rewriter.is_on:
+            try:
+                await self._rewriter.begin_log(in_exec=False)
+            except SaveError as error:
+                self._rewriter.scheduled = True
+                _log.warning("Failed enabling the AOF after the full sync, will retry: %s", error)
+        elif changed and self._config["save"]:
+            self._saver.scheduled = True
+        if self._watch is not None:  # only now: it ends the clients' wait if the above stalls
+            self._watch.cancel()
+        await self.refusals.set_loading(False)
+        self.is_active = False

@@ -1,0 +1,200 @@
+"""Changes the key groups of a running server that has one shard, without pausing anything.
+
+    store the rules -> the shard switches -> the router switches, and so do its later forks ->
+    the workers and the replicator switch -> the shard relinks its entries in steps
+
+The shard finds a key under either set of rules (protocol/regrouping), so the others may lag. The
+files of one shard hold all keys under any rules, so a crash at any step needs no repair. No shard
+is added until every key is in its new slot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Final
+
+from actors.system.disk_queue import DATA_DISK
+from persistence.files import group_file
+from persistence.files.layout import LayoutError
+from protocol.key_groups import KeyGroups
+from protocol.regrouping import change_groups, generation
+from protocol.slots import active_groups
+from router.config import Config
+from router.config.key_groups import DIRECTIVE, IN_CLUSTER_MODE
+from router.control.durability.aof.location import LogPlace
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.retry import Lost, MoveError, ask, insist
+
+STEP_PAUSE_SECONDS: Final = 0.001
+"""The time that clients have the shard to themselves between two steps."""
+RETRY_SECONDS: Final = 0.1
+
+Store = Callable[[KeyGroups], Awaitable[None]]
+
+_log = logging.getLogger("shardis")
+
+
+class RegroupError(Exception):
+    """The key groups are unchanged. The message says why."""
+
+
+class Regrouping:
+    """Runs one change of the key groups at a time."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        place: LogPlace,
+        adding: asyncio.Lock,
+        busy: asyncio.Lock,
+        is_restarting: Callable[[], bool],
+    ) -> None:
+        """`adding` excludes new shards, and `busy` saves and rewrites."""
+        self._config = config
+        self._supervisor = supervisor
+        self._busy = busy
+        self._place = place
+        self._adding = adding
+        self._is_restarting = is_restarting
+        self._task: asyncio.Task[None] | None = None
+        self.error = ""  # of the last change
+        self.has_pending = False  # the operator has stored other rules for the next start
+
+    @property
+    def is_active(self) -> bool:
+        return self._task is not None and not self._task.done()
+
+    @property
+    def may_learn(self) -> bool:
+        """Whether the operator leaves the rules to the server. See `KeyGroups.with_learned`."""
+        config = self._config
+        return not (config.requested(DIRECTIVE) or config["cluster-enabled"] or self.has_pending)
+
+    def refusal(self) -> str:
+        """Why no change can begin now, or ""."""
+        return "the key groups are already being changed" if self.is_active else self._conflict()
+
+    def _conflict(self) -> str:
+        if self._config["cluster-enabled"]:
+            return IN_CLUSTER_MODE
+        if len(self._supervisor.shards) != 1:
+            return "key groups can only change at run time while there is one shard"
+        if self._supervisor.is_loading:
+            return "the dataset is still loading"
+        return "a restart, upgrade or shutdown is in progress" if self._is_restarting() else ""
+
+    async def regroup(self, groups: KeyGroups) -> None:
+        """Apply rules that the server has learned, and wait until every key is in its new slot.
+
+        A save or rewrite in progress is waited for. Cancelling the caller does not stop the change.
+        Raises RegroupError.
+        """
+        self._require_learned(groups)
+        await asyncio.shield(self.begin(groups))
+
+    def _require_learned(self, groups: KeyGroups) -> None:
+        if not self.may_learn or groups.with_learned(()) != active_groups().with_learned(()):
+            raise RegroupError("the operator's key groups must stay as they are")
+
+    def begin(self, groups: KeyGroups, store: Store | None = None) -> asyncio.Task[None]:
+        """Start a change, or raise RegroupError. The task can fail with that too.
+
+        `store` keeps an operator's rules for the next start. Without it, they are learned ones.
+        """
+        if refusal := self.refusal():
+            raise RegroupError(refusal)
+        self.error = ""
+        self._task = asyncio.get_running_loop().create_task(self._run(groups, store))
+        self._task.add_done_callback(self._note_end)
+        return self._task
+
+    def _note_end(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and task.exception() is not None:
+            self.error = str(task.exception())
+            _log.warning("Cannot change the key groups: %s", self.error)
+
+    async def _run(self, groups: KeyGroups, store: Store | None) -> None:
+        async with self._adding:
+            async with self._busy:
+                if conflict := self._conflict():
+                    raise RegroupError(conflict)
+                if store is None:
+                    self._require_learned(groups)
+                    store = self._store_learned
+                before, began = active_groups(), time.monotonic()
+                await store(groups)
+                if groups == before:  # at most, other rules count as learned
+                    change_groups(groups, generation())
+                    return
+                try:
+                    await insist(lambda: self._switch(groups))
+                except MoveError as error:
+                    await store(before)  # if this fails, the next start applies the change
+                    raise RegroupError(str(error)) from None
+                await DATA_DISK.run(self._update_copies, groups)
+            await self._tell_coordinators(groups)
+            moved = await self._relink()
+        _log.info(
+            "Key groups changed from '%s' to '%s': %d keys changed their slot in %.3f seconds",
+            *(before, groups, moved, time.monotonic() - began),
+        )
+
+    async def _store_learned(self, groups: KeyGroups) -> None:
+        config = self._config
+        try:
+            await DATA_DISK.run(group_file.write_groups, Path(config["dir"]), groups)
+        except OSError as error:
+            if config["appendonly"] or config["save"]:  # a cache may have a read-only directory
+                raise RegroupError(f"can't store the key groups: {error}") from None
+
+    def _update_copies(self, groups: KeyGroups) -> None:
+        """Outdated rules beside the data would cost a conversion, in a copy or after an edit."""
+        for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
+            with contextlib.suppress(OSError, LayoutError):
+                if group_file.read_groups(directory) not in (None, groups):
+                    group_file.write_groups(directory, groups)
+
+    async def _switch(self, groups: KeyGroups) -> None:
+        """Raises Lost, MoveError; the shard then has the old rules, or has died."""
+        shard, number = self._supervisor.shards[0], generation() + 1
+        epoch = shard.epoch
+        message = {"op": "regroup-begin", "groups": groups.encode(), "generation": number}
+        if error := await ask(shard, message):
+            raise MoveError(error)
+        if shard.epoch != epoch:
+            raise Lost(f"{shard.name} has restarted")
+        change_groups(groups, number)
+        self._config.derive(DIRECTIVE, str(groups))
+
+    async def _tell_coordinators(self, groups: KeyGroups) -> None:
+        """Wait until each has switched and finished its older commands, or has been replaced."""
+        supervisor = self._supervisor
+        message = {"op": "regroup", "groups": groups.encode(), "generation": generation()}
+        left = list(supervisor.coordinators)
+        while left:
+            answers = await supervisor.ask(left, message)
+            left = [
+                child
+                for child, answer in zip(left, answers, strict=True)
+                if answer is None and child in supervisor.coordinators
+            ]
+            if left:
+                await asyncio.sleep(RETRY_SECONDS)
+
+    async def _relink(self) -> int:
+        """Return how many keys have changed their slot."""
+        while True:
+            try:
+                moved: int | None = await ask(self._supervisor.shards[0], {"op": "regroup-step"})
+            except Lost:  # its successor loads the keys under the new rules, and then answers 0
+                await asyncio.sleep(RETRY_SECONDS)
+                continue
+            if moved is not None:
+                return moved
+            await asyncio.sleep(STEP_PAUSE_SECONDS)

@@ -1,0 +1,91 @@
+"""Chooses the key groups at startup, before any process is forked.
+
+The `key-group` directive wins, then the rules stored in the data directory, then the built-in
+rules. The choice cannot lose data: the shards compare it with the rules in each manifest, and
+redistribute the keys if they differ.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+from pathlib import Path
+
+from persistence.aof import log_layout, manifest
+from persistence.files import group_file, layout, slot_files
+from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups
+from protocol.slots import use_groups
+from router.common.log import logger
+from router.config import Config
+from router.config.key_groups import DIRECTIVE, configured_groups
+from router.control.durability.aof.location import LogPlace
+
+
+def choose_key_groups(config: Config, place: LogPlace) -> None:
+    """Choose and activate the key groups, before any fork. Raises LayoutError, OSError."""
+    directory = Path(config["dir"])
+    log_layout.settle(place.path)  # an interrupted conversion has manifests in transit
+    stored = group_file.read_groups(directory)
+    if stored is None:
+        stored = _groups_of_data(config, place)
+    groups = configured_groups(config.requested(DIRECTIVE))
+    if groups is None:
+        groups = _default_groups(config, stored)
+    use_groups(groups)
+    config.derive(DIRECTIVE, str(groups))
+    if stored is not None and groups != stored:
+        logger.warning("Key groups changed from '%s' to '%s'", stored, groups)
+    elif groups:
+        logger.info("Key groups: %s", groups)
+    # A new directory without an AOF stays empty until its first snapshot.
+    try:
+        if stored is not None and groups != stored:
+            group_file.write_groups(directory, groups)
+        elif config["appendonly"]:
+            group_file.remember_groups(directory)
+    except OSError as error:
+        logger.warning("Cannot store the key groups in %s: %s", directory, error.strerror)
+
+
+def _default_groups(config: Config, stored: KeyGroups | None) -> KeyGroups:
+    if not config["cluster-enabled"]:
+        return BUILT_IN if stored is None else stored
+    if stored is not None and not set(stored.rules) <= set(BUILT_IN.rules):
+        raise layout.LayoutError(
+            f"it uses the key groups '{stored}', which cluster mode does not support. Start with "
+            "'key-group none' to convert the data"
+        )
+    return NO_GROUPS
+
+
+def _groups_of_data(config: Config, place: LogPlace) -> KeyGroups | None:
+    """The rules of the data to load, or else of the data that is skipped; None if there is none."""
+    sources = (_from_aof, _from_snapshot) if place.is_loaded else (_from_snapshot, _from_aof)
+    for source in sources:
+        if (groups := source(config, place)) is not None:
+            return groups
+    return None
+
+
+def _from_aof(config: Config, place: LogPlace) -> KeyGroups | None:
+    if not place.has_aof:
+        return None
+    # Damaged files are reported by the code that loads them.
+    with contextlib.suppress(OSError, layout.LayoutError, manifest.ManifestError):
+        if slot_files.read_began(place.path):
+            return slot_files.read_resized_groups(place.path)
+        folder = config["appenddirname"]
+        read = partial(manifest.read, name=config["appendfilename"])
+        count = log_layout.shards_of_logs(place.path, folder, 0, read)
+        return log_layout.groups_of_logs(place.path, folder, count, read)
+    return NO_GROUPS
+
+
+def _from_snapshot(config: Config, place: LogPlace) -> KeyGroups | None:
+    directory = Path(config["dir"])
+    with contextlib.suppress(OSError, layout.LayoutError):
+        if (snapshot := layout.read_manifest(directory)) is not None:
+            return snapshot.groups
+        if not (directory / config["dbfilename"]).is_file():
+            return None
+    return NO_GROUPS

@@ -1,0 +1,405 @@
+"""Adds and removes shards in a running server (CONFIG SET shards).
+
+    add      start it empty -> pause -> it starts its AOF -> commit the slot map with it -> notify
+             all processes -> resume -> move slots to it (router/control/topology/slot_migration)
+    remove   move its slots to the others -> pause -> commit the slot map without it -> notify all
+             processes -> resume -> stop it
+
+Shards are numbered from 0 without gaps, so the last one always stops, and its slots are spread over
+the others. If a different one was chosen for removal, in cluster mode its process takes over the
+last one's node ID and ports.
+
+The pause is as for a slot migration: cross-shard commands wait until all processes know the new
+count. The AOFs also start a new generation (persistence/aof/recovery), so that no transaction in
+the current one has a part on a removed shard.
+
+After any crash, the slot map lists every shard that owns slots. A started shard that is not in the
+map is empty, and so was a stopped shard that is still in it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import shutil
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from actors.system.disk_queue import DATA_DISK
+from cluster.balance import make_plan, mixed_loads
+from persistence.aof.log_layout import log_directory
+from protocol.cluster_mode import has_shard_ports, is_cluster_node
+from router.common.listeners import ListenError
+from router.config import Config, set_failed
+from router.config.sizing import AUTO, default_shards, note_shards
+from router.control.durability.aof.recovery import Recovery
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
+from router.control.lifecycle.script_cache import pass_on_scripts
+from router.control.supervisor.child import Child
+from router.control.supervisor.scheduling import follow_process_count
+from router.control.supervisor.supervisor import StartError, Supervisor
+from router.control.topology.ownership import Step
+from router.control.topology.retry import Again, MoveError
+from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_pauses import PauseBudget
+
+LOOK_SECONDS: Final = 0.05
+"""How often to check whether the slot moves have finished."""
+RETRY_SECONDS: Final = 5.0
+"""The delay before retrying, if the slots of a departing shard could not be moved."""
+
+T = TypeVar("T")
+
+_log = logging.getLogger("shardis")
+
+
+class GrowthError(Exception):
+    """The shard count could not be changed. The message says why."""
+
+
+class GivenUp(Exception):
+    """The resize was superseded by another, or one of its moves was cancelled."""
+
+
+class Growth:
+    """Changes the number of shards in a running server."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        saver: Saver,
+        rewriter: Rewriter,
+        recovery: Recovery,
+        moves: Moves,
+        members: Members,
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._rewriter = rewriter
+        self._recovery = recovery
+        self._moves = moves
+        self._members = members
+        self._task: asyncio.Task[None] | None = None
+        self._ended = asyncio.Event()  # asks the task to stop
+        self.adding = asyncio.Lock()  # hold it to keep shards from being added; before `busy`
+        self._jobs: list[Job] = []
+        self._chosen: list[int] = []  # shards chosen for removal, instead of the last
+        self._wanted = 0
+        self._error = ""
+        self._budget: PauseBudget | None = None  # only an automatic resize has one
+        self.before_exit: Callable[[Child], Awaitable[None]] | None = None  # of a removed shard
+
+    def check(self, changes: dict[str, Any], in_exec: bool) -> None:
+        """Validate a CONFIG SET of `shards`. Raises SetError.
+
+        0 selects the count that uses the whole machine. A resize is refused in EXEC, which it
+        would wait for.
+        """
+        if "shards" not in changes:
+            return
+        if changes["shards"] == AUTO:
+            if self._config["cluster-enabled"]:
+                raise set_failed("shards", "'auto' is not supported in cluster mode")
+            return
+        if not changes["shards"]:
+            changes["shards"] = default_shards(cluster=has_shard_ports(self._config.values))
+        if changes["shards"] == self._config["shards"]:
+            return
+        if in_exec:
+            raise set_failed("shards", "can't be changed inside a transaction")
+        if self._supervisor.is_loading:
+            raise set_failed("shards", "the dataset is still loading")
+        if self._members.has_open_slots():
+            raise set_failed(
+                "shards", "a slot is migrating or importing; finish that migration first"
+            )
+
+    def has_to_wait(self, changes: dict[str, Any]) -> bool:
+        """Whether adding a shard would first have to wait for a save, which may take long."""
+        count = changes.get("shards", AUTO)
+        return self._saver.is_busy and count != AUTO and count > len(self._supervisor.shards)
+
+    def choose(self, number: int) -> int:
+        """Choose the next shard to remove, and return the resulting count. Raises GrowthError."""
+        count = self._wanted or len(self._supervisor.shards)
+        if not 0 <= number < count:
+            raise GrowthError(f"there is no shard {number}")
+        if count == 1:
+            raise GrowthError("can't remove the only shard")
+        self._chosen.append(number)
+        return count - 1
+
+    def forget_choice(self) -> None:
+        """Undo the last `choose`."""
+        del self._chosen[-1:]
+
+    @property
+    def is_changing(self) -> bool:
+        return self._task is not None and not self._task.done()
+
+    @property
+    def wanted(self) -> int:
+        return self._wanted or len(self._supervisor.shards)
+
+    @property
+    def error(self) -> str:
+        """Why the last resize left slots or shards behind, or ""."""
+        return self._error or next((job.error for job in self._jobs if job.error), "")
+
+    @property
+    def longest_pause(self) -> float:
+        """Of the last resize, in seconds."""
+        return max((pause for job in self._jobs for pause in job.pauses), default=0.0)
+
+    def figures(self) -> dict[str, Any]:
+        """Return the shard count and the progress of a resize, for shardctl."""
+        return {
+            "shards": len(self._supervisor.shards),
+            "wanted": self.wanted,
+            "changing": self.is_changing,
+            "error": self._error,  # from the last resize
+            "moves": [job.id for job in self._jobs],
+        }
+
+    async def resize(self, count: int, *, is_automatic: bool = False) -> None:
+        """Start any shards needed to reach `count`. Raises GrowthError.
+
+        Slots then move, and surplus shards are removed, in the background. A failed move ends the
+        resize if it `is_automatic`.
+        """
+        await self.stop()
+        self._jobs, self._error = [], ""
+        shards = self._supervisor.shards
+        del self._chosen[: max(0, len(self._chosen) - max(0, len(shards) - count))]
+        for shard in shards:
+            shard.leaving = shard.index >= count
+        self._budget = PauseBudget() if is_automatic else None
+        await self._add_shards(count)
+        if count < len(
+            shards
+        ):  # SCHED_BATCH lengthens the pauses, so it starts last and ends first
+            follow_process_count(self._config, self._supervisor)
+        self._ended.clear()
+        self._task = asyncio.get_running_loop().create_task(self._deal_out(count))
+
+    async def start_shards(self, count: int) -> None:
+        """Add shards without slots until there are `count`. Raises GrowthError."""
+        self._budget = None
+        await self._add_shards(count)
+        follow_process_count(self._config, self._supervisor)
+
+    async def _add_shards(self, count: int) -> None:
+        shards = self._supervisor.shards
+        try:
+            while len(shards) < count:
+                await self._add()
+        except (ListenError, MoveError, OSError, SaveError, StartError) as error:
+            self._set_count(len(shards))
+            is_port = isinstance(error, ListenError)
+            reason = (
+                "can't listen on the new shard's port. Check server logs."
+                if is_port
+                else str(error)
+            )
+            raise GrowthError(reason) from None
+        self._set_count(count)
+
+    def _set_count(self, count: int) -> None:
+        self._wanted = count
+        note_shards(self._config, count)
+
+    async def wait(self, seconds: float) -> bool:
+        """Wait at most this long for the resize to end, and return whether it has."""
+        if self._task is not None:
+            await asyncio.wait([self._task], timeout=seconds)
+        return not self.is_changing
+
+    async def stop(self) -> None:
+        """Cancel the resize. Unmoved slots stay where they are, and so do their shards."""
+        if (task := self._task) is not None:
+            self._ended.set()
+            for job in self._jobs:
+                self._moves.cancel(job.id)
+            await asyncio.wait([task])
+
+    # Adding a shard
+
+    async def _add(self) -> None:
+        """Start a shard and add it to the slot map.
+
+        Raises ListenError, MoveError, OSError, SaveError, StartError.
+        """
+        supervisor = self._supervisor
+        async with self.adding, self._saver.busy:
+            if self._config["appendonly"]:
+                await self._rewriter.nest(is_required=self._budget is not None)
+            number = len(supervisor.shards)
+            await self._members.add(self._config, supervisor.plan)
+            try:
+                shard = await supervisor.begin_shard()
+            except BaseException:
+                await self._members.remove(supervisor.plan)
+                raise
+            try:
+                join = partial(supervisor.join, shard)
+                await self._moves.ownership.resize(
+                    number + 1, partial(self._prepare, shard), join, self._budget
+                )
+            finally:
+                if shard.joined:
+                    self._recovery.shards = number + 1
+                else:
+                    await supervisor.end_shard()
+                    await self._members.remove(supervisor.plan)
+        _log.info("Started %s (pid %d)", shard.name, shard.pid)
+
+    async def _prepare(self, shard: Child) -> Step:
+        """Have a new shard create its files, and return the step that makes it join.
+
+        Both raise Again, StartError.
+        """
+
+        async def start_log() -> Step:
+            if not await self._ask_new(shard, "join"):
+                raise StartError(f"{shard.name} can't create its AOF. Check server logs")
+            return await self._prepare_era()
+
+        begin_era = await start_log()
+
+        async def join() -> None:
+            is_current = await self._ask_new(shard, "has-definitions")
+            await (begin_era if is_current else await start_log())()
+            self._require_ready(shard)
+
+        return join
+
+    async def _ask_new(self, shard: Child, operation: str) -> bool:
+        (answer,) = await self._supervisor.ask([shard], {"op": operation})
+        self._require_ready(shard)
+        if answer is None:
+            raise Again(f"{shard.name} failed to join")
+        return bool(answer)
+
+    def _require_ready(self, shard: Child) -> None:
+        if not shard.ready:  # a shard is not restarted until it has joined
+            raise StartError(f"{shard.name} exited during startup")
+
+    async def _prepare_era(self) -> Step:
+        async def retriable(step: Callable[[], Awaitable[T]]) -> T:
+            try:
+                return await step()
+            except SaveError as error:
+                raise Again(str(error)) from None
+
+        return partial(retriable, await retriable(self._rewriter.prepare_era))
+
+    # Rebalancing and removing shards
+
+    async def _deal_out(self, count: int) -> None:
+        """Spread the slots over the first `count` shards, and remove the others."""
+        shards = self._supervisor.shards
+        try:
+            while not await self._move(count):
+                if self._budget is not None:
+                    raise MoveError(self.error or "slots were moved to a departing shard")
+                await self._rest(RETRY_SECONDS)
+            while len(shards) > count:
+                await self._rest(0)
+                await self._remove()
+        except GivenUp:
+            self._error = "cancelled; the remaining slots were not moved"
+        except (MoveError, OSError) as error:
+            self._error = str(error)
+            _log.warning("Resharding stopped at %d shards: %s", len(shards), error)
+        if self._error and not self._ended.is_set():  # a new resize may have chosen shards
+            self._chosen.clear()
+        for shard in shards:
+            shard.leaving = False
+        self._set_count(len(shards))
+        follow_process_count(self._config, self._supervisor)
+
+    async def _rest(self, seconds: float) -> None:
+        """Sleep, and raise GivenUp if the resize is stopped."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._ended.wait()
+        if self._ended.is_set():
+            raise GivenUp
+
+    async def _move(self, count: int) -> bool:
+        """Rebalance once; return whether only `count` shards own slots.
+
+        Raises GivenUp, MoveError.
+        """
+        shards = len(self._supervisor.shards)
+        loads = mixed_loads(await self._moves.keys())
+        weights = [float(shard < count) for shard in range(shards)]
+        plan = make_plan(
+            self._moves.owners, loads, weights, striped=is_cluster_node(self._config.values)
+        )
+        self._jobs = [self._moves.begin(slots, to) for slots, _, to in plan.moves]
+        for job in self._jobs:
+            job.budget = self._budget
+        while any(job.is_under_way for job in self._jobs):
+            await self._rest(LOOK_SECONDS)
+        if any(job.state == "cancelled" for job in self._jobs):
+            raise GivenUp
+        for job in self._jobs:
+            if job.too_large:
+                raise MoveError(job.error)
+        return all(owner < count for owner in self._moves.owners)
+
+    async def _prepare_exit(self, shard: Child) -> Step:
+        """Return the step that makes a shard without slots dispensable. Both raise Again."""
+        begin_era, supervisor = await self._prepare_era(), self._supervisor
+
+        async def leave() -> None:
+            message = {"op": "handover", "step": "leave", "shard": shard.index}
+            await self._moves.holds.settle(message)
+            await pass_on_scripts(supervisor, shard)
+            await begin_era()
+
+        return leave
+
+    async def _remove(self) -> None:
+        """Remove the last shard, which has no slots. Raises MoveError, OSError."""
+        supervisor = self._supervisor
+        async with self._saver.busy:
+            shard = supervisor.shards[-1]
+            number = shard.index
+            chosen = self._chosen[0] if self._chosen else number
+            await self._members.let_go(supervisor.plan, chosen)
+            try:
+                await self._moves.ownership.resize(
+                    number,
+                    partial(self._prepare_exit, shard),
+                    partial(supervisor.join, shard, joined=False),
+                    self._budget,
+                )
+            except BaseException:
+                await self._members.let_go(supervisor.plan, None)
+                raise
+            self._recovery.shards = number
+            if self.before_exit is not None:
+                await self.before_exit(shard)
+            self._saver.unsaved.forget(shard)
+            await supervisor.end_shard()
+            await self._members.remove(supervisor.plan)
+            del self._chosen[:1]
+            supervisor.broadcast_topology()
+            if chosen < number and supervisor.plan.nodes:
+                await supervisor.hand_listeners([supervisor.shards[chosen]])
+            # An AOF that is not in use has missed the moves, and still needs this shard's part.
+            if self._rewriter.is_on and self._rewriter.has_base:
+                folder = str(self._config["appenddirname"])
+                log = log_directory(self._rewriter.place.path, folder, number, number + 1)
+                await DATA_DISK.run(shutil.rmtree, log, ignore_errors=True)
+        _log.info("Removed %s; its slots were moved to the other shards", shard.name)

@@ -1,0 +1,1 @@
+"""Presents each shard as a cluster node with its own port."""

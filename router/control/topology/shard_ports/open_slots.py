@@ -1,0 +1,316 @@
+"""Open slots: slots whose keys `redis-cli --cluster` migrates one by one between nodes.
+
+    CLUSTER SETSLOT <slot> IMPORTING <source>       on the target's port
+    CLUSTER SETSLOT <slot> MIGRATING <target>       on the source's port
+    MIGRATE ... KEYS <key> ...                      on the source's port, until no keys are left
+    CLUSTER SETSLOT <slot> NODE <target>            on all ports
+
+The router keeps the state and sends it to all processes: {"op": "open-slots", "slots": [[node,
+slot, other node, whether it is migrating], ...], "closing": a slot, or -1}. While a slot is open at
+both ends, a key belongs to the source if it exists there, and otherwise to the target. No client
+may see a key on both nodes, so processes are notified in this order:
+
+- Before the source redirects any client to the target, every worker must ask the source whether a
+  key exists before writing it there (router/worker/transactions/scope.py). A worker acknowledges
+  once all its earlier requests have finished.
+- The target has keys only while the slot is open at both ends. Before either state ends, they move
+  back to the source, with the slot paused. So all keys stay reachable, whatever the nodes are told.
+- Before the keys move back, the shards learn that the slot is closing. A redirected client may
+  reach the target after its key has left, and must not recreate it there.
+
+Between these two nodes, MIGRATE is a transaction over both shards
+(router/worker/commands/key_moves.py). In a script or EXEC on a shard's port, it is RESTORE and DEL,
+as for any other server, and if a failure leaves a key on both, the source's copy counts. MIGRATE
+holds the key's lock on the source when it reaches the target, so it waits for no lock or pause
+there: the holder of that lock could be waiting for the source's, which would deadlock.
+
+Whole-slot moves (router/control/topology/slot_migration/mover) and open slots exclude each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from actors.system.disk_queue import DATA_DISK
+from cluster.locked_file import NodesFileError
+from cluster.nodes import NodesFile
+from cluster.slot_map import Slots
+from protocol.errors import CommandError
+from router.control.topology.retry import MoveError, in_time
+from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_pauses import HELD_SECONDS_MAX
+
+if TYPE_CHECKING:
+    from actors.ipc.control import Message
+    from router.control.supervisor.child import Child
+    from router.control.supervisor.supervisor import Supervisor
+
+_log = logging.getLogger("shardis")
+
+HOLDS_KEYS: Final = (
+    b"ERR Can't assign hashslot %d to a different node while I still hold keys for this hash slot."
+)
+ON_ITS_WAY: Final = b"ERR Slot %d is already moving to shard %d: see shardctl moves"
+SHARD_LEAVES: Final = b"ERR Shard %d is being removed: see shardctl shards"
+IS_DOWN: Final = b"ERR A node that may hold keys of hash slot %d is down"
+NOT_SAVED: Final = b"ERR The cluster configuration file can't be written. Check server logs."
+OPERATION: Final = "open-slots"
+
+
+class OpenSlots:
+    """The router's record of the migrating and importing slots of all nodes."""
+
+    def __init__(self, supervisor: Supervisor, moves: Moves) -> None:
+        self._supervisor = supervisor
+        self._moves = moves
+        moves.ownership.is_open = self.is_open
+        self._states: dict[tuple[int, int], tuple[int, bool]] = {}  # (node, slot) -> other, gives
+        self._file: NodesFile | None = None
+        self.dropped: Callable[[], dict[int, int]] = (
+            dict  # see router/control/topology/shard_ports/slot_assignment
+        )
+        self._changing = asyncio.Lock()
+        self.closing = -1  # a slot whose keys are moving back to its owner
+        self._opening = -1  # a slot that is about to be opened or reassigned
+
+    def keep_in(self, file: NodesFile) -> None:
+        """Restore the states from the nodes file, and persist later changes to it.
+
+        A crash between writing the slot map and the nodes file leaves states for slots that already
+        have their new owner. They are dropped, so that they cannot affect a later migration.
+        """
+        self._file = file
+        owners = self.owners
+        self._states = {
+            (node, slot): (peer, bool(gives))
+            for node, slot, peer, gives in file.open_slots
+            if (owners[slot] == node) == bool(gives)
+        }
+        _write(file, self._supervisor.plan.slots, self.state, self.dropped())  # not serving yet
+
+    @property
+    def state(self) -> list[list[int]]:
+        """The open slots, in the form that is sent to processes."""
+        return [
+            [node, slot, peer, int(gives)]
+            for (node, slot), (peer, gives) in sorted(self._states.items())
+        ]
+
+    def owner(self, slot: int) -> int:
+        """Return the shard that owns a slot."""
+        return self._moves.owners[slot]
+
+    @property
+    def owners(self) -> list[int]:
+        """The owner of each slot. O(slots)"""
+        return self._moves.owners
+
+    def is_open(self, slot: int) -> bool:
+        """Whether a slot's keys may be on two nodes. O(open slots)"""
+        return slot == self._opening or any(slot == one for _, one in self._states)
+
+    def has_open(self, node: int, *, gives: bool) -> bool:
+        """Whether a node has a migrating (`gives`) or importing slot. O(open slots)"""
+        return any(one == node and state[1] is gives for (one, _), state in self._states.items())
+
+    def _require_still(self, slot: int) -> None:
+        """Raise CommandError if the slot is part of a whole-slot move."""
+        target = self._moves.target_of(slot)
+        if target is not None:
+            raise CommandError(ON_ITS_WAY % (slot, target))
+
+    def _require_staying(self, shards: Iterable[Child]) -> None:
+        """Raise CommandError if any of these shards is being removed, which would lose its keys."""
+        leaving = next((shard.index for shard in shards if shard.leaving), None)
+        if leaving is not None:
+            raise CommandError(SHARD_LEAVES % leaving)
+
+    async def open(self, node: int, slot: int, peer: int, *, gives: bool) -> None:
+        """Mark a node's slot as migrating to `peer` (`gives`), or importing from it.
+
+        Raises CommandError.
+        """
+        async with self._changing:
+            self._require_still(slot)
+            if self._states.get((node, slot)) not in (None, (peer, gives)):
+                await self._end(node, slot)
+            self._require_staying(self._supervisor.shards)
+            self._opening = slot
+            try:
+                await self._open(node, slot, peer, gives=gives)
+            finally:
+                self._opening = -1
+
+    async def _open(self, node: int, slot: int, peer: int, *, gives: bool) -> None:
+        waits = not gives and self._states.get((peer, slot)) == (node, True)
+        if waits:
+            # The source was opened first. Suspend its state until the target is ready.
+            del self._states[peer, slot]
+            await self._tell_shards()
+        before = dict(self._states)
+        self._states[node, slot] = peer, gives
+        if not await self.save():
+            self._states = before
+            await self._tell_shards()  # a process may have started with the new state
+            await self._tell_workers()
+            raise CommandError(NOT_SAVED)
+        await self._tell_workers()
+        await self._tell_shards()
+        if waits:
+            self._states[peer, slot] = node, True
+            await self.save()
+            await self._tell_workers()
+            await self._tell_shards()
+
+    async def close(self, node: int, slot: int) -> None:
+        """Make a slot stable on a node. Raises CommandError if its keys cannot be moved back."""
+        async with self._changing:
+            await self._end(node, slot)
+
+    async def assign(self, slot: int, owner: int) -> None:
+        """Make a node the owner of a slot that has no keys elsewhere. Raises CommandError.
+
+        The first SETSLOT NODE applies to all nodes, so repeating it on the others changes nothing.
+        """
+        async with self._changing:
+            self._require_still(slot)
+            if self.owner(slot) != owner:
+                self._require_staying([self._supervisor.shards[owner]])
+                self._opening = slot
+                try:
+                    await self._sizes(slot)  # waits until the slot's old keys are deleted
+                    require = partial(self._require_none, slot, owner)
+                    await require()
+                    await self._moves.ownership.assign([slot], owner, require)
+                except MoveError as error:
+                    raise CommandError(b"ERR %b" % str(error).encode()) from None
+                finally:
+                    self._opening = -1
+            elif not self.is_open(slot) or any(await self._sizes(slot, but=owner)):
+                return
+            else:
+                await self._end(owner, slot)  # clients may be creating keys on the other node
+            await self._forget([(node, slot) for node in range(len(self._supervisor.shards))])
+
+    async def take_over(self, node: int, slots: Sequence[int]) -> None:
+        """Make a node the owner of these slots, moving their keys to it. Raises CommandError."""
+        async with self._changing:
+            owners = self.owners
+            wanted = [slot for slot in slots if owners[slot] != node]
+            for slot in wanted:
+                for one in [one for one, open_slot in self._states if open_slot == slot]:
+                    await self._end(one, slot)
+            if wanted:
+                try:
+                    await self._moves.bring(wanted, node)
+                except MoveError as error:
+                    raise CommandError(b"ERR %b" % str(error).encode()) from None
+
+    async def _require_none(self, slot: int, but: int) -> None:
+        if any(await self._sizes(slot, but=but)):
+            raise CommandError(HOLDS_KEYS % slot)
+
+    async def _sizes(self, slot: int, but: int = -1) -> list[int]:
+        """Return a slot's key count on every node except `but`. Raises CommandError."""
+        shards = [shard for shard in self._supervisor.shards if shard.index != but]
+        sizes = await self._supervisor.ask(shards, {"op": "slots-size", "slots": [slot]})
+        if None in sizes:
+            raise CommandError(IS_DOWN % slot)
+        return sizes
+
+    def _taker(self, slot: int) -> int | None:
+        """Return the node other than the owner that may have keys of this slot, or None."""
+        owner = self.owner(slot)
+        peer, gives = self._states.get((owner, slot), (owner, False))
+        return peer if gives and self._states.get((peer, slot)) == (owner, False) else None
+
+    async def _end(self, node: int, slot: int) -> None:
+        """Move a slot's keys back to its owner, then clear a node's state. Raises CommandError."""
+        taker, owner = self._taker(slot), self.owner(slot)
+        if taker is None or node not in (taker, owner):
+            await self._forget([(node, slot)])
+            return
+        self.closing = slot
+        try:
+            await self._tell_shards()
+            count = (await self._sizes(slot))[taker]
+            await self._gather(slot, taker, owner, count)  # unpaused, so more may arrive
+            await self._moves.ownership.undisturbed(
+                [slot], partial(self._end_gathered, node, slot, taker)
+            )
+        except MoveError as error:
+            raise CommandError(b"ERR %b" % str(error).encode()) from None
+        finally:
+            self.closing = -1
+            await self._tell_shards()
+
+    async def _end_gathered(self, node: int, slot: int, taker: int) -> None:
+        async with in_time(HELD_SECONDS_MAX):
+            await self._gather(slot, taker, self.owner(slot))
+        await self._moves.ownership.sync_logs()
+        await self._forget([(node, slot)])
+
+    async def _gather(self, slot: int, source: int, target: int, most: int | None = None) -> None:
+        """Move up to `most` of a slot's keys, or all, between its nodes. Raises CommandError."""
+        message = {"slot": slot, "source": source, "target": target, "most": most}
+        if not await self._ask_a_worker({"op": "gather-slot", **message}):
+            raise CommandError(IS_DOWN % slot)
+
+    async def move_keys(self, message: Message) -> Any:
+        """Have a worker run a shard port's MIGRATE: see router/worker/commands/key_moves.py."""
+        async with self._changing:  # or keys could reach a node whose import has ended
+            return await self._ask_a_worker(message)
+
+    async def others_keys(self, node: int, message: Message) -> bytes:
+        """Tell a node that has loaded a snapshot which of these keys the slot's other node has.
+
+        If that node is loading a snapshot too, all the keys belong to the slot's owner.
+        """
+        slot, keys = message["slot"], message["keys"]
+        owner, taker = self.owner(slot), self._taker(slot)
+        found = None
+        if taker is not None and node in (owner, taker):
+            other = self._supervisor.shards[taker if node == owner else owner]
+            if other.ready:
+                (found,) = await self._supervisor.ask([other], {"op": "slots-have", "keys": keys})
+        return bytes([node != owner]) * len(keys) if found is None else found
+
+    async def _ask_a_worker(self, message: Message) -> Any:
+        workers = (one for one in self._supervisor.workers if one.ready and not one.is_stuck)
+        worker = next(workers, None)
+        return None if worker is None else (await self._supervisor.ask([worker], message))[0]
+
+    async def _forget(self, ended: list[tuple[int, int]]) -> None:
+        if any([self._states.pop(one, None) is not None for one in ended]):
+            await self.save()
+            await self._tell_shards()
+            await self._tell_workers()
+
+    async def save(self) -> bool:
+        """Persist the state; return whether that worked. Without it a restart would lose keys."""
+        if self._file is None:
+            return True
+        slots = self._supervisor.plan.slots
+        return await DATA_DISK.run(_write, self._file, slots, self.state, self.dropped())
+
+    def _message(self) -> dict[str, Any]:
+        return {"op": OPERATION, "slots": self.state, "closing": self.closing}
+
+    async def _tell_workers(self) -> None:
+        await self._supervisor.ask(self._supervisor.coordinators, self._message())
+
+    async def _tell_shards(self) -> None:
+        await self._supervisor.ask(self._supervisor.shards, self._message())
+
+
+def _write(file: NodesFile, slots: Slots, state: list[list[int]], dropped: dict[int, int]) -> bool:
+    try:
+        file.save(slots, state, dropped)
+    except (OSError, NodesFileError) as error:
+        _log.error("The cluster configuration file can't be written: %s", error)
+        return False
+    return True

@@ -1,0 +1,176 @@
+"""CLUSTER ADDSLOTS, DELSLOTS and related commands, for nodes that are shards of one server.
+
+The server has one slot map (router/control/topology/slot_migration), through which the main port
+finds every key. A node that *drops* a slot only stops serving it on its own port, and lists it as
+unassigned. If another node owns the slot, the node soon relearns that, as it would by gossip. It
+also relearns a slot that changes owner. A node can *claim* a slot that it has dropped: its own slot
+is served again, and any other is migrated to it with its keys.
+
+A node's own dropped slots are stored in the nodes file, and survive a restart.
+
+Shards are told by {"op": "dropped-slots", "slots"}, with one byte per slot: DROPPED for a dropped
+slot of their own, DROPPED_ANOTHERS for another node's, and otherwise 0. None means no dropped
+slots.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.errors import CommandError
+from protocol.slots import SLOTS
+from router.control.topology.shard_ports.open_slots import NOT_SAVED
+from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS
+
+if TYPE_CHECKING:
+    from cluster.nodes import NodesFile
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.topology.shard_ports.open_slots import OpenSlots
+
+_log = logging.getLogger("shardis")
+
+OPERATION: Final = "dropped-slots"
+HEARD_SECONDS: Final = 1.0
+"""The delay after which a node relearns the owner of another node's slot, as if by gossip."""
+
+
+class Claims:
+    """Tracks the slots that each node has dropped."""
+
+    def __init__(self, supervisor: Supervisor, open_slots: OpenSlots) -> None:
+        self._supervisor = supervisor
+        self._open_slots = open_slots
+        open_slots.dropped = self._own
+        self._dropped: dict[int, dict[int, int]] = {}  # node -> slot -> its owner when dropped
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def keep_in(self, file: NodesFile) -> None:
+        """Restore the dropped slots from the nodes file, and persist later changes to it."""
+        for slot, node in file.dropped.items():
+            self._dropped.setdefault(node, {})[slot] = node
+        self._open_slots.keep_in(file)
+
+    def _own(self) -> dict[int, int]:
+        """Map each slot that its own owner has dropped to that owner. O(slots)"""
+        return {
+            slot: node
+            for node in list(self._dropped)
+            for slot, owner in self._unknown(node).items()
+            if owner == node
+        }
+
+    @property
+    def state(self) -> dict[int, bytes | None]:
+        """The mask of dropped slots for each node that has any."""
+        return {node: self.mask(node) for node in list(self._dropped)}
+
+    def slots_of(self, node: int) -> list[int]:
+        """Return the slots that a node owns and has not dropped, in order. O(slots)"""
+        unknown = self._unknown(node)
+        owners = self._open_slots.owners
+        return [slot for slot in range(SLOTS) if owners[slot] == node and slot not in unknown]
+
+    def mask(self, node: int) -> bytes | None:
+        """Return the mask of a node's dropped slots, or None if it has none."""
+        dropped = self._unknown(node)
+        if not dropped:
+            return None
+        found = bytearray(SLOTS)
+        for slot, owner in dropped.items():
+            found[slot] = DROPPED if owner == node else DROPPED_ANOTHERS
+        return bytes(found)
+
+    def _unknown(self, node: int) -> dict[int, int]:
+        """Return a node's dropped slots, discarding any that have since changed owner. O(slots)"""
+        dropped = self._dropped.get(node)
+        if not dropped:
+            return {}
+        owners = self._open_slots.owners
+        left = {slot: owner for slot, owner in dropped.items() if owners[slot] == owner}
+        self._dropped[node] = left
+        return left
+
+    def require(self, node: int, ranges: Iterable[Sequence[int]], *, dropped: bool) -> list[int]:
+        """Expand ranges of slots that must all be dropped, or all not. Raises CommandError."""
+        known = self._unknown(node)
+        found: dict[int, None] = {}
+        for first, last in ranges:
+            if first > last:
+                raise CommandError(
+                    b"ERR start slot number %d is greater than end slot number %d" % (first, last)
+                )
+            for slot in range(first, last + 1):
+                if (slot in known) is not dropped:
+                    state = b"busy" if dropped else b"unassigned"
+                    raise CommandError(b"ERR Slot %d is already %b" % (slot, state))
+                if slot in found:
+                    raise CommandError(b"ERR Slot %d specified multiple times" % slot)
+                found[slot] = None
+        return list(found)
+
+    async def drop(self, node: int, slots: Iterable[int]) -> None:
+        """Make a node stop serving these slots and list them as unassigned. Raises CommandError."""
+        owners = self._open_slots.owners
+        dropped = {slot: owners[slot] for slot in slots}
+        before = self._unknown(node)
+        self._dropped[node] = before | dropped
+        if not await self._open_slots.save():
+            for slot in dropped.keys() - before.keys():
+                self._dropped[node].pop(slot, None)
+            await self._tell(node)
+            raise CommandError(NOT_SAVED)
+        await self._tell(node)
+        others = [slot for slot, owner in dropped.items() if owner != node]
+        if others:
+            asyncio.get_running_loop().call_later(HEARD_SECONDS, self._hear_later, node, others)
+
+    async def claim(self, node: int, slots: Sequence[int], *, later: bool) -> None:
+        """Make a node the owner of slots that it has dropped. Raises CommandError.
+
+        With `later`, return without waiting for the migration.
+        """
+        await self.hear(node, slots)
+        taking = self._open_slots.take_over(node, slots)
+        if not later:
+            await taking
+            return
+        self._begin(self._take_later(taking))
+
+    def _begin(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _take_later(self, taking: Coroutine[Any, Any, None]) -> None:
+        try:
+            await taking
+        except CommandError as error:
+            _log.warning("Deferred CLUSTER ADDSLOTS failed: %s", error.message.decode())
+
+    async def hear(self, node: int, slots: Iterable[int]) -> None:
+        """Clear these slots from a node's dropped ones, so that it knows their owners again."""
+        dropped = self._dropped.get(node, {})
+        if any([dropped.pop(slot, None) is not None for slot in slots]):
+            await self._open_slots.save()
+            await self._tell(node)
+
+    async def heed_owners(self) -> None:
+        """Clear the dropped slots that have changed owner, so they stay known if they move back."""
+        heard = [node for node, known in self._dropped.items() if self._unknown(node) != known]
+        if heard:
+            await self._open_slots.save()
+        for node in heard:
+            await self._tell(node)
+
+    def _hear_later(self, node: int, slots: Sequence[int]) -> None:
+        """Restore other nodes' dropped slots, except any that this node now owns and dropped."""
+        dropped = self._dropped.get(node, {})
+        others = [slot for slot in slots if dropped.get(slot, node) != node]
+        self._begin(self.hear(node, others))
+
+    async def _tell(self, node: int) -> None:
+        message = {"op": OPERATION, "slots": self.mask(node)}
+        await self._supervisor.ask([self._supervisor.shards[node]], message)

@@ -1,0 +1,100 @@
+"""The auto-unite directive: co-locates hot slots whose keys are used together.
+
+The groups are found in the workers' samples (hot_slots.py), and migrate like any other slots.
+A group stays pinned for a while and attracts groups that overlap with it, so slots do not bounce.
+Nothing moves in cluster mode, where the operator and the clients care who owns a slot.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from protocol.slots import SLOTS
+from router.control.topology.retry import MoveError
+from router.control.topology.slot_migration.hot_slots import HotSlots
+from router.control.topology.slot_migration.move_job import Job
+
+if TYPE_CHECKING:
+    from router.config import Config
+    from router.control.topology.slot_migration.mover import Moves
+
+STAYS_SECONDS: Final = 600.0
+BACKOFF_SECONDS: Final = 2.0
+"""The backoff after a move that would have delayed clients. It doubles up to STAYS_SECONDS."""
+SHARE_MAX: Final = 1.25
+"""Co-location may give a shard at most this multiple of its share of the slots."""
+BYTES_MAX: Final = 64 << 20
+"""Larger slots stay where they are, and the rest of their group moves to them instead."""
+
+_log = logging.getLogger("shardis")
+
+
+class Uniting:
+    """Applies the auto-unite policy."""
+
+    def __init__(self, config: Config, moves: Moves) -> None:
+        self._config = config
+        self._moves = moves
+        self._backoff_seconds = 0.0
+        self._retry_at = 0.0
+        self._pinned_until: dict[int, float] = {}
+        self._last: tuple[Job, Sequence[int]] | None = None  # a move, and its whole group
+        self._advised = False
+        self._hot = HotSlots(lambda slot: moves.owners[slot], time.monotonic, self.unite)
+
+    def note(self, samples: Iterable[Sequence[int]]) -> None:
+        """Count a worker's samples, each the slots of one cross-shard request."""
+        for slots in samples:
+            self._hot.note(slots)
+
+    def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
+        """Move a group of slots to one shard: where one of them is pinned, or else `shard`."""
+        if self._config["cluster-enabled"]:
+            return
+        if not self._config["auto-unite"]:
+            if not self._advised:
+                self._advised = True
+                _log.info(
+                    "Hot keys on different shards are often used together. "
+                    "Set 'auto-unite yes' to speed this up by moving their slots to one shard."
+                )
+            return
+        if not all(job.has_ended.is_set() for job in self._moves.jobs):
+            return  # the owners are about to change; the group will be found again
+        now = time.monotonic() if now is None else now
+        self._review_last()
+        if now < self._retry_at:
+            return
+        owners = self._moves.owners
+        pinned = {owners[slot] for slot in slots if now < self._pinned_until.get(slot, now)}
+        if len(pinned) > 1:
+            return
+        target = next(iter(pinned), shard)
+        strays = [slot for slot in slots if owners[slot] != target]
+        shares = Counter(owners)
+        if not strays or shares[target] + len(strays) > SHARE_MAX * SLOTS / len(shares):
+            return
+        try:
+            job = self._moves.begin(strays, target)
+        except MoveError as error:
+            _log.warning("Cannot co-locate slots: %s", error)
+            return
+        job.bytes_max, job.is_optional = BYTES_MAX, True
+        self._last = job, slots
+        _log.info("auto-unite: moving hot slots %s to shard %d", strays, target)
+
+    def _review_last(self) -> None:
+        """Back off if the last move failed. Else pin its group, or the slots that stayed behind."""
+        if self._last is None:
+            return
+        (job, group), self._last = self._last, None
+        if job.state == "failed":
+            self._backoff_seconds = min(2 * self._backoff_seconds or BACKOFF_SECONDS, STAYS_SECONDS)
+            self._retry_at = job.ended + self._backoff_seconds
+        else:
+            self._backoff_seconds = 0.0
+            self._pinned_until.update(dict.fromkeys(job.slots or group, job.ended + STAYS_SECONDS))

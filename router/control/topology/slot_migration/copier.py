@@ -1,0 +1,150 @@
+"""Copying the keys of migrating slots from the source shard to the target."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from itertools import cycle
+from typing import Any, Final
+
+from actors.ipc.control import Message
+from actors.ipc.passage import PLACES
+from protocol.knobs import knob
+from router.control.supervisor.child import Child
+from router.control.topology.retry import (
+    Again,
+    Lost,
+    MoveError,
+    ask,
+)
+from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds
+
+LATE_SECONDS: Final = 0.01
+"""The grace period for a reply after a request's deadline, past which a shard won't start it."""
+REST_BYTES_MAX: Final = knob("move-rest-bytes", 256 << 10, lowest=256)
+"""The cutover starts once fewer bytes than this remain to be resent."""
+IDLE_COMMANDS_MAX: Final = 10
+"""Copying is throttled if the source runs more commands than this between two steps."""
+REST_FACTOR: Final = 3.0
+"""When throttled, copying sleeps this many times as long as it works."""
+REST_SECONDS_MAX: Final = 0.2
+"""The longest sleep of a rate-limited job between checks for cancellation."""
+LOCKED_SECONDS: Final = 0.001
+"""The delay before retrying locked keys."""
+LOCKED_POLLS_MAX: Final = 20
+LOCKED_BYTES_MAX: Final = 4 << 20
+"""A hot key may never be unlocked. Up to this size, it is then copied while its slot is held."""
+EMPTIED: Final = "a database was flushed or swapped"
+
+
+class Copier:
+    """Copies at the job's rate, or at full speed while commands are paused."""
+
+    def __init__(self, holds: Holds) -> None:
+        self._holds = holds
+
+    async def copy(
+        self, job: Job, giver: Child, taker: Child, seconds: float, *, rests: bool = True
+    ) -> int:
+        """Copy keys until few changes remain, and return their estimated size in bytes.
+
+        With `rests`, copying is throttled while the source is busy. Raises MoveError, Lost.
+        """
+        deadline = time.monotonic() + seconds
+        left = 0
+        kept: asyncio.Task[bool] | None = None
+        places = cycle(range(PLACES))
+        commands, locked_polls, hurries = -1, 0, False
+        try:
+            while job.state == "moving":
+                await self._pace(job)  # before each step: changes would pile up after the last one
+                began = time.monotonic()
+                size = job.step_bytes if rests and not hurries else 0
+                found = await ask(giver, {"op": "slots-read", "place": next(places), "bytes": size})
+                if kept is not None and not await kept:
+                    found["void"] = True
+                kept = None
+                if found["void"]:
+                    raise Lost(EMPTIED)
+                if found["bytes"]:
+                    self._charge(job, found["bytes"])
+                    kept = asyncio.ensure_future(self._keep(job, taker, found))
+                left, hurries = found["left"], found["hurries"]
+                if found["done"] or (
+                    found["listed"] and (left <= REST_BYTES_MAX or time.monotonic() > deadline)
+                ):
+                    break
+                if found["listed"] and not found["bytes"]:  # the remaining keys are locked
+                    locked_polls += 1
+                    if locked_polls >= LOCKED_POLLS_MAX and left <= LOCKED_BYTES_MAX:
+                        break
+                    await asyncio.sleep(LOCKED_SECONDS)
+                elif (
+                    rests and not hurries and 0 <= commands < found["commands"] - IDLE_COMMANDS_MAX
+                ):
+                    await asyncio.sleep(REST_FACTOR * (time.monotonic() - began))
+                commands = found["commands"]
+            if kept is not None and not await kept:
+                raise Lost(EMPTIED)
+            return left
+        finally:
+            if kept is not None:
+                with contextlib.suppress(Lost, MoveError):
+                    await kept
+
+    async def copy_rest(self, job: Job, giver: Child, taker: Child, deadline: float) -> None:
+        while True:
+            found = await self._ask_in_time(giver, {"op": "slots-read", "place": 0, "seals": True})
+            # Send the final message even without keys, to verify that the earlier ones survived.
+            if found["void"] or (
+                (found["bytes"] or found["sealed"])
+                and not await self._keep(job, taker, found, in_time=True)
+            ):
+                raise Lost(EMPTIED)
+            if found["sealed"]:
+                return
+            if (found["done"] or not found["bytes"]) and time.monotonic() > deadline:
+                raise Again("timed out waiting for locked keys")
+
+    async def _keep(
+        self, job: Job, taker: Child, found: dict[str, Any], *, in_time: bool = False
+    ) -> bool:
+        job.keys += found["keys"]
+        job.bytes += found["bytes"]
+        if 0 < job.bytes_max < job.bytes and job.is_under_way:
+            job.state = "cancelled"
+        part = {name: found[name] for name in ("place", "bytes", "cut", "sealed")}
+        part["indexed"] = not in_time and self._holds.held is None
+        request = self._ask_in_time if in_time else ask
+        job.step_bytes = await request(taker, {"op": "slots-put", **part})
+        return bool(job.step_bytes)
+
+    def _charge(self, job: Job, copied: int) -> None:
+        """Count bytes towards the job's rate, unless commands wait for them."""
+        if job.bytes_per_second and self._holds.held is None:
+            now = asyncio.get_running_loop().time()
+            job.copied_until = max(job.copied_until, now) + copied / job.bytes_per_second
+
+    async def _pace(self, job: Job) -> None:
+        """Sleep until the job is back within its rate limit, or is cancelled."""
+        clock = asyncio.get_running_loop().time
+        left = job.copied_until - clock()
+        while job.state == "moving" and self._holds.held is None and left > 0:
+            await asyncio.sleep(min(left, REST_SECONDS_MAX))
+            left = job.copied_until - clock()
+
+    async def _ask_in_time(self, shard: Child, message: Message) -> Any:
+        """Like `ask`, with a deadline because commands are paused. Raises Lost on a timeout."""
+        if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
+            raise Again("the pause has lasted too long")  # nothing is in transit, so the copy stays
+        until = asyncio.get_running_loop().time() + seconds
+        try:
+            async with asyncio.timeout_at(until + LATE_SECONDS):
+                answer = await ask(shard, {**message, "until": until})
+        except TimeoutError:
+            answer = None
+        if answer is None:
+            raise Lost(f"{shard.name} is busy")
+        return answer

@@ -1,0 +1,179 @@
+"""The last step of a slot migration: pause, copy the rest, switch the owner."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from typing import Final
+
+from protocol.knobs import knob
+from router.config import Config
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.ownership import Change, Ownership
+from router.control.topology.retry import (
+    RETRY_SECONDS,
+    RETRY_SECONDS_MAX,
+    Again,
+    Lost,
+    MoveError,
+    ask,
+)
+from router.control.topology.slot_migration.copier import LOCKED_BYTES_MAX, REST_BYTES_MAX, Copier
+from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds
+
+PAUSE_BYTES_MAX: Final = knob("move-pause-bytes", 16 << 20, lowest=0)
+"""If more than this remains to be copied, pause only writes first, and copy again."""
+WRITES_HELD_SECONDS_MAX: Final = 60.0
+"""The limit on pausing only writes, as transactions can still change keys.
+
+Then all commands pause.
+"""
+WRITES_HELD_STEP_SECONDS: Final = 1.0
+"""How often to refresh the set of slots whose writes are paused."""
+OPTIONAL_ABORT_SECONDS: Final = 0.045
+"""An optional move is aborted if it is not ready to commit within this time."""
+OPTIONAL_REQUEUE_SECONDS: Final = 0.035
+"""After its commit, an optional move waits at most this long to requeue blocked clients."""
+OPTIONAL_FSYNC_SECONDS_MAX: Final = 0.02
+"""The commit's fsync cannot be aborted, so an optional move requires that the last one was fast."""
+SEALS_MAX: Final = 10
+"""The number of attempts to seal before writes resume and their changes are copied again."""
+
+
+class Cutover:
+    """Hands slots to their target. Until the slot map is committed they stay with the source."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        holds: Holds,
+        copier: Copier,
+        ownership: Ownership,
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._holds = holds
+        self._copier = copier
+        self._ownership = ownership
+
+    async def flip(self, job: Job, giver: Child, taker: Child, slots: list[int], left: int) -> None:
+        """Pause these slots' commands, copy the remaining keys, and switch the owner.
+
+        `left` estimates the remaining bytes. Raises MoveError, Again, Lost.
+        """
+        logged = bool(self._config["appendonly"])
+        if logged:
+            # Fsync now, so that the fsync during the pause is short.
+            await self._ownership.sync(self._supervisor.shards)
+        for shard in (giver, taker):
+            await ask(shard, {"op": "heartbeat"})  # wait for a busy shard before pausing any client
+        async with self._ownership.lock:
+            change = self._ownership.change_of(slots, taker.index)
+            began = time.monotonic()
+            await change.prepare()
+            if job.is_optional:
+                if time.monotonic() - began > OPTIONAL_FSYNC_SECONDS_MAX:
+                    raise Again("the disk is slow")
+                if left > LOCKED_BYTES_MAX:
+                    raise MoveError("the keys change faster than they can be copied")
+                await self._holds.require_short_handover(slots, giver)
+                self._holds.limit_pause(OPTIONAL_ABORT_SECONDS)
+            await self._hold_and_apply(job, giver, taker, slots, change, left, logged=logged)
+            await change.finish()
+
+    async def _hold_and_apply(
+        self,
+        job: Job,
+        giver: Child,
+        taker: Child,
+        slots: list[int],
+        change: Change,
+        left: int,
+        *,
+        logged: bool,
+    ) -> None:
+        processes = self._incarnations()
+        began = time.monotonic()
+        try:
+            if left > PAUSE_BYTES_MAX and not job.is_optional:
+                await self._seal_after_writes(job, giver, taker, slots)
+                await self._commit(change, processes, logged=logged)
+            else:
+                with self._holds.budgeted(job.budget):
+                    await self._seal(job, giver, taker, slots)
+                    await self._commit(change, processes, logged=logged)
+        except BaseException:
+            await self._unseal(giver, taker)  # before commands resume
+            raise
+        else:
+            if job.is_optional:
+                self._holds.limit_pause(OPTIONAL_REQUEUE_SECONDS)
+            await self._holds.requeue([giver])
+        finally:
+            await self._holds.release()
+            job.pauses.append(time.monotonic() - began)
+        await self._supervisor.informed((giver, taker))
+
+    async def _commit(self, change: Change, processes: object, *, logged: bool) -> None:
+        with change.proposed():
+            if logged:
+                await self._ownership.sync_logs()
+            if processes != self._incarnations():
+                raise Again("a worker or shard exited")
+            await self._ownership.apply(change)
+
+    def _incarnations(self) -> list[tuple[int, bool]]:
+        everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
+        return [(process.epoch, process.ready) for process in everyone]
+
+    async def _seal(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> None:
+        """Pause the slots, and copy everything that remains to the target."""
+        await self._holds.hold_for_move(slots, giver, taker)
+        await self._copier.copy_rest(job, giver, taker, time.monotonic() + HELD_SECONDS_MAX)
+
+    async def _seal_after_writes(
+        self, job: Job, giver: Child, taker: Child, slots: list[int]
+    ) -> None:
+        """Like `_seal`, but first copy the constantly changing keys with only writes paused.
+
+        If commands in flight make the seal time out, writes stay paused during the retry. Otherwise
+        everything would have to be copied again. Raises MoveError, Again, Lost.
+        """
+        held: set[int] = set()
+        deadline = time.monotonic() + WRITES_HELD_SECONDS_MAX
+        delay = RETRY_SECONDS
+        for seals_left in reversed(range(SEALS_MAX)):
+            await self._copy_held(job, giver, taker, held, deadline)
+            try:
+                await self._seal(job, giver, taker, slots)
+            except Again:
+                if not seals_left:
+                    raise
+            else:
+                return
+            await self._unseal(giver, taker)
+            await self._holds.hold_writes(held)
+            await asyncio.sleep(delay)
+            delay = min(delay * 1.5, RETRY_SECONDS_MAX)
+
+    async def _unseal(self, giver: Child, taker: Child) -> None:
+        for shard in (giver, taker):
+            if self._supervisor.plan.passage.is_sealed(shard.index):
+                with contextlib.suppress(Lost, MoveError):
+                    await ask(shard, {"op": "slots-unseal"})
+
+    async def _copy_held(
+        self, job: Job, giver: Child, taker: Child, held: set[int], deadline: float
+    ) -> None:
+        """Copy until little remains, pausing writes to the changed slots, which join `held`."""
+        left = REST_BYTES_MAX + 1
+        while left > REST_BYTES_MAX and time.monotonic() < deadline:
+            held.update(await ask(giver, {"op": "slots-left"}))
+            await self._holds.hold_writes(held)
+            left = await self._copier.copy(job, giver, taker, WRITES_HELD_STEP_SECONDS, rests=False)
+            if job.state != "moving":
+                raise Again("cancelled")

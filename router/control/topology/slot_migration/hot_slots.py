@@ -1,0 +1,81 @@
+"""Finds hot keys that cross-shard commands keep using together, such as the lists of a job queue.
+
+On one shard they would need no transaction; colocation.py decides whether to co-locate their slots.
+The samples of all workers count together (router/worker/batching/sampling). Keys that are used
+once, or with different partners each time, never qualify. A cooler key does if it is mostly used
+with one hot key, such as a consumer's own list with the queue that all consumers share.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+WINDOW_SECONDS: Final = 10.0
+WINDOW_SAMPLES_MAX: Final = 1024
+HOT_SAMPLES_MIN: Final = 16
+"""A slot is hot once it appears in this many samples of a window."""
+GROUP_SAMPLES_MIN: Final = 64
+"""The same set of hot slots must then appear in this many more samples."""
+PARTNER_SAMPLES_MIN: Final = 8
+"""Samples per window that a cooler slot must share with a hot one to be moved to it."""
+
+
+class HotSlots:
+    """Finds slots that are used together, and calls `ask` with each group and its best shard."""
+
+    def __init__(
+        self,
+        shard_of: Callable[[int], int],
+        clock: Callable[[], float],
+        ask: Callable[[list[int], int], None],
+    ) -> None:
+        self._shard_of = shard_of
+        self._clock = clock
+        self._ask = ask
+        self._slots: Counter[int] = Counter()
+        self._groups: Counter[frozenset[int]] = Counter()
+        self._sampled: Counter[frozenset[int]] = Counter()  # all slots of a sample, hot or not
+        self._window_ends = 0.0
+        self._samples = 0
+
+    def note(self, sample: Iterable[int]) -> None:
+        """Count the slots of one sampled command."""
+        now = self._clock()
+        if now > self._window_ends or self._samples == WINDOW_SAMPLES_MAX:
+            if now < self._window_ends + WINDOW_SECONDS:  # else the traffic has stopped since
+                self._unite_partners()
+            self._window_ends, self._samples = now + WINDOW_SECONDS, 0
+            self._slots.clear()
+            self._groups.clear()
+            self._sampled.clear()
+        self._samples += 1
+        slots = frozenset(sample)
+        self._sampled[slots] += 1
+        self._slots.update(slots)
+        group = frozenset(slot for slot in slots if self._slots[slot] >= HOT_SAMPLES_MIN)
+        self._groups[group] += 1
+        if self._groups[group] == GROUP_SAMPLES_MIN:
+            self._unite(group)
+
+    def _unite_partners(self) -> None:
+        """Move a hot slot's partners to its shard together. Each is too rare to form a group."""
+        stars: dict[int, set[int]] = {}
+        for slots, count in self._sampled.items():
+            if not slots or count < PARTNER_SAMPLES_MIN:
+                continue
+            hottest = max(slots, key=self._slots.__getitem__)
+            if self._slots[hottest] >= HOT_SAMPLES_MIN + GROUP_SAMPLES_MIN:
+                partners = (slot for slot in slots if self._slots[slot] < 2 * count)
+                stars.setdefault(hottest, {hottest}).update(partners)
+        for star in stars.values():
+            self._unite(star)
+
+    def _unite(self, slots: Collection[int]) -> None:
+        """Ask for the shard whose slots are used most, so that a hot slot keeps its partners."""
+        shards: Counter[int] = Counter()
+        for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):
+            shards[self._shard_of(slot)] += self._slots[slot]
+        if len(shards) > 1:
+            self._ask(sorted(slots), shards.most_common(1)[0][0])

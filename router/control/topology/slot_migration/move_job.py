@@ -1,0 +1,57 @@
+"""One request to move slots to a shard, and its progress."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from typing import Any
+
+from router.control.topology.slot_pauses import PauseBudget
+
+
+@dataclass(slots=True)
+class Job:
+    """A request to move slots to a shard, and its progress."""
+
+    id: int
+    slots: list[int]  # the slots not yet moved
+    target: int
+    total: int
+    state: str = "waiting"  # "moving", "done", "cancelled", "failed"
+    error: str = ""
+    bytes_per_second: int = 0  # the rate limit; 0: unlimited
+    keys_at_once: int = 0  # approximate keys per step; 0: as many as fit
+    step_bytes: int = 0  # what the target can store without delaying its clients; 0: unknown
+    bytes_max: int = 0  # the job is cancelled once it has copied more; 0: no limit
+    is_optional: bool = False  # automatic, so it fails rather than delay clients
+    budget: PauseBudget | None = None  # of an automatic resize
+    too_large: set[int] = field(default_factory=set)  # slots too large to copy in memory
+    copied_until: float = 0.0  # loop time until which the rate limit is used up
+    keys: int = 0  # copied
+    bytes: int = 0
+    pauses: list[float] = field(default_factory=list)  # the length of each pause, in seconds
+    started: float = 0.0  # monotonic
+    ended: float = 0.0
+    has_ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether the job is queued or running, and so can be cancelled."""
+        return self.state in ("waiting", "moving")
+
+    def figures(self) -> dict[str, Any]:
+        """Return the job's progress, for shardctl."""
+        until = self.ended or time.monotonic()
+        return {
+            "id": self.id,
+            "state": self.state,
+            "error": self.error,
+            "target": self.target,
+            "slots": self.total,
+            "slots_moved": self.total - len(self.slots),
+            "keys": self.keys,
+            "bytes": self.bytes,
+            "seconds": round(until - self.started, 3) if self.started else 0.0,
+            "pause_ms_max": round(max(self.pauses, default=0.0) * 1000, 1),
+        }

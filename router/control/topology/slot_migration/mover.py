@@ -1,0 +1,367 @@
+"""Moves slots between the shards of a running server.
+
+    copy    the source sends the keys of some slots, then their changes, until few remain; the
+            target stores them hidden
+    hold    commands that need these slots are paused, on the main port and the shards' ports, and
+            those in flight finish
+    flip    the rest is copied, and from then on the source refuses these slots and the target
+            serves them. The AOFs are fsynced and the slot map is replaced, which is the commit
+    resume  all processes receive the map, and the paused commands run on the target
+
+After a crash before the commit, the source owns the slots and the target's copies are deleted.
+After the commit, the target owns them. If a command in flight takes too long, commands resume and
+the cutover is retried later. A shard ignores a request that it reaches after its deadline, and the
+passage shows whether it acted, so the router never waits for a busy shard to undo nothing. No save
+or AOF rewrite runs during a move, because it would have the keys twice or not at all.
+
+This module queues the jobs and splits them into batches. The steps are in `copier`, `holds`,
+`cutover` and `ownership`; the shards' side is shards/migration/moving.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from array import array
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import Final
+
+from protocol.knobs import knob
+from protocol.slots import SLOTS
+from protocol.transit import transit_budget
+from router.config import Config
+from router.control.durability.aof.location import LogPlace
+from router.control.durability.snapshots.saving import Saver
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.ownership import Ownership
+from router.control.topology.retry import (
+    RETRY_SECONDS,
+    RETRY_SECONDS_MAX,
+    Again,
+    Lost,
+    MoveError,
+    ask,
+    insist,
+)
+from router.control.topology.slot_migration.copier import Copier
+from router.control.topology.slot_migration.cutover import Cutover
+from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_pauses import Holds
+
+SLOTS_AT_ONCE: Final = 512
+"""The slots per batch. They share one pause, so that many small slots don't need one each."""
+KEYS_AT_ONCE: Final = knob("move-batch-keys", 100_000, lowest=1)
+"""In a small shard, a batch takes further slots until it has this many keys."""
+SMALL_SHARD_BYTES: Final = knob("move-small-shard-bytes", 64 << 20, lowest=0)
+"""The size limit for such larger batches: until the cutover, both shards hold the batch's keys."""
+PACED_SECONDS: Final = 5.0
+"""The target duration of a rate-limited batch (at least one slot), since saves must wait for it."""
+COPY_SECONDS_MAX: Final = 10.0
+"""The time limit for recopying changed keys. The cutover then starts with more data left."""
+FLIPS_MAX: Final = 8
+"""The cutover attempts per copy. After them, saves may run and the copy starts over."""
+OPTIONAL_FLIPS_MAX: Final = 3
+OPTIONAL_RETRY_SECONDS: Final = 0.25
+OPTIONAL_STEP_BYTES_MAX: Final = 2 << 20
+"""The largest JSON document or element that an optional move copies. More would stall a shard."""
+ASK_SECONDS_MAX: Final = 5.0
+JOBS_KEPT: Final = 100
+"""The number of jobs kept for status queries. Unfinished ones are kept even beyond it."""
+WAITING_MAX: Final = 1000
+"""The limit on queued jobs, which CLUSTER SETSLOT has to search."""
+
+_log = logging.getLogger("shardis")
+
+
+class Moves:
+    """Queues the server's slot moves, and runs them one batch at a time."""
+
+    def __init__(
+        self, config: Config, supervisor: Supervisor, saver: Saver, place: LogPlace
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._waiting: deque[Job] = deque()
+        self._task: asyncio.Task[None] | None = None
+        self.jobs: list[Job] = []  # in the order of their ids
+        self.holds = Holds(supervisor)
+        self.ownership = Ownership(config, supervisor, place, self.holds)
+        self._copier = Copier(self.holds)
+        self._cutover = Cutover(config, supervisor, self.holds, self._copier, self.ownership)
+        self._count = 0
+
+    @property
+    def owners(self) -> list[int]:
+        """The shard of each slot."""
+        return self.ownership.owners
+
+    async def keys(self, database: int | None = None, node: int | None = None) -> list[int]:
+        """Return each slot's key count, over all databases and shards or in one. O(slots)"""
+        shards = self._supervisor.shards if node is None else [self._supervisor.shards[node]]
+        found = await self._counts(shards, database)
+        return [sum(counts) for counts in zip(*found, strict=True)] or [0] * SLOTS
+
+    async def _counts(self, shards: Sequence[Child], database: int | None) -> list[array[int]]:
+        """Return the per-slot key counts of each shard that answers."""
+        request = {"op": "slots-count", "database": database}
+        answers = await self._supervisor.ask(shards, request, ASK_SECONDS_MAX)
+        return [array("I", answer) for answer in answers if answer is not None]
+
+    def begin(
+        self,
+        slots: Iterable[int],
+        target: int,
+        *,
+        bytes_per_second: int = 0,
+        keys_at_once: int = 0,
+    ) -> Job:
+        """Queue a job that moves these slots to a shard. Raises MoveError."""
+        shards = self._supervisor.shards
+        if not (0 <= target < len(shards) and shards[target].joined):
+            raise MoveError(f"there is no shard {target}")
+        if shards[target].leaving:
+            raise MoveError(f"shard {target} is being removed")
+        wanted = sorted(set(slots))
+        self.require_movable(wanted)
+        if len(self._waiting) >= WAITING_MAX:
+            raise MoveError(f"{WAITING_MAX} moves are already queued; wait for them or cancel some")
+        owners = self.owners
+        wanted = [slot for slot in wanted if owners[slot] != target]
+        self._count += 1
+        job = Job(
+            self._count,
+            wanted,
+            target,
+            len(wanted),
+            bytes_per_second=bytes_per_second,
+            keys_at_once=keys_at_once,
+        )
+        ended = [job for job in self.jobs if job.has_ended.is_set()]
+        for old in ended[: max(len(self.jobs) + 1 - JOBS_KEPT, 0)]:
+            self.jobs.remove(old)
+        self.jobs.append(job)
+        self._waiting.append(job)
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._run())
+        return job
+
+    def require_movable(self, slots: Sequence[int]) -> None:
+        """Raises MoveError."""
+        if not slots or min(slots) < 0 or max(slots) >= SLOTS:
+            raise MoveError(f"slots must be between 0 and {SLOTS - 1}")
+        for slot in slots:
+            if self.ownership.is_open(slot):
+                raise MoveError(
+                    f"slot {slot} is being migrated manually. Finish with MIGRATE and CLUSTER "
+                    "SETSLOT NODE first"
+                )
+
+    async def bring(self, slots: Iterable[int], target: int) -> None:
+        """Move these slots to a shard, and wait until they arrive. Raises MoveError."""
+        job = self.begin(slots, target)
+        await job.has_ended.wait()
+        if job.state != "done":
+            raise MoveError(job.error or job.state)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether any job is running or queued."""
+        return self._task is not None and not self._task.done()
+
+    def target_of(self, slot: int) -> int | None:
+        """Return the target of a running or queued move of this slot, or None."""
+        jobs = (job for job in self.jobs if job.is_under_way)
+        return next((job.target for job in jobs if slot in job.slots), None)
+
+    def moving_slots(self) -> set[int]:
+        """Return the slots of all running and queued moves. O(slots)"""
+        jobs = (job for job in self.jobs if job.is_under_way)
+        return {slot for job in jobs for slot in job.slots}
+
+    def cancel(self, id: int) -> bool:
+        """Cancel a job, leaving its unmoved slots in place. Return False if it is not active."""
+        for job in self.jobs:
+            if job.id == id and job.is_under_way:
+                job.state = "cancelled"
+                return True
+        return False
+
+    async def stop(self) -> None:
+        """Cancel all jobs for a shutdown, and wait for the current one to stop."""
+        for job in self.jobs:
+            self.cancel(job.id)
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    async def _run(self) -> None:
+        while self._waiting:
+            job = self._waiting.popleft()
+            if job.state == "waiting":
+                job.state = "moving"
+                job.started = time.monotonic()
+                try:
+                    await self._move(job)
+                except MoveError as error:
+                    job.state, job.error = "failed", str(error)
+                    if job.is_optional:
+                        _log.info("auto-unite: postponed: %s", error)
+                    else:
+                        _log.warning("Failed to move slots to shard %d: %s", job.target, error)
+                except Exception:
+                    job.state, job.error = "failed", "internal error, see the log"
+                    _log.exception("Failed to move slots to shard %d", job.target)
+                job.ended = time.monotonic()
+                job.slots = self._left(job)  # a batch may have finished during cancellation
+            job.has_ended.set()
+            if job.state == "done":
+                _log.info(
+                    "%d slots with %d keys moved to shard %d in %.1f seconds; longest pause %.1f "
+                    "ms",
+                    *(job.total, job.keys, job.target, job.ended - job.started),
+                    max(job.pauses, default=0.0) * 1000,
+                )
+
+    def _left(self, job: Job) -> list[int]:
+        """Return the job's slots that its target does not own yet."""
+        owners = self.owners
+        return [slot for slot in job.slots if owners[slot] != job.target]
+
+    async def _move(self, job: Job) -> None:
+        while job.state == "moving":
+            owners = self.owners
+            job.slots = self._left(job)
+            if not job.slots:
+                job.state = "done"
+                return
+            movable = [slot for slot in job.slots if slot not in job.too_large]
+            if not movable:
+                raise MoveError(
+                    f"not enough memory to copy slot {job.slots[0]}; raise transit-memory-budget "
+                    "or maxmemory"
+                )
+            source = owners[movable[0]]
+            slots = [slot for slot in movable if owners[slot] == source]
+            await self._move_batch(job, source, slots[: await self._batch(job, source, slots)])
+
+    async def _batch(self, job: Job, source: int, slots: list[int]) -> int:
+        """Return how many of these slots, all on one shard, form the next batch."""
+        used = self._supervisor.plan.page.shard(source, "used_memory")
+        is_small, rate = used <= SMALL_SHARD_BYTES, job.bytes_per_second
+        if not (is_small or rate):
+            return SLOTS_AT_ONCE
+        for counts in await self._counts([self._supervisor.shards[source]], None):
+            keys = [counts[slot] for slot in slots]
+            batch = _few_keys(keys) if is_small else SLOTS_AT_ONCE
+            if rate:
+                keys_max = PACED_SECONDS * rate * sum(counts) / max(used, 1)
+                batch = min(batch, max(bisect_right(list(accumulate(keys)), keys_max), 1))
+            return batch
+        return 1 if rate else SLOTS_AT_ONCE
+
+    async def _move_batch(self, job: Job, source: int, slots: list[int]) -> None:
+        """Move as many of one shard's slots as fit in memory. Raises MoveError."""
+        giver = self._supervisor.shards[source]
+
+        async def attempt() -> None:
+            if job.state != "moving" or not (batch := await self._fitting(job, giver, slots)):
+                return
+            if job.is_optional:
+                await self.holds.require_short_handover(batch, giver)
+            async with self._saver.busy:
+                await self._try(job, source, batch)
+            if self._room():  # the next batch needs the memory of the source's old keys
+                with contextlib.suppress(Lost):
+                    await ask(giver, {"op": "slots-size", "slots": batch})
+
+        try:
+            await (attempt() if job.is_optional else insist(attempt))
+        except (Again, Lost) as reason:
+            raise MoveError(str(reason)) from None
+
+    def _room(self) -> int:
+        """Return the memory available for copies: the budget plus free maxmemory. 0: no limit."""
+        budget = transit_budget(self._config.values)
+        if not budget:
+            return 0
+        used = self._supervisor.plan.page.total("limited_memory")
+        return budget + max(int(self._config["maxmemory"]) - used, 0)
+
+    async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
+        """Return as many of the leading slots as there is memory to copy. Raises Lost."""
+        room = min(filter(None, (self._room(), job.bytes_max)), default=0)
+        if not room:
+            return slots
+        step = OPTIONAL_STEP_BYTES_MAX if job.is_optional else room
+        request = {"op": "slots-fit", "slots": slots, "bytes": room, "indivisible": step}
+        count = await ask(giver, request)
+        if job.is_optional and count < len(slots):
+            job.state = "cancelled"
+            return []
+        if not count:
+            job.too_large.add(slots[0])
+        return slots[:count]
+
+    async def _transfer_usage(self, giver: Child, taker: Child) -> None:
+        """Count the moved keys at the target, but only once the source no longer does."""
+        with contextlib.suppress(Lost):
+            size = await ask(taker, {"op": "slots-received"})
+            await ask(giver, {"op": "slots-credit", "bytes": size})
+        with contextlib.suppress(Lost):
+            await ask(taker, {"op": "slots-charge"})
+
+    async def _try(self, job: Job, source: int, slots: list[int]) -> None:
+        giver, taker = (self._supervisor.shards[index] for index in (source, job.target))
+        epochs = giver.epoch, taker.epoch
+        why = ""
+        if not self.ownership.map_is_kept:
+            await self.ownership.keep_map()
+        try:
+            if await ask(taker, {"op": "slots-await", "slots": slots}):
+                raise MoveError(f"{taker.name} already has keys in these slots")
+            await ask(giver, {"op": "slots-leave", "slots": slots, "keys": job.keys_at_once})
+            left = await self._copier.copy(job, giver, taker, COPY_SECONDS_MAX)
+            delay = OPTIONAL_RETRY_SECONDS if job.is_optional else RETRY_SECONDS
+            for _ in range(OPTIONAL_FLIPS_MAX if job.is_optional else FLIPS_MAX):
+                if job.state != "moving":
+                    break
+                if epochs != (giver.epoch, taker.epoch):
+                    raise Lost("a shard exited")
+                try:
+                    await self._cutover.flip(job, giver, taker, slots, left)
+                except Again as reason:
+                    why = str(reason)
+                else:
+                    await self._transfer_usage(giver, taker)
+                    return
+                left = await self._copier.copy(job, giver, taker, delay)
+                await asyncio.sleep(delay)
+                delay = min(delay * 1.5, RETRY_SECONDS_MAX)
+            else:
+                raise Again(why)
+        except BaseException:
+            self._give_up(giver, taker, slots)
+            raise
+        self._give_up(giver, taker, slots)
+
+    def _give_up(self, giver: Child, taker: Child, slots: list[int]) -> None:
+        """Abort a batch on both shards, unless the slot map has already been committed."""
+        if giver.link is not None:
+            giver.link.notify({"op": "slots-stay"})
+        if taker.link is not None:
+            has_moved = self.owners[slots[0]] == taker.index
+            taker.link.notify({"op": "slots-charge" if has_moved else "slots-drop", "slots": slots})
+
+
+def _few_keys(counts: Sequence[int]) -> int:
+    """Return how many leading slots form one batch, given each slot's key count."""
+    for number, keys in enumerate(accumulate(counts), 1):
+        if number >= SLOTS_AT_ONCE and keys >= KEYS_AT_ONCE:
+            return number
+    return len(counts)

@@ -1,0 +1,158 @@
+"""The auto-rebalance directive: moves slots when a shard has much more than its share.
+
+The load is checked periodically. Once the fullest shard has been above the threshold for the whole
+delay, slots move in small steps of the plan that `shardctl rebalance` would follow, until that
+shard is well below the threshold. This hysteresis keeps a fluctuating load from moving slots back
+and forth.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from cluster.balance import make_plan
+from protocol.slots import SLOTS
+from router.control.topology.retry import MoveError
+from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE
+
+if TYPE_CHECKING:
+    from router.config import Config
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.topology.slot_migration.mover import Moves
+
+LOOK_SECONDS_MAX: Final = 5.0
+LOOK_SECONDS_MIN: Final = 0.2
+LOOKS: Final = 10
+"""The number of checks per delay, with the interval kept within the two limits above."""
+LOADED_AT_ONCE: Final = 64
+"""The most slots with any load to move in one step. Moving the others costs almost nothing."""
+LEFT: Final = 0.25
+"""Rebalancing stops when the skew falls to this fraction of the threshold."""
+LEAST: Final = {"keys": 1000, "memory": 1 << 20, "operations": 1000}
+"""The minimum load on the fullest shard. Below it, rebalancing gains nothing."""
+ESTIMATES: Final = {"memory": 1, "operations": 2}  # each measure's index among the groups of SLOT
+SLOT: Final = re.compile(rb"slot_(\d+):keys=\d+,memory=(\d+),ops_per_sec=([\d.]+)")
+
+_log = logging.getLogger("shardis")
+
+
+@dataclass(slots=True)
+class Hysteresis:
+    """Decides when to rebalance, from the skew that `judge` is given at each check."""
+
+    is_active: bool = False
+    since: float | None = None  # when the skew rose above the threshold
+
+    def judge(self, now: float, skew: float, threshold: float, delay: float) -> bool:
+        """Return True from when the skew has exceeded the threshold for `delay` until it is low."""
+        if self.is_active:
+            self.is_active = skew > threshold * LEFT
+        elif skew <= threshold:
+            self.since = None
+        elif self.since is None:
+            self.since = now
+        if not self.is_active and self.since is not None and now - self.since >= delay:
+            self.is_active, self.since = True, None
+        return self.is_active
+
+    def forget(self) -> None:
+        """Reset to the inactive state."""
+        self.is_active, self.since = False, None
+
+
+def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
+    """Return the trailing slots that form one step, including the idle ones between. O(slots)"""
+    loaded = 0
+    for count, slot in enumerate(reversed(slots)):
+        if loaded == LOADED_AT_ONCE or count == SLOTS_AT_ONCE:
+            return slots[-count:]
+        loaded += loads[slot] > 0
+    return slots
+
+
+class Rebalancing:
+    """Applies the auto-rebalance policy."""
+
+    def __init__(self, config: Config, supervisor: Supervisor, moves: Moves) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._moves = moves
+        self._hysteresis = Hysteresis()
+        self._moved = 0  # slots moved at the last check
+
+    async def run(self) -> None:
+        """Check the balance periodically, for as long as the server runs."""
+        while True:
+            delay = self._config["auto-rebalance-delay"] / LOOKS
+            await asyncio.sleep(min(max(delay, LOOK_SECONDS_MIN), LOOK_SECONDS_MAX))
+            measure = self._config["auto-rebalance"]
+            if measure == "no" or self._moves.is_busy or not self._all_are_up():
+                self._hysteresis.forget()
+                continue
+            try:
+                await self.look(measure, time.monotonic())
+            except MoveError as error:
+                _log.warning("Automatic rebalancing failed: %s", error)
+                self._hysteresis.forget()
+
+    def _all_are_up(self) -> bool:
+        """Whether all shards are healthy, and none is being added or removed."""
+        return all(
+            shard.ready and not shard.is_stuck and shard.joined and not shard.leaving
+            for shard in self._supervisor.shards
+        )
+
+    async def look(self, measure: str, now: float) -> None:
+        """Measure the balance, and move some slots if that is due. Raises MoveError."""
+        loads = await self._loads(measure)
+        owners = self._moves.owners
+        shares = [0.0] * len(self._supervisor.shards)
+        for owner, load in zip(owners, loads, strict=True):
+            shares[owner] += load
+        fullest = max(shares)
+        if fullest < LEAST[measure]:
+            self._hysteresis.forget()
+            return
+        skew = fullest * len(shares) / sum(shares) - 1
+        threshold = self._config["auto-rebalance-threshold"] / 100
+        found = 0
+        if self._hysteresis.judge(now, skew, threshold, self._config["auto-rebalance-delay"]):
+            found = await self._move_some(owners, loads, len(shares))
+        text = ""
+        if found and not self._moved:
+            text = "Rebalancing started: the most loaded shard is %.0f%% over its share of %s"
+        elif self._moved and not found:
+            text = "Rebalancing finished: the most loaded shard is %.0f%% over its share of %s"
+        if text:
+            _log.info(text, skew * 100, measure)
+        self._moved = found
+        if not found and self._hysteresis.is_active:  # no move would help
+            self._hysteresis.forget()
+
+    async def _move_some(self, owners: Sequence[int], loads: Sequence[float], shards: int) -> int:
+        """Move the next slots of the plan, and return their number. Raises MoveError."""
+        for slots, _, target in make_plan(owners, loads, [1.0] * shards).moves:
+            some = [
+                slot for slot in last_of(slots, loads) if not self._moves.ownership.is_open(slot)
+            ]
+            if some:
+                await self._moves.bring(some, target)
+                return len(some)
+        return 0
+
+    async def _loads(self, measure: str) -> list[float]:
+        """Return each slot's load by this measure. O(slots)"""
+        if measure == "keys":
+            return [float(keys) for keys in await self._moves.keys()]
+        loads = [0.0] * SLOTS
+        request = {"op": "survey", "slots": True}
+        for answer in await self._supervisor.ask(self._supervisor.shards, request):
+            for figures in SLOT.findall(answer["slots"] if answer else b""):
+                loads[int(figures[0])] += float(figures[ESTIMATES[measure]])
+        return loads

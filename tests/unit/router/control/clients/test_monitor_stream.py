@@ -1,0 +1,137 @@
+"""The rounds of MONITOR's feed, with processes that are only what they say over their links."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import pytest
+
+from actors.ipc import control
+from actors.ipc.control import ANSWER, PART_BYTES, REQUEST, Frames
+from protocol.table import NativeTable
+from router.control.clients.monitor_stream import MonitorFeed
+from router.table import full_table
+from sessions.core.push_state import Monitoring
+from sessions.push.monitors import Monitors
+from sessions.stats.feed import Feed
+
+TABLE = NativeTable(full_table())
+ECHO = TABLE.table["ECHO"].id
+
+
+class Client:
+    """A session in monitor mode."""
+
+    closed = False
+
+    def __init__(self) -> None:
+        self.monitoring = Monitoring()
+        self.lines = b""
+
+    def show(self, lines: bytes) -> None:
+        self.lines += lines
+
+    def abort(self) -> None:
+        self.closed = True
+
+    def description(self) -> str:
+        return "one of this test"
+
+
+class Processes:
+    """Stands for the supervisor; what is said has to fit a message."""
+
+    def __init__(self, *processes: Monitors) -> None:
+        self.workers: Sequence[Monitors] = processes
+        self.shards: Sequence[Monitors] = ()
+        self.busy: Monitors | None = None  # it answers when nobody waits for that any more
+        self.owed: list[Callable[[], None]] = []
+
+    def is_deaf(self, process: Monitors) -> bool:
+        return False
+
+    @property
+    def everyone(self) -> list[Any]:
+        return [*self.workers, *self.shards]
+
+    async def ask(
+        self,
+        processes: Sequence[Monitors],
+        message: dict[str, Any],
+        *,
+        patient: bool = True,
+        late: Callable[[Monitors, Any], None] | None = None,
+    ) -> list[Any]:
+        answers = []
+        for process in processes:
+            ((_, _, body),) = Frames().feed(Frames.encode(REQUEST, 1, message))
+            ((_, _, answer),) = Frames().feed(Frames.encode(ANSWER, 1, process.answer(body)))
+            if process is self.busy and late is not None:
+                self.owed.append(partial(late, process, answer))
+                answer = None
+            answers.append(answer)
+        return answers
+
+
+async def show_all(feed: MonitorFeed) -> None:
+    feed.due.set()
+    while feed.due.is_set():
+        feed.due.clear()
+        await feed._round()
+
+
+def note(process: Monitors, value: bytes) -> None:
+    process.feed.note_arguments(ECHO, b"x", 0, [b"echo", value])
+    process.feed.settle_all()
+
+
+def shown(client: Client) -> list[bytes]:
+    return [line.split(b'"echo" ')[-1] for line in client.lines.split(b"\r\n")[:-1]]
+
+
+def test_a_shard_that_was_busy_is_heard_later() -> None:
+    """Whatever its long script had called was lost."""
+    worker, shard = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
+    client: Any = Client()
+    worker.clients.append(client)
+    processes = Processes(worker, shard)
+    feed = MonitorFeed(processes)  # type: ignore[arg-type]
+
+    async def scenario() -> None:
+        feed.on = True
+        feed.viewers.add(worker)  # type: ignore[arg-type]
+        processes.busy = shard
+        note(worker, b"now")
+        note(shard, b"late")
+        await show_all(feed)
+        assert shown(client) == [b'"now"']
+        processes.busy = None
+        for answer in processes.owed:
+            answer()
+        await show_all(feed)
+        assert shown(client) == [b'"now"', b'"late"']
+
+    asyncio.run(scenario())
+
+
+def test_a_line_may_be_longer_than_a_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    """MONITOR ended the worker of a client that set 16 MiB of binary data."""
+    monkeypatch.setattr(control, "FRAME_BYTES_MAX", PART_BYTES + 1000)
+    one, other = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
+    client: Any = Client()
+    one.clients.append(client)
+    feed = MonitorFeed(Processes(one, other))  # type: ignore[arg-type]
+
+    async def scenario() -> None:
+        feed.on = True
+        feed.viewers.add(one)  # type: ignore[arg-type]
+        for process, value in ((one, b"first"), (other, b"\0" * PART_BYTES), (one, b"last")):
+            note(process, value)
+        await show_all(feed)
+
+    asyncio.run(scenario())
+    assert not client.closed
+    assert shown(client) == [b'"first"', b'"%b"' % (rb"\x00" * PART_BYTES), b'"last"']

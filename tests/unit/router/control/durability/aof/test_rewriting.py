@@ -1,0 +1,371 @@
+"""What a cut and a backup wait for; tests/integration/test_appendonly.py has the rest."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from actors.ipc.control import ControlClosed
+from actors.ipc.rounds import Rounds
+from persistence.aof import log_layout
+from persistence.aof.manifest import Manifest, path_of, write
+from persistence.files.slot_files import read_slot_map
+from protocol.errors import CommandError
+from router.control.clients.refusals import Refusals
+from router.control.commands.shardis import shardis_backup
+from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.recovery import Recovery
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
+from router.control.supervisor.child import Child, Role
+
+
+def make_directory(path: object) -> None:
+    Path(str(path)).mkdir(parents=True)
+
+
+async def begin_era(rewriter: Rewriter) -> None:
+    await (await rewriter.prepare_era())()
+
+
+def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) -> None:
+    """CLUSTER SETSLOT did not wait: the backup's map had an owner whose log lacks the keys."""
+
+    async def scenario() -> None:
+        begun, linked = asyncio.Event(), asyncio.Event()
+
+        async def ask_all(message: dict[str, object], **_: bool) -> None:
+            if message["op"] == "link-log":
+                make_directory(message["target"])
+                begun.set()
+                await linked.wait()
+
+        saver = Mock(busy=asyncio.Lock(), barrier=Mock(ask_all=ask_all, at_one_moment=AsyncMock()))
+        supervisor = Mock(shards=[Mock()])
+        supervisor.plan.slots = [(0, 16383, 0)]
+        config = {"appendonly": True, "dir": str(tmp_path)}
+        place = LogPlace(config)  # type: ignore[arg-type]
+        rewriter = Rewriter(config, supervisor, saver, Mock(), place)  # type: ignore[arg-type]
+        async with rewriter.map_stays:
+            backup = asyncio.create_task(rewriter.back_up())
+            await asyncio.sleep(0)
+            saver.barrier.at_one_moment.assert_not_called()
+        await begun.wait()
+        assert rewriter.map_stays.locked()
+        linked.set()
+        await backup
+        assert not rewriter.map_stays.locked()
+
+    asyncio.run(scenario())
+
+
+class Shards:
+    """Two shards that do as they are told; `die` does something before one of them answers."""
+
+    def __init__(self, directory: Path = Path("/nowhere")) -> None:
+        self.shards = [Child(Role.SHARD, index, ready=True) for index in range(2)]
+        self.told: list[tuple[int, str]] = []
+        self.dies_at = self.switched_at = ""
+        self.is_back = False
+        for shard in self.shards:
+            shard.link = Mock(start_request=lambda message, shard=shard: self.ask(shard, message))
+        supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
+        supervisor.plan.shards = 2
+        supervisor.plan.slots = [(0, 99, 0), (100, 16383, 1)]
+        supervisor.plan.rounds = Rounds()
+        config: Any = {
+            "appendonly": True,
+            "dir": str(directory),
+            "dbfilename": "dump.rdb",
+            "appenddirname": "appendonlydir",
+            "appendfilename": "appendonly.aof",
+        }
+        self.config = config
+        self.recovery = Recovery(2)
+        self.saver = Saver(config, supervisor, Refusals())
+        place = LogPlace(config)
+        self.rewriter = Rewriter(config, supervisor, self.saver, self.recovery, place)
+
+    async def ask(self, shard: Child, message: dict[str, Any]) -> Any:
+        self.told.append((shard.index, message["op"]))
+        if message["op"] == self.switched_at:
+            self.rewriter.switched(False)
+        if (shard.index, message["op"]) == (1, self.dies_at):
+            self.dies_at = ""
+            shard.epoch += 1
+            if not self.is_back:
+                raise ControlClosed
+        if message["op"] == "settle-log":
+            return [7, 10 + shard.index]
+        return {"error": "", "copied": 0}
+
+
+@pytest.mark.parametrize("at", ["rewrite-prepare", "hold", "settle-log"])
+@pytest.mark.parametrize("is_back", [False, True])
+def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> None:
+    """The shard was alone in the new one: its parts of transactions were dropped at the next start.
+
+    If it was back at once, it did not go on in a new file, and what that has counted twice.
+    """
+    shards = Shards()
+    shards.dies_at, shards.is_back = at, is_back
+    with pytest.raises(SaveError):
+        asyncio.run(begin_era(shards.rewriter))
+    assert shards.recovery.generation is None
+    assert not [told for told in shards.told if told[1] == "rewrite-cut"]
+
+
+def test_a_log_that_is_switched_off_before_the_cut_has_none() -> None:
+    """The shards logged on, into files that nobody wanted."""
+    shards = Shards()
+    shards.switched_at = "hold"
+    with pytest.raises(SaveError):
+        asyncio.run(shards.rewriter.start())
+    assert not [told for told in shards.told if told[1] == "rewrite-cut"]
+
+
+def test_a_scheduled_rewrite_runs_between_back_to_back_saves(monkeypatch) -> None:
+    monkeypatch.setattr("router.control.durability.aof.rewriting.LOOK_SECONDS", 0)
+    shards = Shards()
+    shards.rewriter.scheduled = True
+
+    async def scenario() -> None:
+        upkeep = asyncio.create_task(shards.rewriter.run())
+        for _ in range(2):
+            async with shards.saver.busy:
+                shards.saver.started = 1.0
+                for _ in range(10):
+                    await asyncio.sleep(0)
+                shards.saver.started = None
+        upkeep.cancel()
+
+    asyncio.run(scenario())
+    assert (0, "rewrite-commit") in shards.told
+
+
+def test_a_cut_begins_an_era() -> None:
+    shards = Shards()
+    asyncio.run(begin_era(shards.rewriter))
+    assert shards.recovery.generation.checkpoint == ((7, 10), (7, 11))
+    assert [told for told in shards.told if told[1] == "rewrite-cut"] == [
+        (0, "rewrite-cut"),
+        (1, "rewrite-cut"),
+    ]
+
+
+async def rewrite(shards: Shards) -> None:
+    """From the beginning to the end."""
+    await shards.rewriter.start()
+    async with shards.saver.busy:
+        pass
+
+
+@pytest.mark.parametrize("fails_at", ["saved", "rewrite-finish", "rewrite-commit"])
+def test_a_rewrite_that_fails_in_one_shard_leaves_no_base_in_others(fails_at: str) -> None:
+    """The base of the other one stayed on the full disk, and there was never room for the next."""
+    shards = Shards()
+    shards.dies_at = fails_at
+    asyncio.run(rewrite(shards))
+    assert shards.rewriter.failed
+    told = (0, "rewrite-forget") in shards.told
+    assert told == (fails_at != "rewrite-commit"), "what may count by then stays"
+
+
+@pytest.mark.parametrize("is_start", [False, True])
+def test_logs_in_two_directories_come_together_again(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, is_start: bool
+) -> None:
+    """The rewrite that was to move them had failed: who deleted the new directory lost them."""
+
+    def is_rewritten_again() -> bool:
+        shards = Shards(tmp_path)
+        if is_start:
+            shards.rewriter.begin_serving()
+        else:
+            shards.dies_at = "saved"
+            asyncio.run(rewrite(shards))
+        return shards.rewriter.scheduled
+
+    stray = tmp_path / "new" / "appendonly.aof.1.incr.aof"
+    for index in range(2):
+        log, manifest = tmp_path / f"shard-{index}" / "appendonlydir", Manifest("appendonly.aof")
+        log.mkdir(parents=True)
+        (log / manifest.add_increment().name).touch()
+        write(log, manifest)
+    assert not is_rewritten_again()
+    (log / stray.name).unlink()
+    (log / stray.name).symlink_to(stray)
+    assert is_rewritten_again()
+    assert str(stray) in caplog.text
+
+
+def test_a_backup_that_fails_leaves_no_links(tmp_path: Path) -> None:
+    """They kept old logs on the disk, as long as it lasted."""
+    shards = Shards(tmp_path)
+
+    async def link(shard: Child, message: dict[str, Any]) -> None:
+        if message["op"] == "link-log":
+            if shard.index == 1:
+                raise ControlClosed
+            await asyncio.sleep(0)
+            make_directory(message["target"])
+
+    shards.ask = link  # type: ignore[method-assign]
+    with pytest.raises(SaveError):
+        asyncio.run(shards.rewriter.back_up())
+    assert not list((tmp_path / "backups").iterdir())
+
+
+@pytest.mark.parametrize("error", ["", "the last rewrite failed", "AOF is disabled"])
+def test_a_backup_waits_for_the_first_rewrite(tmp_path: Path, error: str) -> None:
+    async def scenario() -> None:
+        shards = Shards(tmp_path)
+        rewriter = shards.rewriter
+        rewriter._link_logs = AsyncMock()
+        rewriter.switched(True)
+        async with shards.saver.busy:  # as the rewrite is
+            backup = asyncio.create_task(rewriter.back_up())
+            await asyncio.sleep(0)
+            assert not backup.done()
+            shards.config["appendonly"] = "disabled" not in error
+            rewriter.failed = "failed" in error
+            if not rewriter.failed:
+                rewriter.is_whole.set()
+        if error:
+            with pytest.raises(SaveError, match=error):
+                await backup
+        else:
+            assert (await backup).parent == tmp_path / "backups"
+
+    asyncio.run(scenario())
+
+
+def test_a_backup_in_a_transaction_does_not_wait_for_a_rewrite(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        shards = Shards(tmp_path)
+        shards.rewriter.switched(True)
+        await shardis_backup(shards, {"exec": True}, [], None)
+
+    with pytest.raises(CommandError, match="waiting for a rewrite"):
+        asyncio.run(scenario())
+
+
+def test_a_start_deletes_a_backup_that_was_never_copied(tmp_path: Path) -> None:
+    """Whoever was to delete it has been killed; what somebody has put there himself stays."""
+    for name in ("temp-20260101T000000-1", "monday"):
+        make_directory(tmp_path / "backups" / name / "appendonlydir")
+    Shards(tmp_path).rewriter.settle()
+    assert [path.name for path in (tmp_path / "backups").iterdir()] == ["monday"]
+
+
+def loads_log(directory: Path) -> bool:
+    """What a start with `appendonly yes` does."""
+    config: Any = {
+        "appendonly": True,
+        "dir": str(directory),
+        "dbfilename": "dump.rdb",
+        "appendfilename": "appendonly.aof",
+        "appenddirname": "appendonlydir",
+    }
+    place = LogPlace(config)
+    place.find()
+    return place.is_loaded
+
+
+@pytest.mark.parametrize(("saved", "is_log"), [(None, True), (1000, True), (2000, False)])
+def test_a_log_without_a_base_yet_leaves_what_is_youngest(
+    tmp_path: Path, saved: int | None, is_log: bool
+) -> None:
+    """With no snapshot the server began empty, and deleted the old log with all there was."""
+    log, manifest = tmp_path / "appendonlydir", Manifest("appendonly.aof")
+    log.mkdir()
+    increment = log / manifest.add_increment().name
+    increment.touch()
+    base = b"REDIS0011\xfa\x05ctime\xc2" + (1500).to_bytes(4, "little")
+    (log / manifest.new_base(is_rdb=True).name).write_bytes(base)
+    write(log, manifest)
+    log_layout.note_beginning(tmp_path, [path_of(log, manifest.name)])
+    if saved is not None:
+        dump = b"REDIS0011\xfa\x05ctime\xc2" + saved.to_bytes(4, "little")
+        (tmp_path / "dump.rdb").write_bytes(dump)
+    assert loads_log(tmp_path) == is_log
+
+
+def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Path) -> None:
+    """The note of its beginning was left there, and true again with another number of shards."""
+    manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
+    manifest.parent.mkdir()
+    log_layout.note_beginning(tmp_path, [manifest])
+    manifest.touch()
+    assert loads_log(tmp_path)
+    manifest.unlink()
+    assert log_layout.are_begun(tmp_path)
+
+
+def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
+    """A kill between two shards left one with its log of long ago, or took the others' as well."""
+    paths = [tmp_path / f"shard-{index}" / "appendonly.aof.manifest" for index in range(2)]
+    for path in paths:
+        path.parent.mkdir()
+        path.write_text("old")
+        log_layout.next_of(path).write_text("new")
+    log_layout.note_beginning(tmp_path, paths)
+    log_layout.finish_beginning(tmp_path)
+    assert [path.read_text() for path in paths] == ["old", "old"]
+    log_layout.let_begin(tmp_path)
+    log_layout.next_of(paths[0]).rename(paths[0])  # then the server is killed
+    assert loads_log(tmp_path)
+    assert [path.read_text() for path in paths] == ["new", "new"]
+    assert not list(tmp_path.glob("log-*"))
+
+
+@pytest.mark.parametrize("renamed", [0, 1, 2])
+def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
+    tmp_path: Path, renamed: int
+) -> None:
+    """A crash left new bases under the old map, or beside old ones, and loading deleted keys."""
+    paths = [
+        path_of(tmp_path / f"shard-{index}" / "appendonlydir", "appendonly.aof")
+        for index in range(2)
+    ]
+    for path in paths:
+        path.parent.mkdir(parents=True)
+        path.write_text("old")
+        log_layout.next_of(path).write_text("new")
+    (tmp_path / "shards.logged").write_text("old map")
+    shards = Shards(tmp_path)
+    shards.config["appendonly"] = False
+    shards.dies_at = "rewrite-commit"
+    asyncio.run(rewrite(shards))
+    for path in paths[:renamed]:
+        log_layout.next_of(path).rename(path)
+    (tmp_path / "shards.slots").write_text("later map")
+    assert loads_log(tmp_path)
+    assert [path.read_text() for path in paths] == ["new", "new"]
+    assert read_slot_map(tmp_path) == (((0, 99),), ((100, 16383),))
+    assert {path.name for path in tmp_path.iterdir()} == {"shard-0", "shard-1", "shards.slots"}
+
+
+def test_logs_of_another_number_of_shards_count_no_more_once_new_ones_have_begun(
+    tmp_path: Path,
+) -> None:
+    """A later start with that number found them where its own would be."""
+    old = tmp_path / "appendonlydir"
+    paths = [tmp_path / f"shard-{index}" / "appendonlydir" / "name.manifest" for index in range(2)]
+    for folder in (old, *(path.parent for path in paths)):
+        folder.mkdir(parents=True)
+    (old / "log").write_text("of one shard")
+    log_layout.note_beginning(tmp_path, paths)
+    for path in paths:
+        log_layout.next_of(path).write_text("new")
+    log_layout.let_begin(tmp_path)
+    log_layout.finish_beginning(tmp_path)
+    assert [path.read_text() for path in paths] == ["new", "new"]
+    assert not old.exists()
+    assert (tmp_path / "before-resharding/appendonlydir/log").read_text() == "of one shard"
+    log_layout.finish_beginning(tmp_path)  # again is once

@@ -1,0 +1,419 @@
+"""Which failures of a save count as such; tests/integration/test_saving.py has the rest."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from actors.ipc.control import ControlClosed
+from actors.ipc.rounds import Rounds
+from router.control.clients.refusals import Refusals
+from router.control.durability.aof import rewriting
+from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.errors import NotNow, SaveError
+from router.control.durability.snapshots import saving
+from router.control.durability.snapshots.reloading import reload
+from router.control.durability.snapshots.saving import Saver
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.supervisor import Supervisor
+
+
+@pytest.mark.parametrize(
+    ("error", "refuses"),
+    [(NotNow("a command takes too long"), False), (SaveError("No space left"), True)],
+    ids=["a long command", "a full disk"],
+)
+def test_writes_are_refused_if_the_disk_fails_not_if_a_command_is_slow(
+    monkeypatch: pytest.MonkeyPatch, error: SaveError, refuses: bool
+) -> None:
+    config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
+    refusals = Refusals()
+    saver = Saver(config, Mock(), refusals)  # type: ignore[arg-type]
+    monkeypatch.setattr(saver, "_cut", AsyncMock(side_effect=error))
+    saver.scheduled = True
+
+    with pytest.raises(SaveError):
+        asyncio.run(saver.save_in_background())
+
+    assert bool(refusals.state["writes"]) is refuses
+    assert saver.failed is refuses
+    assert saver.scheduled, "what could not begin is still to be done"
+    assert not saver.is_busy
+
+
+def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After FLUSHALL nothing counts as changed: writes were refused for good."""
+    config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
+    saver = Saver(config, Mock(shards=[Mock(pid=1)]), Refusals())  # type: ignore[arg-type]
+    monkeypatch.setattr(saver, "_cut", AsyncMock(return_value=1))
+    monkeypatch.setattr(saver, "_finish", AsyncMock(side_effect=SaveError("No space left")))
+    saver.scheduled = True
+
+    async def save() -> None:
+        await saver.save_in_background()
+        assert not saver.scheduled
+        async with saver.busy:  # it has ended
+            pass
+
+    asyncio.run(save())
+    assert saver.failed
+    assert saver.scheduled
+
+
+@pytest.mark.parametrize(
+    ("what", "at"),
+    [
+        *(("save", at) for at in ("hold", "save", "saved")),
+        *(("save in background", at) for at in ("hold", "save")),
+        *(("rewrite", at) for at in ("rewrite-prepare", "hold", "rewrite-cut")),
+    ],
+)
+def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: str) -> None:
+    """All writes hung, and so did the save at SIGTERM, as nobody else could let them go."""
+    told: list[str] = []
+
+    async def scenario() -> None:
+        reached = asyncio.Event()
+
+        async def answer(message: dict[str, Any]) -> dict[str, Any]:
+            told.append(message["op"])
+            if message["op"] == at:
+                reached.set()
+                await asyncio.Event().wait()
+            return {"changes": 0, "slots": []}
+
+        link = Mock(start_request=answer, notify=lambda message: told.append(message["op"]))
+        supervisor = Mock(
+            replicator=None,
+            shards=[Child(Role.SHARD, 0, ready=True, link=link)],
+            workers=[],
+            coordinators=[],
+        )
+        supervisor.plan.rounds = Rounds()
+        supervisor.plan.shards = 1
+        config: Any = {
+            "appendonly": True,
+            "dir": str(tmp_path),
+            "dbfilename": "dump.rdb",
+            "appenddirname": "appendonlydir",
+            "appendfilename": "appendonly.aof",
+        }
+        saver = Saver(config, supervisor, Refusals())
+        rewriter = Rewriter(config, supervisor, saver, Mock(era=1), LogPlace(config))
+        begin = {
+            "save": saver.save,
+            "save in background": saver.save_in_background,
+            "rewrite": rewriter.start,
+        }
+        task = asyncio.ensure_future(begin[what]())
+        await reached.wait()
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        assert told[-1] == "release"
+        assert not saver.is_busy
+        assert not rewriter.in_background
+
+    asyncio.run(scenario())
+
+
+class OneIsDown:
+    """Two shards; the second one loads its data, or dies before it answers to this."""
+
+    def __init__(self, directory: Path, dies_at: str = "") -> None:
+        self.shards = [Child(Role.SHARD, index, ready=True) for index in range(2)]
+        self.shards[1].ready = bool(dies_at)
+        self.dies_at = dies_at
+        for shard in self.shards:
+            shard.link = Mock(start_request=partial(self.answer, shard))
+        supervisor = Mock(
+            replicator=None, shards=self.shards, workers=[], coordinators=[], ask=AsyncMock()
+        )
+        supervisor.plan.page.shard.return_value = 1000  # changes
+        supervisor.plan.rounds = Rounds()
+        supervisor.plan.shards = 1
+        self.refusals = Refusals()
+        config: Any = {
+            "dir": str(directory),
+            "dbfilename": "dump.rdb",
+            "rdb-merged-copy": True,
+            "save": "60 1",
+            "stop-writes-on-bgsave-error": True,
+        }
+        self.saver = Saver(config, supervisor, self.refusals)
+        self.saver._saved_at -= 61
+
+    async def answer(self, shard: Child, message: dict[str, Any]) -> Any:
+        if (shard.index, message["op"]) == (1, self.dies_at):
+            raise ControlClosed
+        return {"error": "", "copied": 0, "changes": 0, "keys": 0, "slots": []}
+
+
+@pytest.mark.parametrize("dies_at", ["", "hold", "save", "saved"])
+def test_writes_are_not_refused_since_a_shard_is_down(tmp_path: Path, dies_at: str) -> None:
+    """While one shard loaded for minutes, all clients of all others got MISCONF."""
+    server = OneIsDown(tmp_path, dies_at)
+
+    async def save() -> None:
+        with contextlib.suppress(SaveError):
+            await server.saver.save_in_background()
+        async with server.saver.busy:  # it has ended
+            pass
+
+    asyncio.run(save())
+    assert server.saver.saved_in == (Path(), ""), "nothing was saved"
+    assert not server.refusals.state["writes"]
+    assert server.saver.failed == (dies_at == "saved"), "INFO says what became of one that began"
+
+
+def test_a_reload_that_fails_lets_all_shards_go(tmp_path: Path) -> None:
+    """DEBUG RELOAD on a full disk: nobody could read or write any more."""
+    server = OneIsDown(tmp_path, dies_at="saved")
+    with pytest.raises(SaveError):
+        asyncio.run(reload(server.saver, Mock(), save=True, flush=True, replace=False))
+    for shard in server.shards:
+        shard.link.notify.assert_called_with({"op": "release", "abandon": False})  # type: ignore
+
+
+def test_save_points_wait_for_a_shard_that_is_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(saving, "SAVE_POINT_SECONDS", 0)
+    server = OneIsDown(tmp_path)
+    cut = AsyncMock(side_effect=SaveError)
+    monkeypatch.setattr(server.saver, "_cut", cut)
+
+    async def scenario() -> None:
+        running = asyncio.create_task(server.saver.run())
+        await pass_on()
+        cut.assert_not_awaited()
+        server.shards[1].ready = True
+        await pass_on()
+        cut.assert_awaited_once()
+        running.cancel()
+
+    asyncio.run(scenario())
+
+
+async def pass_on() -> None:
+    """Let the others run until they wait."""
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+class Moving:
+    """A server of which slots move all the time: each batch is `busy`, and the next one at once."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr(saving, "SAVE_POINT_SECONDS", 0)
+        monkeypatch.setattr(rewriting, "LOOK_SECONDS", 0)
+        config: Any = {
+            **{"appendonly": True, "dir": "/nowhere"},
+            **{"save": "", "stop-writes-on-bgsave-error": True},
+        }
+        supervisor = Mock(replicator=None, shards=[Mock(pid=1)], is_loading=False)
+        supervisor.plan.shards = 1
+        self.saver = Saver(config, supervisor, Refusals())
+        place = LogPlace(config)
+        self.rewriter = Rewriter(config, supervisor, self.saver, Mock(), place)
+        self.cuts = AsyncMock(return_value=1)
+        monkeypatch.setattr(self.saver, "_cut", self.cuts)
+        monkeypatch.setattr(self.saver, "_finish", AsyncMock())
+        monkeypatch.setattr(self.rewriter, "_cut", self.cuts)
+        monkeypatch.setattr(self.rewriter, "_finish", self.finish)
+
+    async def finish(self, *_: int) -> None:
+        self.saver.busy.release()
+
+    async def move(self, batches: int) -> int:
+        """How often something was written meanwhile."""
+        for _ in range(batches):
+            async with self.saver.busy:
+                await asyncio.sleep(0)
+        return self.cuts.await_count
+
+
+@pytest.mark.parametrize("what", ["saver", "rewriter"])
+def test_slots_that_move_do_not_keep_all_from_being_written(
+    monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
+    """Nothing was saved while slots moved, which may take hours."""
+
+    async def scenario() -> None:
+        moving = Moving(monkeypatch)
+        writer = getattr(moving, what)
+        writer.scheduled = True
+        running = asyncio.create_task(writer.run())
+        assert await moving.move(100) == 1
+        running.cancel()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("what", ["saver", "rewriter"])
+def test_the_last_save_does_not_wait_for_one_that_was_due(
+    monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
+    async def scenario() -> None:
+        moving = Moving(monkeypatch)
+        writer = getattr(moving, what)
+        async with moving.saver.busy:
+            writer.scheduled = True
+            running = asyncio.create_task(writer.run())
+            await pass_on()  # it waits for its turn
+            ending = asyncio.create_task(moving.saver.save_at_the_end())
+            await asyncio.sleep(0)
+        await ending
+        await pass_on()
+        running.cancel()
+        assert [call.kwargs.get("keep") for call in moving.cuts.await_args_list] == [True]
+
+    asyncio.run(scenario())
+
+
+class Flushed:
+    """A server with one shard, whose files are written when the test says so."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr(saving, "SAVE_POINT_SECONDS", 0)
+        supervisor = Supervisor(Mock(shards=1, workers=1, slots=[], nodes=[]))
+        (self.shard,) = supervisor.shards
+        self.shard.ready = True
+        self.shard.link = Mock()
+        config: Any = {"save": "86400 1", "appendonly": False, "stop-writes-on-bgsave-error": True}
+        self.saver = Saver(config, supervisor, Refusals())
+        self.written = asyncio.Event()
+        self.cuts = 0
+        monkeypatch.setattr(self.saver, "_cut", self.cut)
+        monkeypatch.setattr(self.saver, "_finish", self.finish)
+
+    async def cut(self, **_: Any) -> int:
+        self.cuts += 1
+        self.saver._flushes_cut = self.saver._flushes
+        return self.cuts
+
+    async def finish(self, _: int) -> None:
+        await self.written.wait()
+        if self.saver.in_background and self.saver._given_up:
+            raise SaveError("given up")
+        self.saver._flushes_saved = self.saver._flushes_cut
+
+    def flush(self, *, patiently: bool = False) -> asyncio.Task[None]:
+        self.saver.flushed(self.shard, 1)
+        return asyncio.create_task(self.saver.save_flushed(patiently=patiently))
+
+
+def test_flushall_waits_for_the_empty_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two that come together need one file, and the next one another."""
+
+    async def scenario() -> None:
+        server = Flushed(monkeypatch)
+        flushes = [server.flush(), server.flush()]
+        await pass_on()
+        flushes.append(server.flush())
+        await pass_on()
+        assert not any(flush.done() for flush in flushes)
+        server.written.set()
+        await asyncio.gather(*flushes)
+        assert server.cuts == 2
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_flushall_waits_if_the_timer_starts_the_save_first(
+    monkeypatch: pytest.MonkeyPatch, is_cut: bool
+) -> None:
+    async def scenario() -> None:
+        server, held = Flushed(monkeypatch), asyncio.Event()
+
+        async def cut(**_: Any) -> int:
+            number = await server.cut()
+            await held.wait()
+            return number
+
+        monkeypatch.setattr(server.saver, "_cut", cut)
+        if is_cut:
+            held.set()
+        server.saver.flushed(server.shard, 1)
+        timer = asyncio.create_task(server.saver.run())
+        await pass_on()
+        assert server.cuts == 1
+        flush = asyncio.create_task(server.saver.save_flushed(patiently=False))
+        await pass_on()
+        assert not flush.done()
+        held.set()
+        server.written.set()
+        await flush
+        assert server.cuts == server.saver._flushes_saved == 1
+        timer.cancel()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("saves", [False, True], ids=["a rewrite", "a save and who waits for it"])
+def test_not_all_clients_wait_for_what_others_do_after_flushall(
+    monkeypatch: pytest.MonkeyPatch, saves: bool
+) -> None:
+    """All waited while the old data were rewritten, and others for the answers to them."""
+
+    async def scenario() -> None:
+        server = Flushed(monkeypatch)
+        saver = server.saver
+        if saves:
+            await saver.save_in_background()
+        other = asyncio.create_task(saver.busy.acquire())
+        await pass_on()
+        flush, patient = server.flush(), server.flush(patiently=True)
+        server.written.set()
+        await pass_on()
+        assert flush.done()
+        assert not patient.done()
+        assert other.done()
+        assert server.cuts == saves
+        running = asyncio.create_task(saver.run())
+        saver.busy.release()
+        await patient
+        await pass_on()
+        assert server.cuts == saves + 1, "the file is written as soon as it can be"
+        running.cancel()
+
+    asyncio.run(scenario())
+
+
+def test_the_empty_file_is_written_though_the_worker_dies_that_asked_for_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The shard went on with it, and the next save failed."""
+
+    async def scenario() -> None:
+        server = Flushed(monkeypatch)
+        flush = server.flush(patiently=True)
+        await pass_on()
+        flush.cancel()
+        await pass_on()
+        assert flush.cancelled()
+        assert server.saver.is_busy
+        server.written.set()
+        await pass_on()
+        assert not server.saver.is_busy
+        assert server.saver._flushes_saved == 1
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("clock", "is_due"), [("time", False), ("monotonic", True)])
+def test_save_points_ignore_the_wall_clock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: str, is_due: bool
+) -> None:
+    saver = OneIsDown(tmp_path, dies_at="never").saver
+    asyncio.run(saver.begin())
+    monkeypatch.setattr(f"time.{clock}", lambda: 1e12)
+    assert bool(saver._why_now()) is is_due

@@ -1,0 +1,107 @@
+"""A shard that dies while it comes; tests/integration/test_growing.py has the rest."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+from unittest.mock import AsyncMock, Mock, PropertyMock
+
+import pytest
+
+from router.config import Config
+from router.control.admin import Admin
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.resizing.resizer import Growth, GrowthError
+
+
+def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
+    """It was one of the shards for good, and never started again."""
+    shard = Child(Role.SHARD, 2, ready=True, joined=False)
+    told: list[str] = []
+
+    async def begin_era() -> None:
+        shard.ready = False
+
+    async def resize(
+        _: int, prepare: Callable[[], Awaitable[Any]], join: Any, _budget: Any
+    ) -> None:
+        await (await prepare())()
+        await join()
+
+    shards: list[Any] = [Mock(index=0), Mock(index=1)]
+
+    async def begin_shard() -> Child:
+        shards.append(shard)
+        return shard
+
+    supervisor: Any = Mock(
+        shards=shards,
+        begin_shard=begin_shard,
+        ask=AsyncMock(return_value=[True]),
+        join=AsyncMock(side_effect=AssertionError("it joins")),
+        end_shard=AsyncMock(side_effect=lambda: told.append("end")),
+    )
+    members = AsyncMock(remove=AsyncMock(side_effect=lambda _: told.append("remove")))
+    growth = Growth(
+        Config(values={"sched-batch": "no"}),
+        supervisor,
+        Mock(busy=asyncio.Lock()),
+        AsyncMock(prepare_era=AsyncMock(return_value=begin_era)),
+        Mock(),
+        Mock(ownership=Mock(resize=resize)),
+        members,
+    )
+    with pytest.raises(GrowthError, match="shard 2 exited"):
+        asyncio.run(growth.resize(3))
+    assert told == ["end", "remove"]
+
+
+def test_a_shard_that_is_dead_when_it_joins_is_started(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its death had not counted, as nobody used it then."""
+
+    async def scenario() -> None:
+        supervisor = Supervisor(Mock(shards=2, workers=1, slots=[], nodes=[]))
+        shard = Child(Role.SHARD, 2, epoch=3, joined=False)
+        supervisor.shards.append(shard)
+        started: list[Child] = []
+
+        async def fork(child: Child) -> None:
+            started.append(child)
+            child.process = Mock()
+
+        monkeypatch.setattr(supervisor, "_fork", fork)
+        await supervisor.join(shard)
+        assert started == [shard]
+
+    asyncio.run(scenario())
+
+
+def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
+    """Whatever CONFIG SET was to change waited until all was saved."""
+
+    async def scenario() -> None:
+        busy = asyncio.Lock()
+        saver = Mock(busy=busy)
+        type(saver).is_busy = PropertyMock(side_effect=busy.locked)
+        admin: Any = Admin.__new__(Admin)
+        admin.configuring, admin.saver = asyncio.Lock(), saver
+        admin.growth = Growth(Mock(), Mock(shards=[1, 2]), saver, *[Mock()] * 4)
+        admin._check = lambda pairs, local, in_exec: dict(pairs)
+        done: list[dict[str, int]] = []
+
+        async def change(changes: dict[str, int], in_exec: bool, keeps_users: bool) -> None:
+            done.append(changes)
+
+        admin._change = change
+        async with busy:
+            more = asyncio.create_task(admin.change([("shards", 3)]))
+            await asyncio.sleep(0)
+            await admin.change([("shards", 1)])
+            await admin.change([("timeout", 5)])
+            assert done == [{"shards": 1}, {"timeout": 5}]
+        await more
+        assert done[2:] == [{"shards": 3}]
+
+    asyncio.run(scenario())

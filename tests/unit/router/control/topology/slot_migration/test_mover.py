@@ -1,0 +1,147 @@
+"""What is wished of slots that move, without any that do: no shard answers here."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, patch
+
+import pytest
+
+from actors.ipc.control import Message
+from protocol.slots import SLOTS
+from router.control.topology.retry import Again, MoveError
+from router.control.topology.slot_migration import copier, mover
+from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_migration.mover import Moves
+
+
+class Idle(Moves):
+    """One that never comes to move anything."""
+
+    def __init__(self) -> None:
+        shards = [SimpleNamespace(joined=True, leaving=False) for _ in range(2)]
+        plan = SimpleNamespace(slots=[(0, SLOTS - 1, 0)])
+        supervisor: Any = SimpleNamespace(shards=shards, plan=plan)
+        super().__init__({}, supervisor, SimpleNamespace(), SimpleNamespace())  # type: ignore[arg-type]
+
+    async def _run(self) -> None:
+        await asyncio.Event().wait()
+
+
+def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mover, "JOBS_KEPT", 3)
+    monkeypatch.setattr(mover, "WAITING_MAX", 5)
+
+    async def wish() -> None:
+        wishes = Idle()
+        for slot in range(5):
+            wishes.begin([slot], 1)
+        assert [wishes.target_of(slot) for slot in range(6)] == [1] * 5 + [None]
+        with pytest.raises(MoveError, match="5 moves are already queued"):
+            wishes.begin([5], 1)
+        for job in wishes.jobs[:4]:  # these end
+            job.state = "done"
+            job.has_ended.set()
+            wishes._waiting.popleft()
+        wishes.begin([5], 1)
+        assert [job.id for job in wishes.jobs] == [4, 5, 6]
+        assert wishes.cancel(5)
+
+    asyncio.run(wish())
+
+
+def test_no_shard_goes_while_a_slot_is_open() -> None:
+    """It may have been opened just before, and the last shard may have its keys."""
+    wishes = Idle()
+    wishes.ownership.is_open = lambda slot: slot == 5
+    nothing = AsyncMock()
+    with pytest.raises(Again, match="migrated manually"):
+        asyncio.run(wishes.ownership._try_to_resize(1, nothing, nothing))
+    nothing.assert_not_called()
+
+
+@pytest.mark.parametrize(("used", "empty"), [(10 << 20, [799]), (1 << 30, [512, 287])])
+def test_others_may_save_while_slots_are_copied_slowly(
+    monkeypatch: pytest.MonkeyPatch, used: int, empty: list[int]
+) -> None:
+    """Nothing was saved until hundreds of slots were copied, which took an hour."""
+    counts = [0] * 100 + [50] * 100 + [10_000] + [0] * (SLOTS - 201)  # the rest is empty
+    a_key = used // sum(counts)
+
+    async def batches(rate: int) -> list[int]:
+        wishes = Idle()
+        wishes._supervisor.plan.page = SimpleNamespace(shard=lambda *_: used)  # type: ignore
+        monkeypatch.setattr(wishes, "_counts", AsyncMock(return_value=[counts]))
+        job = wishes.begin(range(1000), 1, bytes_per_second=rate)
+        found = []
+        while job.slots:
+            found.append(await wishes._batch(job, 0, job.slots))
+            del job.slots[: found[-1]]
+        return found
+
+    seconds = mover.PACED_SECONDS
+    assert asyncio.run(batches(int(2525 * a_key / seconds))) == [150, 50, 1, *empty]
+    assert sum(asyncio.run(batches(1))) == 1000
+    assert len(asyncio.run(batches(0))) <= 2
+
+
+class Copying(Idle):
+    """One whose source has 1000 bytes each time it is asked; `last` says when that is all."""
+
+    def __init__(self, last: int) -> None:
+        super().__init__()
+        self.last = last
+        self.reads = 0
+
+    async def _ask(self, shard: Any, message: Message) -> Any:
+        if message["op"] == "slots-put":
+            return True
+        self.reads += 1
+        done = self.reads == self.last
+        found = {"bytes": 1000, "keys": 1, "left": 0, "commands": 0, "place": 0, "cut": False}
+        return {
+            **found,
+            "void": False,
+            "sealed": False,
+            "hurries": False,
+            "listed": done,
+            "done": done,
+        }
+
+    async def copy(self, job: Job) -> int:
+        shard: Any = None
+        with patch.object(copier, "ask", self._ask):
+            return await self._copier.copy(job, shard, shard, 10)
+
+
+def test_copying_is_as_slow_as_it_is_to_be() -> None:
+    async def copy() -> None:
+        wishes, clock = Copying(4), asyncio.get_running_loop().time
+        job = wishes.begin([1], 1, bytes_per_second=20_000)
+        job.state = "moving"
+        began = clock()
+        await wishes.copy(job)
+        assert clock() - began >= 0.15
+
+    asyncio.run(copy())
+
+
+def test_what_is_left_is_known_at_once_however_slowly_it_is_copied() -> None:
+    """It rested after the last keys: what changed then was copied while commands waited."""
+
+    async def copy() -> None:
+        wishes = Copying(1)
+        job = wishes.begin([1], 1, bytes_per_second=1)
+        job.state = "moving"
+        async with asyncio.timeout(30):
+            await wishes.copy(job)
+        again = asyncio.create_task(wishes.copy(job))
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert wishes.reads == 1, "it has to rest first"
+        wishes.cancel(job.id)
+        await again
+
+    asyncio.run(copy())
