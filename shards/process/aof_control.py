@@ -40,38 +40,38 @@ def answer(
     """Handle a control message whose "op" is in OPERATIONS."""
     match message["op"]:
         case "flush-log":
-            return appendonly.flush()
+            return appendonly.writer.flush()
         case "sync-all-logs":
-            return appendonly.sync_with_peers()
+            return appendonly.writer.sync_with_peers()
         case "sync-log":
-            return appendonly.sync()
+            return appendonly.writer.sync()
         case "settle-log":
-            return appendonly.settle()
+            return appendonly.writer.drain()
         case "log-positions":
             return appendonly.log.logged, appendonly.log.synced
         case "log-sizes":
             return appendonly.sizes()
         case "log-renamed":
-            appendonly.follow_rename(Rename(message["old"], message["new"]))
+            appendonly.rewrite.follow_rename(Rename(message["old"], message["new"]))
         case "log-pause":
             appendonly.log.pause_us = message["microseconds"]
         case "reload-log":
             return _reload(appendonly, saving.executor.runner.memory_limit, recording)
         case "rewrite-prepare":
-            return appendonly.prepare(message["log"], Path(message["directory"]))
+            return appendonly.rewrite.prepare(message["log"], Path(message["directory"]))
         case "rewrite-cut":
-            appendonly.go_on(Generation.decode(message["generation"]), message["second"])
+            appendonly.rewrite.cut(Generation.decode(message["generation"]), message["second"])
             if message["base"]:
                 stamp = stamp_fields(message["save"])
-                saving.save(appendonly.begin_base(), keep=False, is_base=True, stamp=stamp)
+                saving.save(appendonly.rewrite.begin_base(), keep=False, is_base=True, stamp=stamp)
         case "link-log":
-            return appendonly.link(Path(message["target"]), message["shards"])
+            return appendonly.files.link(Path(message["target"]), message["shards"])
         case "rewrite-finish":
-            return appendonly.finish_base()
+            return appendonly.rewrite.finish_base()
         case "rewrite-commit":
-            return appendonly.commit_base()
+            return appendonly.rewrite.commit_base()
         case "rewrite-forget":
-            return appendonly.forget_base()
+            return appendonly.rewrite.discard_base()
     return None
 
 

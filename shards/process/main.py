@@ -118,7 +118,6 @@ class ShardProcess:
         self.sampling = Sampling(self.loop, self.runner)
         self.values = dict(config)  # the values of all directives
         self.appendonly = AppendOnly(
-            self.keyspace,
             self.runner,
             self.values,
             Path(str(self.values.pop("log-place"))),
@@ -129,7 +128,7 @@ class ShardProcess:
             record=boot.aof_record,
             board=boot.status_board.aof_board,
         )
-        self.executor.report_debts_to(self.appendonly.history.log_debts)
+        self.executor.report_debts_to(self.appendonly.writer.history.log_debts)
         self.paused = self.values.pop("client-pause", ("", 0.0))  # mode and end time at the fork
         refusals = self.values.pop("refusals", NO_REFUSALS)
         self.monitored = bool(self.values.pop("monitored", False))
@@ -162,11 +161,11 @@ class ShardProcess:
         self.appendonly.on_libraries = self.saving.on_libraries
         self.saving.flush_aof = self.appendonly.log.flush
         self.appendonly.cut = self.saving.cut
-        self.appendonly.on_durable = partial(setattr, self.executor.answers, "durable")
+        self.appendonly.writer.on_durable = partial(setattr, self.executor.answers, "durable")
         self.census = OrderedCensus(self.executor, boot.status_board.counts, boot.index)
         self.appendonly.census = self.census
         self.appendonly.slots_of = self._slots_of
-        self.appendonly.is_saving = lambda: self.saving.snapshot is not None
+        self.appendonly.writer.is_saving = lambda: self.saving.snapshot is not None
         self.moving = Moving(
             self.runner,
             self.executor,
@@ -293,10 +292,11 @@ class ShardProcess:
             self.boot.control, self._answer_outside, lambda: os._exit(1)
         )
         control.before_send = self.census.publish
-        self.loop.add_reader(self.appendonly.disk.fileno(), self.appendonly.disk.collect)
+        disk = self.appendonly.files.disk
+        self.loop.add_reader(disk.fileno(), disk.collect)
         self.links.link_all(self.boot.topology)
-        self.appendonly.on_trouble = self.router.tell_trouble
-        self.appendonly.on_lost = self.router.tell_lost
+        self.appendonly.writer.on_error = self.router.tell_trouble
+        self.appendonly.writer.on_lost = self.router.tell_lost
         self.router.repeat_lost()
         self.runner.context.on_flushall = self.flush_gate.flushed
         self.monitors.tell_router(control)
@@ -316,7 +316,7 @@ class ShardProcess:
         self.contract = contract.watch(self.runner.context)
         self.runner.memory_limit.loaded()
         self.scripts.functions.limited = True
-        self.appendonly.tell_trouble()
+        self.appendonly.writer.report_error()
         self.cron.start()
         self.indexing.start()
         self.links.await_members()
@@ -441,7 +441,7 @@ class ShardProcess:
 
     def _resync(self, message: SyncStep) -> int:
         if message["step"] == "stop-log":
-            self.appendonly.stop()  # the router starts a new one
+            self.appendonly.writer.stop()  # the router starts a new one
         keys = self.replica.answer(message)
         if message["step"] == "commit":
             self.saving.loaded, self.saving.expired = self.replica.loaded, 0
@@ -461,7 +461,8 @@ class ShardProcess:
         before, self.boot.topology = self.boot.topology, topology
         if len(topology.shards) != len(before.shards):
             self.appendonly.ask = self.router.ask if len(topology.shards) > 1 else None
-            if self.appendonly.on and max(self.appendonly.history.shards, 1) < len(topology.shards):
+            writer = self.appendonly.writer
+            if writer.on and max(writer.history.shards, 1) < len(topology.shards):
                 self.router.tell_lost()  # it restarted during the resize, and missed the generation
             self.config.share_tracking()
         if topology.slots != before.slots:
@@ -497,7 +498,7 @@ class ShardProcess:
             self.port.schedule_flush()
 
     def _exit(self) -> None:
-        self.appendonly.finish()
+        self.appendonly.writer.finish()
         self.recording.finish()
         os._exit(0)
 

@@ -221,7 +221,6 @@ class Tester:
 
     def new_log(self, shards: int) -> AppendOnly:
         log = AppendOnly(
-            self.shard.keyspace,
             self.shard.executor.runner,
             SETTINGS | {"rdbchecksum": False},
             self.directory / str(shards),
@@ -230,7 +229,7 @@ class Tester:
             ask=self.agree if shards > 1 else None,
         )
         log.on_libraries = self.add_libraries
-        log.directory.mkdir(parents=True)
+        log.files.directory.mkdir(parents=True)
         return log
 
     async def agree(self, message: dict[str, Any]) -> dict[str, Any] | None:
@@ -281,8 +280,8 @@ class Tester:
         victim = chance.choice(list(files)) if member else ""
         for name, content in files.items():
             there = damaged(chance, content, COUNTS + LINES) if name == victim else content
-            (log.directory / name).write_bytes(there)
-        log.manifest = Manifest(NAME)
+            (log.files.directory / name).write_bytes(there)
+        log.files.manifest = Manifest(NAME)
         try:
             self.loop.run_until_complete(log.load())
         except LoadError:

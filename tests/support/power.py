@@ -166,7 +166,6 @@ class Loaded:
                 return await answer if asyncio.iscoroutine(answer) else answer
 
             log = AppendOnly(
-                shard.keyspace,
                 shard.executor.runner,
                 {**SETTINGS, "appendfsync": policy},
                 directory,
@@ -185,7 +184,7 @@ class Loaded:
 
     def close(self) -> None:
         for log in self.logs:
-            log.disk.close()
+            log.files.disk.close()
         use_groups(NO_GROUPS)
 
     def call(self, *args: Word) -> bytes:

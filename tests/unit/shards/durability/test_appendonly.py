@@ -39,10 +39,10 @@ class Logged:
         }
         executor, keyspace = self.shard.executor, self.shard.keyspace
         self.log = AppendOnly(
-            keyspace, executor.runner, self.values, directory, on_released=lambda number: None
+            executor.runner, self.values, directory, on_released=lambda number: None
         )
         self.log.cut = lambda write, is_base: Snapshot(keyspace, write)
-        self.log.on_trouble = self.trouble_told
+        self.log.writer.on_error = self.trouble_told
         self.trouble = ""
         self.log.open()
         main, bulk = MemoryLink.pair("main"), MemoryLink.pair("bulk")
@@ -67,7 +67,7 @@ class Logged:
 
     def end_syncs(self) -> None:
         """Let the disk end what it was asked for."""
-        disk = self.log.disk
+        disk = self.log.files.disk
         while disk.waiting or is_readable(disk):
             if is_readable(disk, 0.01):
                 disk.collect()
@@ -76,7 +76,7 @@ class Logged:
         """Something that waits for the disk."""
 
         async def done() -> None:
-            disk = self.log.disk
+            disk = self.log.files.disk
             asyncio.get_running_loop().add_reader(disk.fileno(), disk.collect)
             await work
 
@@ -84,17 +84,17 @@ class Logged:
 
     def begin_anew(self, root: Path | None = None) -> bytes:
         """Go on in a new file; what that has after a write."""
-        self.do(self.log.prepare(log=True, root=root or self.log.root))
-        self.log.go_on(None, 0)
+        self.do(self.log.rewrite.prepare(log=True, root=root or self.log.files.root))
+        self.log.rewrite.cut(None, 0)
         self.answered("SET", "last", "1")
-        return (self.log.directory / self.log.manifest.increments[-1].name).read_bytes()
+        return (self.log.files.directory / self.log.files.manifest.increments[-1].name).read_bytes()
 
 
 @pytest.fixture
 def logged(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Logged]:
     logged = Logged(tmp_path, getattr(request, "param", "everysec"))
     yield logged
-    logged.log.disk.close()
+    logged.log.files.disk.close()
 
 
 @pytest.mark.parametrize("logged", ["always"], indirect=True)
@@ -162,7 +162,7 @@ def test_nobody_waits_for_a_log_that_is_off(logged: Logged) -> None:
         log.flush()
         log.start_sync()
         assert not logged.answered("SET", "a", 1), "it waits for the next sync"
-        waiting = asyncio.create_task(logged.log.sync())
+        waiting = asyncio.create_task(logged.log.writer.sync())
         await asyncio.sleep(0)
         logged.set("appendonly", False)
         log.on_sync_problem(errno.EIO)
@@ -175,11 +175,11 @@ def test_nobody_waits_for_a_log_that_is_off(logged: Logged) -> None:
 def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) -> None:
     """The new file had it otherwise, beside a base that has it, too: INCR counted twice."""
     logged.answered("SET", "a", 1)
-    logged.do(logged.log.settle())
+    logged.do(logged.log.writer.drain())
     logged.fill_disk()
     logged.answered("INCR", "a")
     with pytest.raises(OSError, match="No space left"):
-        logged.do(logged.log.settle())
+        logged.do(logged.log.writer.drain())
 
 
 def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logged) -> None:
@@ -192,17 +192,17 @@ def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logge
 
 def test_a_log_that_is_off_begins_no_file(logged: Logged) -> None:
     """A rewrite had ended before its cut, and left one that the next rewrite went on in."""
-    logged.do(logged.log.prepare(log=True, root=logged.log.root))
+    logged.do(logged.log.rewrite.prepare(log=True, root=logged.log.files.root))
     logged.set("appendonly", False)
-    logged.do(logged.log.prepare(log=False, root=logged.log.root))
-    logged.log.go_on(None, 0)
-    assert not logged.log.on
+    logged.do(logged.log.rewrite.prepare(log=False, root=logged.log.files.root))
+    logged.log.rewrite.cut(None, 0)
+    assert not logged.log.writer.on
 
 
 def test_a_log_that_is_switched_off_while_it_is_loaded_stays_off(logged: Logged) -> None:
     logged.set("appendonly", False)
     logged.log.open()
-    assert not logged.log.on
+    assert not logged.log.writer.on
 
 
 def test_a_part_that_is_owed_finds_no_expired_key(logged: Logged) -> None:
@@ -218,20 +218,20 @@ def test_a_part_that_is_owed_finds_no_expired_key(logged: Logged) -> None:
 def test_a_base_that_is_not_wanted_any_more_takes_no_room(
     logged: Logged, is_finished: bool
 ) -> None:
-    before = sorted(logged.log.directory.iterdir())
+    before = sorted(logged.log.files.directory.iterdir())
     logged.begin_anew()
-    logged.log.begin_base().write_bytes(b"base")
+    logged.log.rewrite.begin_base().write_bytes(b"base")
     if is_finished:
-        logged.do(logged.log.finish_base())
-    logged.do(logged.log.forget_base())
-    left = sorted(logged.log.directory.iterdir())
+        logged.do(logged.log.rewrite.finish_base())
+    logged.do(logged.log.rewrite.discard_base())
+    left = sorted(logged.log.files.directory.iterdir())
     assert [path for path in left if path not in before] == [
-        logged.log.directory / "appendonly.aof.2.incr.aof"
+        logged.log.files.directory / "appendonly.aof.2.incr.aof"
     ]
-    logged.log.begin_base().write_bytes(b"base")
-    logged.do(logged.log.finish_base())
-    logged.do(logged.log.commit_base())
-    assert (logged.log.directory / "appendonly.aof.2.base.rdb").read_bytes() == b"base"
+    logged.log.rewrite.begin_base().write_bytes(b"base")
+    logged.do(logged.log.rewrite.finish_base())
+    logged.do(logged.log.rewrite.commit_base())
+    assert (logged.log.files.directory / "appendonly.aof.2.base.rdb").read_bytes() == b"base"
 
 
 def test_a_rewrite_that_fails_leaves_no_file_open(logged: Logged, tmp_path: Path) -> None:
@@ -240,7 +240,7 @@ def test_a_rewrite_that_fails_leaves_no_file_open(logged: Logged, tmp_path: Path
     def opened() -> list[str]:
         gc.collect()
         files = map(os.path.realpath, Path("/proc/self/fd").iterdir())
-        return sorted(file for file in files if file.startswith(str(logged.log.directory)))
+        return sorted(file for file in files if file.startswith(str(logged.log.files.directory)))
 
     before = opened()
     trace = tmp_path / "trace"
@@ -249,13 +249,13 @@ def test_a_rewrite_that_fails_leaves_no_file_open(logged: Logged, tmp_path: Path
     (trace / "faults").write_text(f"write {errno.ENOSPC} manifest\n")
     try:
         with pytest.raises(OSError, match="No space left"):
-            logged.do(logged.log.prepare(log=True, root=logged.log.root))
+            logged.do(logged.log.rewrite.prepare(log=True, root=logged.log.files.root))
     finally:
         untrace_disk()
     logged.values["aof-use-rdb-preamble"] = False
-    logged.log.begin_base().write_bytes(b"no RDB file")
+    logged.log.rewrite.begin_base().write_bytes(b"no RDB file")
     with pytest.raises(RdbError):
-        logged.do(logged.log.finish_base())
+        logged.do(logged.log.rewrite.finish_base())
     assert opened() == before
 
 
@@ -271,7 +271,7 @@ def test_a_manifest_names_no_file_that_a_power_failure_takes(
     root.mkdir()
     trace_disk(trace)
     try:
-        logged.do(logged.log.prepare(log=True, root=root))
+        logged.do(logged.log.rewrite.prepare(log=True, root=root))
     finally:
         untrace_disk()
     increment = root / "appendonlydir" / "appendonly.aof.2.incr.aof"
@@ -296,9 +296,9 @@ def test_a_backup_has_the_files_that_are_in_two_directories(
         monkeypatch.setattr(os, "link", refuse)
     (tmp_path / "new").mkdir()
     logged.begin_anew(tmp_path / "new")
-    logged.do(logged.log.settle())
+    logged.do(logged.log.writer.drain())
     logged.begin_anew()  # the rewrite that was to move the log has failed
-    logged.do(logged.log.link(tmp_path / "backup", 1))
+    logged.do(logged.log.files.link(tmp_path / "backup", 1))
     copies = list((tmp_path / "backup" / "appendonlydir").glob("*.aof"))
     assert sorted(path.name for path in copies) == [
         "appendonly.aof.1.incr.aof",
@@ -306,16 +306,16 @@ def test_a_backup_has_the_files_that_are_in_two_directories(
     ]
     for copy in copies:
         assert not copy.is_symlink()
-        assert copy.read_bytes() == (logged.log.directory / copy.name).read_bytes()
+        assert copy.read_bytes() == (logged.log.files.directory / copy.name).read_bytes()
     assert b"last" in (tmp_path / "backup/appendonlydir/appendonly.aof.2.incr.aof").read_bytes()
 
 
 def test_what_a_killed_process_has_left_of_a_base_is_deleted(logged: Logged) -> None:
-    before = sorted(logged.log.directory.iterdir())
+    before = sorted(logged.log.files.directory.iterdir())
     for ending in ("aof", "commands"):
-        (logged.log.directory / f"temp-rewriteaof-bg-1.{ending}").touch()
-    logged.log.forget_unfinished()
-    assert sorted(logged.log.directory.iterdir()) == before
+        (logged.log.files.directory / f"temp-rewriteaof-bg-1.{ending}").touch()
+    logged.log.rewrite.delete_unfinished()
+    assert sorted(logged.log.files.directory.iterdir()) == before
 
 
 def test_a_shard_that_cannot_load_its_log_again_ends(
@@ -328,7 +328,7 @@ def test_a_shard_that_cannot_load_its_log_again_ends(
 
     monkeypatch.setattr(os, "_exit", leave)
     logged.answered("SET", "a", 1)
-    (logged.log.directory / logged.log.manifest.increments[0].name).unlink()
+    (logged.log.files.directory / logged.log.files.manifest.increments[0].name).unlink()
     with pytest.raises(SystemExit):
         logged.do(logged.log.reload())
 
@@ -337,17 +337,17 @@ def test_a_shard_that_cannot_load_its_log_again_ends(
 def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) -> None:
     """`CONFIG SET appendonly no` makes the router install the manifests of a first rewrite."""
     logged.begin_anew()
-    logged.log.begin_base().write_bytes(b"base")
-    logged.do(logged.log.finish_base())
-    (pending,) = logged.log.directory.glob("*.next")
+    logged.log.rewrite.begin_base().write_bytes(b"base")
+    logged.do(logged.log.rewrite.finish_base())
+    (pending,) = logged.log.files.directory.glob("*.next")
     if is_installed:
         pending.rename(pending.with_suffix(""))
-        logged.do(logged.log.commit_base())
-        assert logged.log.manifest.base.name == "appendonly.aof.2.base.rdb"
+        logged.do(logged.log.rewrite.commit_base())
+        assert logged.log.files.manifest.base.name == "appendonly.aof.2.base.rdb"
     else:
         pending.unlink()
         with pytest.raises(FileNotFoundError):
-            logged.do(logged.log.commit_base())
+            logged.do(logged.log.rewrite.commit_base())
 
 
 def test_the_fsync_lag_counts_from_the_start_of_the_last_sync(
@@ -355,13 +355,13 @@ def test_the_fsync_lag_counts_from_the_start_of_the_last_sync(
 ) -> None:
     """It counted from the sync before that, so steady writes showed a lag of one to two seconds."""
     now = 100.0
-    monkeypatch.setattr("shards.durability.appendonly.time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr("shards.durability.aof_writer.time", SimpleNamespace(monotonic=lambda: now))
     lags = []
     for _ in range(12):
         logged.log.cron()
         logged.end_syncs()
         assert logged.answered("INCR", "n")
-        lags.append(logged.log.figures()["unsynced_ms"])
+        lags.append(logged.log.stats()["unsynced_ms"])
         now += 0.25
     # The cron run after a sync is the first to notice that it has ended.
     assert lags[5:] == [250, 500, 750, 1000, 250, 500, 750]

@@ -184,7 +184,7 @@ def test_each_worker_gets_its_own_answers_when_a_sync_has_ended(tmp_path: Path) 
     async def scenario(shard: ShardProcess) -> None:
         shard.appendonly.open()
         workers = [link_worker(shard)[0] for _ in range(2)]
-        log, disk = shard.appendonly.log, shard.appendonly.disk
+        log, disk = shard.appendonly.log, shard.appendonly.files.disk
         log.annotate(b"#")
         log.flush()
         log.start_sync()

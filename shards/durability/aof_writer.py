@@ -1,0 +1,278 @@
+"""Appends to one shard's AOF: the fsync policy, the replies that wait for it, and disk errors."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from actors.ipc.aof_board import AofBoard
+from actors.ipc.aof_records import AofRecord
+from persistence.aof.annotations import Position
+from persistence.aof.log import Log
+from persistence.aof.logged_link import LoggedLink
+from protocol.errors import MISCONF_AOF
+from shards.durability.aof_files import AofFiles
+from shards.durability.log_history import LogHistory
+from shards.durability.peer_sync import PeerSync
+from shards.execution.call.runner import Runner
+
+SYNC_SECONDS: Final = 1.0
+"""The fsync interval for appendfsync everysec."""
+DELAYED_SECONDS: Final = 2.0
+"""An fsync that takes longer is counted as delayed, and logged."""
+ERROR_LOG_SECONDS: Final = 30.0
+"""The minimum interval between log messages about a failing disk."""
+EXIT_FAILED: Final = 1
+
+logger = logging.getLogger("shardis")
+
+
+class AofWriter:
+    def __init__(
+        self,
+        runner: Runner,
+        values: dict[str, Any],
+        files: AofFiles,
+        on_released: Callable[[int], object],
+        *,
+        index: int,
+        record: AofRecord,
+        board: AofBoard,
+    ) -> None:
+        self._runner, self._values, self._files, self._record = runner, values, files, record
+        # Schedules polling of the link with this number. It must not poll immediately, because
+        # replies are released while others are being sent, and during the cut.
+        self._on_released = on_released
+        self.log = Log(runner.keyspace, files.disk)
+        self.log.publish_size(record.size)
+        self.log.on_synced = self._synced
+        self.log.on_room = self._space_changed
+        self.log.on_problem = self._write_ended
+        self.log.on_sync_problem = self._sync_failed
+        self.history = LogHistory(self.log, board, index)
+        self._peers = PeerSync(board, index, files.disk, files.directory_of, files.manifest.name)
+        self.links: dict[int, LoggedLink] = {}
+        self.on = False  # changes are being logged
+        self.write_error = 0  # errno of the last write, or 0
+        self.sync_error = 0  # errno of the last fsync, or 0
+        self.space_error = 0  # errno while the disk is full, or 0
+        self.delayed = 0
+        self.is_saving: Callable[[], bool] = lambda: False  # a snapshot is being written
+        self.on_durable: Callable[[int], object] = lambda position: None
+        # Called with the reason to refuse clients' writes, or "" to allow them again.
+        self.on_error: Callable[[str], object] = lambda reason: None
+        # Called when written data may be missing from the files. Only a rewrite repairs that.
+        self.on_lost: Callable[[], object] = lambda: None
+        self._sync_waiter: asyncio.Future[bool] | None = None
+        self._error_logged_at = -ERROR_LOG_SECONDS
+        self._synced_at = self._delay_logged_at = 0.0
+        self._durable_at = 0.0  # everything logged before this time is on disk
+        self._next_durable = 0, 0.0  # (position, time): the next value of `_durable_at`
+
+    def switch(self, descriptor: int, size: int) -> None:
+        """Write to the manifest's last incr file from now on."""
+        self._record.begin_file(0)  # the switch still writes to the previous one
+        self.log.switch(descriptor, size)
+        self._runner.context.settings.aof_file = object()
+        self._runner.context.settings.reserve_aof = self._reserve
+        self._record.begin_file(self._files.manifest.increments[-1].sequence, size)
+
+    def _reserve(self, size: int) -> bytes:
+        """Reserve disk space before a large write is executed. Returns an error if that fails."""
+        problem = self.write_error or self.space_error or self.log.reserve(size)
+        return MISCONF_AOF + os.strerror(problem).encode() if problem else b""
+
+    def configure(self, changes: dict[str, Any]) -> None:
+        if "appendfsync" in changes:
+            if self.on:
+                self.log.settle_output()  # under `always`, this publishes what is written
+            self.log.always = changes["appendfsync"] == "always"
+            if self.log.always:
+                self.log.start_sync()
+        if "aof-timestamp-enabled" in changes:
+            self.log.timestamps = bool(changes["aof-timestamp-enabled"])
+
+    def flush(self) -> bool:
+        """Write what is logged, and the slot map's stamps. False: that is not possible."""
+        self.log.record_slot_map()
+        return self.on and self.log.flush()
+
+    def finish(self) -> None:
+        """Write and fsync everything, before the shard exits."""
+        if self.on and not self.log.sync_now():
+            logger.warning("Fail to fsync the AOF file on shutdown")
+            if self._values["appendonly"]:  # otherwise the AOF is obsolete
+                self.on_lost()
+
+    def stop(self) -> None:
+        """Stop logging, for `appendonly no`. The existing files are kept."""
+        if self.on:
+            self.finish()
+            self.log.close()
+            settings = self._runner.context.settings
+            settings.aof_file = settings.reserve_aof = None
+            self.history.generation = None
+            self._record.begin_file(0)
+            self.on = self._files.has_base = self._record.has_gap = False
+            self.write_error = self.space_error = self.sync_error = 0
+            self.report_error()
+
+    # Fsync
+
+    def cron(self) -> None:
+        """Write data that no reply has waited for, and fsync if due. Runs ten times a second."""
+        now = time.monotonic()
+        if self.log.synced >= self._next_durable[0]:
+            self._durable_at = self._next_durable[1] or now
+            self._next_durable = self.log.logged, now
+        self.history.guard_format()
+        self.log.flush()
+        is_postponed = self._values["no-appendfsync-on-rewrite"] and self.is_saving()
+        if is_postponed or self.log.syncing_seconds:
+            self._peers.postpone_own(now)
+        if self._values["appendfsync"] != "no" and not is_postponed:
+            self._peers.sync_overdue(self.history.shards, now)
+        if self.log.syncing_seconds:
+            if (
+                self.log.syncing_seconds >= DELAYED_SECONDS
+                and now - self._delay_logged_at > DELAYED_SECONDS
+            ):
+                self._delay_logged_at = now
+                self.delayed += 1
+                logger.info(
+                    "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF "
+                    "buffer without waiting for fsync to complete, this may slow down shardis."
+                )
+        elif is_postponed:
+            return
+        elif self._values["appendfsync"] == "everysec" and now - self._synced_at >= SYNC_SECONDS:
+            self._synced_at = now
+            self._peers.postpone_own(now)
+            self._next_durable = self.log.logged, now
+            self.log.start_sync()
+
+    async def sync(self) -> bool:
+        """Wait until everything logged so far is on disk. Return False if that fails."""
+        wanted = self.log.logged
+        while self.on and self.log.synced < wanted:
+            if not self.log.flush():
+                return False
+            self.log.start_sync()
+            self._sync_waiter = self._sync_waiter or asyncio.get_running_loop().create_future()
+            if not await asyncio.shield(self._sync_waiter):
+                return False
+        return self.on
+
+    async def sync_with_peers(self) -> None:
+        """Fsync this AOF, and then the AOFs of shards that have not fsynced their own."""
+        await self.sync()
+        await self._peers.sync_all(self.history.shards)
+
+    async def drain(self) -> Position | None:
+        """Wait until everything logged so far is written, and fsynced if possible.
+
+        Otherwise it would land in the next incr file, although the new base has it too. Return the
+        durable position, or None without an AOF. Raises OSError.
+        """
+        await self.sync()
+        if self.on and not self.log.flush():
+            raise OSError(self.write_error, os.strerror(self.write_error))
+        return self.history.durable_position if self.on else None
+
+    def _synced(self) -> None:
+        self.on_durable(self.log.synced)
+        if self.sync_error:
+            self.sync_error = 0
+            self.report_error()
+        self._end_sync(True)
+        self._release()
+
+    def _release(self) -> None:
+        """Send the replies that no longer have to wait for the AOF."""
+        for number, link in list(self.links.items()):
+            if link.release():
+                self._on_released(number)
+
+    def _end_sync(self, success: bool) -> None:
+        waiter, self._sync_waiter = self._sync_waiter, None
+        if waiter is not None:
+            waiter.set_result(success)
+
+    def unsynced_ms(self) -> int:
+        """Return the age of the oldest change awaiting fsync, at most; 0 if none is awaited."""
+        asked = self.on and self._values["appendfsync"] != "no"
+        if not asked or self.log.synced >= self.log.logged:
+            return 0
+        return int((time.monotonic() - self._durable_at) * 1000)
+
+    # Disk errors
+
+    @property
+    def error(self) -> int:
+        return self.write_error or self.space_error or self.sync_error
+
+    def report_error(self) -> None:
+        """Report the current disk error, or clear one from an earlier incarnation."""
+        self._runner.set_disk_full(bool(self.space_error))
+        self.on_error(os.strerror(self.error) if self.error else "")
+
+    def _log_error(self, problem: int) -> None:
+        now = time.monotonic()
+        if now - self._error_logged_at > ERROR_LOG_SECONDS:
+            self._error_logged_at = now
+            logger.warning("Error writing to the AOF file: %s", os.strerror(problem))
+
+    def _space_changed(self, problem: int) -> None:
+        """Handle the disk becoming full apart from the reserved space, or (0) free again."""
+        if problem:
+            self._log_error(problem)
+        else:
+            logger.info("Disk space is available for the AOF again.")
+        if self.space_error != problem:
+            self.space_error = problem
+            self.report_error()
+
+    def _write_ended(self, problem: int) -> None:
+        """Handle a failed write, or (0) the first successful write after one."""
+        if problem == 0:
+            logger.info("AOF write error looks solved, shardis can write again.")
+            self.write_error, self._record.has_gap = 0, False
+            self.report_error()
+            return
+        if not self.log.always:  # the replies go out all the same
+            self._record.has_gap = True
+        self._log_error(problem)
+        if self.write_error != problem:
+            self.write_error = problem
+            self.report_error()
+        if self.log.always:
+            logger.warning(
+                "Can't recover from AOF write error when the AOF fsync policy is 'always'. "
+                "Exiting..."
+            )
+            os._exit(EXIT_FAILED)
+
+    def _sync_failed(self, problem: int) -> None:
+        if not self.on:  # the AOF was disabled meanwhile
+            logger.warning("Fail to fsync the AOF file before closing it: %s", os.strerror(problem))
+            self._end_sync(False)
+            self._release()
+            return
+        if self.log.always or self.log.is_awaited:
+            logger.warning(
+                "Can't persist AOF for fsync error when the AOF fsync policy is 'always': %s. "
+                "Exiting...",
+                os.strerror(problem),
+            )
+            self.on_lost()  # the next process would read the page cache, not the disk
+            os._exit(EXIT_FAILED)
+        # The kernel may have dropped the pages that it could not write, and reports that only once.
+        logger.warning("Fail to fsync the AOF file: %s", os.strerror(problem))
+        self.on_lost()
+        self.sync_error = problem
+        self.report_error()
+        self._end_sync(False)
