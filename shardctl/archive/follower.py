@@ -448,7 +448,7 @@ class Follower:
                     with contextlib.suppress(ConnectionError):  # read what has arrived first
                         link.acknowledge(segmenter.offset, self._stored_ms)
                     acked = now
-                if data := link.poll():
+                if data := link.poll(POLL_SECONDS):
                     segmenter.feed(data)
                     progressed = received = time.monotonic()
                     if data.endswith(GETACK_END):  # the server may be waiting to shut down

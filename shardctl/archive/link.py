@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import re
-import socket
-from collections.abc import Iterator
 from typing import Final
 
 from protocol.requests import encode
-from replication.replica.errors import LinkError
-from replication.replica.payload import Payload
 from replication.status import ANNOUNCE
 from shardctl.archive.objects import ID, Mark
-from shardctl.archive.stores import CHUNK_BYTES, ArchiveError
-from shardctl.common.client import Client, ProtocolError, ServerError, Target, connect
+from shardctl.archive.stores import ArchiveError
+from shardctl.common.client import Client, ProtocolError, ServerError
+from shardctl.common.replication_client import ReplicationClient
 
-LINE_BYTES_MAX: Final = 4096
 POLL_SECONDS: Final = 0.1
 SYNC_TIMEOUT_SECONDS: Final = 60.0
 REFUSALS: Final = ("NOAUTH", "WRONGPASS", "NOPERM", "DENIED", "ERR AUTH", "ERR unknown", "ERR Repl")
@@ -52,22 +48,10 @@ def read_position(client: Client) -> tuple[Mark, dict[str, str]]:
     return Mark(time_ms, info["master_replid"], int(info["master_repl_offset"])), info
 
 
-class Link:
-    """A replication link to a server. Every method raises OSError, ProtocolError or ServerError."""
+class Link(ReplicationClient):
+    """Adds the follower's handshake, whose methods also raise ServerError."""
 
-    def __init__(self, target: Target) -> None:
-        self.target = target
-        self.replid = ""  # under which the stream continues
-        self._socket = connect(target)
-        self._unread = b""
-
-    def close(self) -> None:
-        self._socket.close()
-
-    def interrupt(self) -> None:
-        """Make a read in another thread fail. SSLSocket's own shutdown is not thread-safe."""
-        with contextlib.suppress(OSError):
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+    replid = ""  # under which the stream continues
 
     def _introduce(self) -> None:
         target = self.target
@@ -90,7 +74,7 @@ class Link:
         """Send PSYNC. Return the snapshot's position, or None if the stream continues."""
         self._introduce()
         self._call("REPLCONF", "capa", "eof", "capa", "psync2", "rdb-only", int(rdb_only))
-        self._socket.settimeout(max(SYNC_TIMEOUT_SECONDS, self.target.timeout_seconds))
+        self.socket.settimeout(max(SYNC_TIMEOUT_SECONDS, self.target.timeout_seconds))
         reply = self._call("PSYNC", *(("?", -1) if offset is None else (replid, offset + 1)))
         if found := re.fullmatch(rf"\+FULLRESYNC {ID} (\d+)", reply):
             return Mark(0, found[1], int(found[2]))
@@ -99,46 +83,15 @@ class Link:
         self.replid = found[1]
         return None
 
-    def snapshot(self) -> Iterator[bytes]:
-        try:
-            payload = Payload(self._line())
-        except LinkError as error:
-            raise ProtocolError(str(error)) from None
-        while not payload.done:
-            yield payload.feed(self._receive())
-
-    def poll(self) -> bytes:
-        """The next bytes of the stream; empty if none arrive soon."""
-        self._socket.settimeout(POLL_SECONDS)
-        try:
-            return self._receive()
-        except TimeoutError:
-            return b""
-
     def acknowledge(self, offset: int, stored_ms: int) -> None:
         self._send("REPLCONF", "ACK", offset, "STORED", stored_ms)
 
     def _send(self, *words: object) -> None:
-        self._socket.sendall(encode([str(word).encode(errors="surrogateescape") for word in words]))
+        self.send(encode([str(word).encode(errors="surrogateescape") for word in words]))
 
     def _call(self, *words: object) -> str:
         self._send(*words)
-        reply = self._line().decode(errors="replace")
+        reply = self.read_line().decode(errors="replace")
         if reply.startswith("-"):
             raise ServerError(reply[1:])
         return reply
-
-    def _line(self) -> bytes:
-        data = b""
-        while b"\r\n" not in data:
-            if len(data) > LINE_BYTES_MAX:
-                raise ProtocolError("the reply is too long")
-            data = (data + self._receive()).lstrip(b"\n")  # keepalives
-        line, _, self._unread = data.partition(b"\r\n")
-        return line
-
-    def _receive(self) -> bytes:
-        data, self._unread = self._unread or self._socket.recv(CHUNK_BYTES), b""
-        if not data:
-            raise ConnectionError("the server closed the connection")
-        return data

@@ -5,32 +5,28 @@ This module needs the compiled extensions.
 
 from __future__ import annotations
 
-import socket
 import threading
 import time
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
 from persistence.aof.backup import mapped
 from persistence.rdb.loader import RdbError
 from protocol.errors import ProtocolError
-from protocol.reply_reader import LINE_BYTES_MAX
 from protocol.requests import encode
 from protocol.resp import Scanner
 from replication.replica import handshake
 from replication.replica.errors import LinkError
-from replication.replica.payload import Payload
-from shardctl.common.client import Target, connect
+from shardctl.common import client
+from shardctl.common.replication_client import ReplicationClient
 from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.servers import MigrationError, SourceChanged
 from shardctl.migrate.spool import Spool
 
 Result = TypeVar("Result")
 
-RECEIVE_BYTES: Final = 256 * 1024
 ARGUMENT_BYTES_MAX: Final = 4 << 30
 ACK_SECONDS: Final = 0.25
 SILENCE_SECONDS_MAX: Final = 60
@@ -98,7 +94,7 @@ class Feed(threading.Thread):
 
     def __init__(
         self,
-        address: Target,
+        address: client.Target,
         snapshot: Path,
         spool: Spool,
         *,
@@ -117,28 +113,25 @@ class Feed(threading.Thread):
         self.error: MigrationError | None = None
         self._spool = spool
         self._is_cluster = is_cluster
-        self._unread = b""
-        self._acknowledged_at = 0.0
-        self._is_closing = False
         try:
-            self._socket = connect(address)
+            self._link = ReplicationClient(address)
         except OSError as error:
             raise SourceChanged(f"Source {address}: {error}") from None
-        self._socket.settimeout(ACK_SECONDS)
+        self._link.socket.settimeout(SILENCE_SECONDS_MAX)
 
     def close(self) -> None:
-        self._is_closing = True
+        self._link.interrupt()
         self.join()
-        with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
-        self._socket.close()
+        self._link.close()
 
     def run(self) -> None:
         try:
             self._replicate()
         except MigrationError as error:
             self.error = error
-        except (LinkError, ProtocolError, RdbError) as error:
+        except (ConnectionError, TimeoutError) as error:
+            self.error = SourceChanged(f"The replication link to {self.address} broke: {error}.")
+        except (LinkError, ProtocolError, client.ProtocolError, RdbError) as error:
             self.error = MigrationError(f"Source {self.address}: {error}")
         except OSError as error:
             self.error = MigrationError(
@@ -152,20 +145,25 @@ class Feed(threading.Thread):
         resync = self._converse(handshake.psync(None, failover=False))
         self.replid, self.offset = resync.replid, resync.offset
         self.json_rules |= resync.json_rules
-        payload = Payload(self._read_line())
         with self.snapshot.open("wb") as file:
-            while not payload.done:
-                self.snapshot_bytes += file.write(payload.feed(self._read()))
+            for data in self._link.snapshot():
+                self.snapshot_bytes += file.write(data)
         if self.types is not None:
             self._filter_snapshot(self.types)
-        self._unread, self.has_snapshot = payload.rest, True
+        self.has_snapshot = True
         stream = Stream(
             str(self.address), resync.offset, is_cluster=self._is_cluster, types=self.types
         )
-        while True:
-            if batch := stream.feed(self._read()):
-                self._spool.append(batch)
-            self.offset = stream.offset
+        acknowledged_at, received_at = 0.0, time.monotonic()
+        while (now := time.monotonic()) < received_at + SILENCE_SECONDS_MAX:
+            if now - acknowledged_at >= ACK_SECONDS:
+                acknowledged_at = now
+                self._link.send(ACK)
+            if data := self._link.poll(ACK_SECONDS):
+                if batch := stream.feed(data):
+                    self._spool.append(batch)
+                self.offset, received_at = stream.offset, time.monotonic()
+        raise TimeoutError("timed out")
 
     def _filter_snapshot(self, types: TypeFilter) -> None:
         """Another thread does it, so that the source does not time out meanwhile."""
@@ -173,55 +171,16 @@ class Feed(threading.Thread):
         with mapped(whole) as data, self.snapshot.open("wb") as file, ThreadPoolExecutor() as pool:
             copy = pool.submit(types.copy_snapshot, data, file)
             while wait([copy], ACK_SECONDS).not_done:
-                self._send(b"\n")
+                self._link.send(b"\n")
             copy.result()
         whole.unlink()
 
     def _converse(self, steps: Generator[bytes, bytes, Result]) -> Result:
         request = next(steps)
         while True:
-            self._send(request)
+            self._link.send(request)
             try:
-                request = steps.send(self._read_line())
+                request = steps.send(self._link.read_line())
             except StopIteration as end:
                 result: Result = end.value
                 return result
-
-    def _read_line(self) -> bytes:
-        """Skips the newlines that a primary sends while it prepares the snapshot."""
-        data = b""
-        while b"\n" not in data:
-            if len(data) > LINE_BYTES_MAX:
-                raise LinkError("the reply is not RESP")
-            data = (data + self._read()).lstrip(b"\r\n")
-        line, _, self._unread = data.partition(b"\n")
-        return line.removesuffix(b"\r")
-
-    def _read(self) -> bytes:
-        data, self._unread = self._unread, b""
-        deadline = time.monotonic() + SILENCE_SECONDS_MAX
-        while not data:
-            now = time.monotonic()
-            if self._is_closing or now > deadline:
-                raise self._lost("timeout")
-            if self.has_snapshot and now - self._acknowledged_at >= ACK_SECONDS:
-                self._acknowledged_at = now
-                self._send(ACK)
-            try:
-                data = self._socket.recv(RECEIVE_BYTES)
-            except TimeoutError:
-                continue
-            except OSError as error:
-                raise self._lost(str(error)) from None
-            if not data:
-                raise self._lost("the server closed the connection")
-        return data
-
-    def _send(self, data: bytes) -> None:
-        try:
-            self._socket.sendall(data)
-        except OSError as error:
-            raise self._lost(str(error)) from None
-
-    def _lost(self, reason: str) -> SourceChanged:
-        return SourceChanged(f"The replication link to {self.address} broke: {reason}.")
