@@ -23,7 +23,8 @@ from typing import Final
 from protocol.requests import encode
 from shardctl.archive import index
 from shardctl.archive.compaction import PACK_BYTES_MAX, Compactor
-from shardctl.archive.follower import AUDIT_SECONDS, PRUNE_SECONDS, Follower, Options
+from shardctl.archive.destination import AUDIT_SECONDS, PRUNE_SECONDS
+from shardctl.archive.follower import Follower, Options
 from shardctl.archive.objects import GROUP, PACKS, Mark, pack_head, snapshot_stem, upload
 from shardctl.archive.retention import prune
 from shardctl.archive.segmenter import Segmenter
@@ -163,7 +164,7 @@ def start_cost(store: MemoryStore, scratch: Path) -> tuple[float, int]:
     """The CPU time and requests of a follower before it connects."""
     follower = Follower(Target(), store, Options(7 * DAY, SNAPSHOT_SECONDS, scratch, 1 << 30, ""))
     requests, began = store.requests.total(), time.process_time()
-    follower.load_catalog()
+    follower.destination.load_catalog()
     return time.process_time() - began, store.requests.total() - requests
 
 

@@ -54,7 +54,8 @@ def s3(tmp_path_factory, monkeypatch):
 
 
 def test_backups_and_exports_go_to_s3_and_come_back(s3, own_server, tmp_path, monkeypatch):
-    monkeypatch.setattr("shardctl.archive.follower.AUDIT_SECONDS", 0.2)
+    monkeypatch.setattr("shardctl.archive.destination.AUDIT_SECONDS", 0.2)
+    monkeypatch.setattr("shardctl.archive.receiver.AUDIT_SECONDS", 0.2)
     monkeypatch.setattr("shardctl.archive.compaction.FRESH_SEGMENTS_MAX", 1)
     address = free_port()
     options = f"--appendonly yes --repl-diskless-sync-delay 0 --primary-port {address}"

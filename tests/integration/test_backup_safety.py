@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from bench.backup_week import Recorder
-from shardctl.archive import admission, compaction, follower, segmenter
+from shardctl.archive import admission, compaction, destination, follower, receiver, segmenter
 from shardctl.archive.objects import Mark
 from shardctl.archive.reader import Archive
 from shardctl.archive.stores import ArchiveError, DirectoryStore, StoreError, open_store
@@ -24,7 +24,8 @@ QUICK = ("--repl-diskless-sync-delay", "0")
 
 @pytest.fixture(autouse=True)
 def _short_pauses(monkeypatch):
-    monkeypatch.setattr(follower, "AUDIT_SECONDS", 0.2)
+    monkeypatch.setattr(destination, "AUDIT_SECONDS", 0.2)
+    monkeypatch.setattr(receiver, "AUDIT_SECONDS", 0.2)
     monkeypatch.setattr(admission, "WATCH_SECONDS", 0.1)
 
 
@@ -133,7 +134,7 @@ def test_the_age_follows_lost_objects_until_a_snapshot_replaces_them(
     with following(server.port, archive, tmp_path):
         covered_second(archive)
         with monkeypatch.context() as patch:
-            patch.setattr(follower.Follower, "_write_snapshot", lambda *_: None)
+            patch.setattr(receiver.Receiver, "_write_snapshot", lambda *_: None)
             next(archive.glob("snapshot-*")).unlink()
             until(lambda: int(info(server)["backup_age_seconds"]) >= 6)
         until(lambda: int(info(server)["backup_age_seconds"]) <= 2)
@@ -187,7 +188,9 @@ def test_retention_outlasts_a_restart_and_a_failing_compaction(
     server, applied = start(), []
     monkeypatch.setattr(compaction.Compactor, "is_due", lambda *_: True)
     monkeypatch.setattr(compaction.Compactor, "run", refuse)
-    monkeypatch.setattr(follower, "prune", lambda store, now, seconds, _: applied.append(seconds))
+    monkeypatch.setattr(
+        destination, "prune", lambda store, now, seconds, _: applied.append(seconds)
+    )
     for retention in (30 * 86_400, None):
         applied.clear()
         with following(server.port, archive, tmp_path, retention=retention):

@@ -11,7 +11,7 @@ import pytest
 from protocol.requests import encode
 from shardctl.archive.catalog import Catalog
 from shardctl.archive.compaction import Compactor
-from shardctl.archive.follower import Follower, has_stalled
+from shardctl.archive.follower import Follower
 from shardctl.archive.objects import (
     Branch,
     Mark,
@@ -25,6 +25,7 @@ from shardctl.archive.objects import (
 )
 from shardctl.archive.reader import Archive
 from shardctl.archive.rebuild import write_commands
+from shardctl.archive.receiver import has_stalled
 from shardctl.archive.retention import prune
 from shardctl.archive.segmenter import Segmenter
 from shardctl.archive.spool import Spool, SpoolFull

@@ -8,8 +8,8 @@ import pytest
 
 from replication.process import progress
 from replication.status import Status
-from shardctl.archive.follower import has_current_offset
 from shardctl.archive.objects import Mark
+from shardctl.archive.source import has_current_offset
 from shardctl.storage import point_in_time
 
 

@@ -1,0 +1,263 @@
+"""A follower's destination: what it has spooled and stored, and the uploads, audits and pruning."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import threading
+import time
+from collections import deque
+from pathlib import Path
+from typing import Final
+
+from shardctl.archive import admission, index
+from shardctl.archive.audit import AuditedStore, last_restorable
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.compaction import Compactor
+from shardctl.archive.link import POLL_SECONDS
+from shardctl.archive.objects import (
+    GROUP,
+    MARK_SECONDS_MAX,
+    Branch,
+    Ended,
+    Entry,
+    Mark,
+    Segment,
+    format_time,
+    parse,
+    put_text,
+)
+from shardctl.archive.retention import prune
+from shardctl.archive.retention_setting import RetentionSetting
+from shardctl.archive.spool import Spool
+from shardctl.archive.stores import PARTIAL, S3, ArchiveError, Store, StoreError
+
+SLOW_RETRY_SECONDS: Final = 60.0
+PRUNE_SECONDS: Final = 3600.0
+AUDIT_SECONDS: Final = 10.0
+AUDIT_PAUSE_FACTOR: Final = 20
+"""Listings take at most this fraction of the time."""
+NOTHING_STORED: Final = -1
+
+_log = logging.getLogger("shardctl.backup")
+
+
+class Destination:
+    def __init__(
+        self, store: Store, spool: Spool, retention: float | None, stopping: threading.Event
+    ) -> None:
+        self.store, self.spool, self._stopping = AuditedStore(store), spool, stopping
+        self.lock = threading.Lock()  # for both catalogs
+        self.stored = Catalog()
+        self.received = Catalog((*spool.snapshots, *spool.stream))  # and stored
+        self.stored_ms = 0  # time of the latest restorable state; 0 if unknown
+        self.audited_until = 0.0  # when the last audit stops counting as proof
+        self.group = ""  # the admitted server's group
+        self.replid = ""  # the last stream's replication ID
+        self.groups: set[str] | None = None  # None until the store has been listed
+        self.listing_tried = threading.Event()
+        self.is_provisional = False  # the stream began before the store was listed
+        self._uploaded: list[Entry] = []  # since the last audit began
+        self._listed: set[str] = set()
+        self._stored_mark: Mark | None = None
+        self._retention = RetentionSetting(retention)
+        self._compactor = Compactor(self.store, spool.path, self._retention.seconds / 4)
+        self._prune_at = 0.0
+        self._is_compaction_due = self._is_store_down = False
+        self._is_vanished = False  # perhaps an unmounted volume, so nothing is uploaded
+
+    def copy_received(self) -> Catalog:
+        with self.lock:
+            return self.received.copy()
+
+    def await_uploads(self) -> None:
+        while len(self.spool) and not self._stopping.wait(POLL_SECONDS):
+            pass
+
+    def record(self, record: Branch | Ended) -> None:
+        self.claim()
+        with self.lock:
+            self.spool.write_record(record)
+            self.received.add(record)
+
+    def commit(self, entry: Entry) -> None:
+        self.spool.commit(entry)
+        with self.lock:
+            self.received.add(entry)
+
+    def claim(self) -> None:
+        """Record the group once there is data to store, so that a refusal leaves no trace."""
+        group, known = self.group, self.groups
+        name = admission.group_object(group)
+        if known is None or self.is_provisional or name in known:
+            return
+
+        def rivals() -> set[str]:
+            return set() if known else set(self.store.names(GROUP)) - {name}
+
+        if not (others := rivals()):
+            put_text(self.store, name, group, self.spool.path)
+            if others := rivals():  # two datasets at once; both may back off
+                self.store.delete(name)
+        if others:
+            self.groups = None  # start over, with what the other follower has stored
+            raise StoreError(f"another follower has just claimed {self.store}")
+        self.groups = known | {name}
+        self.spool.set_group(name)
+
+    def check_store(self) -> None:
+        if self.groups is None:
+            try:
+                self.groups = self.load_catalog()
+            finally:
+                self.listing_tried.set()
+        elif self.replid and self.groups:
+            self._stopping.wait(self._audit())
+
+    def load_catalog(self) -> set[str]:
+        """Load the catalog from the store, and return the store's groups."""
+        names = list(self.store.names())
+        groups, spool = {name for name in names if name.startswith(GROUP)}, self.spool
+        if spool.group and not groups:
+            raise StoreError(
+                f"{self.store} lacks the backup that the spool {spool.path} continues. Mount its "
+                "volume. To start a new backup instead, stop the follower and move the spool away"
+            )
+        if spool.group and spool.group not in groups:
+            raise ArchiveError(
+                f"{self.store} holds the backup of another group than the spool {spool.path}. "
+                "Move the spool away, or choose another destination"
+            )
+        if not groups:  # before the server saves a snapshot for nothing
+            put_text(self.store, probe := f"{PARTIAL}{os.urandom(8).hex()}", "probe", spool.path)
+            with contextlib.suppress(StoreError):
+                self.store.delete(probe)
+        self._listed = set(names)
+        self._retention.read(names)
+        entries = [*parse(names), *index.pack_summary(self.store)]
+        with self.lock:
+            for entry in entries:
+                self.stored.add(entry)
+                self.received.add(entry)
+            self._advance()
+        return groups
+
+    def _audit(self) -> float:
+        """Replace both catalogs by what the store really holds. Returns the next pause."""
+        began, replid, spool = time.monotonic(), self.replid, self.spool
+        with self.lock:
+            self._uploaded = []
+        try:
+            listing = self.store.listing()
+            pause = max(AUDIT_SECONDS, AUDIT_PAUSE_FACTOR * (time.monotonic() - began))
+            catalog = Catalog(entries := self.store.usable(listing, replid))
+            if has_hole(catalog, replid):  # a listing may miss a concurrent merge
+                listing |= self.store.listing()
+                catalog = Catalog(entries := self.store.usable(listing, replid))
+        except StoreError:
+            self.audited_until = 0
+            raise
+        has_group = any(name.startswith(GROUP) for name in listing)
+        is_volume = not str(self.store).startswith(S3)
+        self._is_vanished = is_volume and not has_group and self._listed.isdisjoint(listing)
+        if not has_group and not self._is_vanished:  # a lifecycle rule takes the oldest object
+            put_text(self.store, admission.group_object(self.group), self.group, spool.path)
+        with self.lock:
+            for entry in self._uploaded:
+                catalog.add(entry)
+            if self._is_vanished or has_hole(catalog, replid):
+                mark = last_restorable(catalog, entries + self._uploaded, replid)
+                self.stored_ms = NOTHING_STORED if mark is None else mark.time_ms
+            if not self._is_vanished:
+                self.stored, self._listed = catalog, set(listing)
+                self.received = catalog.copy(*spool.snapshots.copy(), *spool.stream.copy())
+                self._advance()
+        if self._is_vanished:
+            self.audited_until = 0
+            raise StoreError(
+                f"the backup has vanished from {self.store}. Mount its volume. To start a new "
+                f"backup instead, stop the follower and move the spool {spool.path} away"
+            )
+        self.audited_until = time.monotonic() + pause + SLOW_RETRY_SECONDS
+        self._is_compaction_due = self._compactor.is_due(listing)
+        return pause
+
+    def upload(self, queue: deque[Entry]) -> None:
+        """Upload spooled objects, which needs no server.
+
+        A store without a group may be an unmounted volume, so uploads wait.
+        """
+        while queue and self.groups and not (self._is_vanished or self._awaits_snapshot(queue[0])):
+            path = self.spool.path / queue[0].name
+            if not path.exists():
+                raise ArchiveError(f"{path} was deleted before its upload")
+            self._put(path)
+            with self.lock:
+                entry, before = queue[0], self.stored.latest
+                self.stored.add(entry)
+                if self.replid:
+                    self._uploaded.append(entry)
+                self._advance()
+            self.spool.release(queue)
+            for mark, last in getattr(entry, "spans", ()):
+                if before is not None and mark.second - before.second > MARK_SECONDS_MAX:
+                    times = format_time(before.second), format_time(mark.second)
+                    _log.warning("Gap: no time between %s and %s can be restored", *times)
+                before = last
+
+    def _put(self, path: Path) -> None:
+        try:
+            self.store.put(path.name, path)
+        except (OSError, StoreError):
+            self._is_store_down = True
+            raise
+        if self._is_store_down:
+            self._is_store_down = False
+            _log.info("Uploads have resumed")
+
+    def _awaits_snapshot(self, entry: Entry) -> bool:
+        """Return whether a segment must wait for its snapshot's upload.
+
+        To a reader, a segment that arrives before its only snapshot means a lost object.
+        """
+        if not (isinstance(entry, Segment) and self.spool.snapshots):
+            return False
+        start = Mark(0, entry.replid, entry.start)
+        with self.lock:
+            return not self.stored.covers(start) and self.received.covers(start)
+
+    def _advance(self) -> None:
+        mark = self.stored.tip(self.replid) or self.stored.latest
+        if mark is not None and self.stored.covers(mark):
+            if mark != self._stored_mark or self.stored_ms < mark.time_ms:
+                self.stored_ms = mark.time_ms  # otherwise idle time may have extended it
+            self._stored_mark = mark
+
+    def maintain(self, now: Mark) -> None:
+        """Prune and compact the store. Only a follower that the server has accepted may delete."""
+        if time.monotonic() > self.audited_until:
+            return
+        if time.monotonic() >= self._prune_at:  # first: compaction fails in a store that is full
+            try:
+                self._retention.sync(self.store, self.spool.path)
+                prune(self.store, now, self._retention.seconds, self.spool.path)
+                pause = PRUNE_SECONDS
+            except (OSError, StoreError) as error:
+                _log.warning("Retention failed, retrying later: %s", error)
+                pause = SLOW_RETRY_SECONDS
+            self._prune_at = time.monotonic() + min(self._retention.seconds / 4, pause)
+        if self._is_compaction_due:
+            try:
+                self._compactor.period_seconds = self._retention.seconds / 4
+                self._compactor.run()
+                self._is_compaction_due = False
+            except (OSError, StoreError) as error:
+                _log.warning("Compaction failed, retrying later: %s", error)
+                self._stopping.wait(min(self._retention.seconds / 4, SLOW_RETRY_SECONDS))
+
+
+def has_hole(catalog: Catalog, replid: str) -> bool:
+    """Whether the end of a history lacks its snapshot, or part of the stream since."""
+    tip, bases = catalog.tip(replid), catalog.bases(replid)
+    return not bases or (tip is not None and catalog.reach(replid, bases[0].offset) < tip.offset)

@@ -1,0 +1,140 @@
+"""The server that a follower copies: finding and admitting it, and reading its time marks."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections import deque
+from dataclasses import replace
+from typing import Final
+
+from replication.status import SILENT_REPLICA
+from shardctl.archive import admission
+from shardctl.archive.destination import Destination
+from shardctl.archive.link import Link, read_position
+from shardctl.archive.objects import Branch, Mark
+from shardctl.archive.stores import StoreError
+from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.replication import replication_from
+
+PENDING_MARKS_MAX: Final = 86_400
+MARK_PHASE_MS: Final = 950
+"""Marks are taken just before each whole second of the server's clock."""
+
+
+class Source:
+    def __init__(
+        self, target: Target, group: str, destination: Destination, stopping: threading.Event
+    ) -> None:
+        self.target = target
+        self._group_name, self._destination, self._stopping = group, destination, stopping
+        self.current: Target | None = None  # the server that has last been admitted
+        self.marks: deque[Mark] = deque()
+        self.observed = 0.0, Mark(0, "", 0)  # the last mark, and when it was requested
+        self.answered = 0.0  # when the server last replied to INFO
+        self.streaming = ""  # the replication ID of the stream that is being spooled
+        self._replicas: list[Target] = []
+
+    def find(self) -> tuple[Target, Mark, dict[str, str]]:
+        """Find a server and admit it."""
+        with self._connect() as client:
+            asked = time.monotonic()
+            now, info = read_position(client)
+            self._destination.group = self._admit(client, info)
+        self.current, self.observed = client.target, (asked, now)
+        return client.target, now, info
+
+    def _connect(self) -> Client:
+        """Connect to the server or, while it is unreachable, to one of its replicas.
+
+        A replica passes on the stream of the server's successor.
+        """
+        try:
+            return Client(self.target)
+        except OSError:
+            for replica in self._replicas:
+                with contextlib.suppress(OSError, ServerError, ProtocolError):
+                    with Client(replica) as client:
+                        _, info = read_position(client)
+                    if self._is_related(info) and info.get("master_link_status") != "down":
+                        return Client(replica)
+            raise
+
+    def _is_related(self, info: dict[str, str]) -> bool:
+        destination = self._destination
+        with destination.lock:
+            replids = info["master_replid"], info["master_replid2"]
+            return any(map(destination.received.knows, replids))
+
+    def _admit(self, client: Client, info: dict[str, str]) -> str:
+        """Check that the server belongs to this backup, and return its group.
+
+        Under a new group name, it must share or have taken over our history.
+        """
+        destination = self._destination
+        group = self._group_name or admission.default_group(client, self.target)
+        name, groups = admission.group_object(group), destination.groups
+        if groups is None:  # the store has admitted what the spool holds
+            with destination.lock:
+                is_known = destination.received.knows(info["master_replid"])
+            if is_known or name == destination.spool.group:
+                return group
+            raise StoreError(f"{destination.store} is needed to check the group of {client.target}")
+        if name in groups:
+            destination.spool.set_group(name)
+            return group
+        catalog = destination.copy_received()
+        if groups and not admission.shares_history(client, info, catalog):
+            if not admission.was_promoted(client, info, catalog):
+                raise admission.refusal(destination.store, groups)
+            destination.await_uploads()  # our own uploads must not look like a running primary
+            if admission.has_outlived(destination.store, branch_of(info), self._stopping):
+                raise admission.refusal(
+                    destination.store, groups, ", whose primary has kept running"
+                )
+        return group
+
+    def take_marks(self) -> None:
+        if (source := self.current) is None:
+            return
+        with Client(source) as client:
+            while source == self.current and not self._stopping.is_set():
+                asked = time.monotonic()
+                mark, info = read_position(client)
+                self.answered = time.monotonic()
+                replicas = replication_from(info).replicas
+                if replicas and source == self.target:
+                    self._replicas = [
+                        replace(source, host=one.host, port=one.port, path="") for one in replicas
+                    ]
+                if has_current_offset(info):
+                    self.observed = asked, mark
+                    if len(self.marks) < PENDING_MARKS_MAX:
+                        self.marks.append(mark)
+                self._stopping.wait((1000 - (mark.time_ms - MARK_PHASE_MS) % 1000) / 1000)
+                if self.streaming not in ("", mark.replid):
+                    return  # a load balancer may have left this connection on an old primary
+
+    def announce(self) -> None:
+        """Announce this follower, so the server can report a store that has never worked."""
+        self._destination.listing_tried.wait()
+        if self.streaming or self._destination.groups is not None:
+            return
+        with self._connect() as client:
+            _, info = read_position(client)
+        if info["role"] == "master" and "backup_age_seconds" not in info:
+            with contextlib.closing(Link(client.target)) as link:
+                link.announce()
+
+
+def branch_of(info: dict[str, str]) -> Branch:
+    offset = int(info["second_repl_offset"]) - 1
+    return Branch(offset, info["master_replid"], info["master_replid2"])
+
+
+def has_current_offset(info: dict[str, str]) -> bool:
+    """Whether the offset in this INFO includes the latest writes, and can serve as a mark."""
+    if "stalled_reason" in info and not info["stalled_reason"].endswith(SILENT_REPLICA):
+        return False
+    return info["repl_backlog_active"] == "1" and "master_link_down_since_seconds" not in info
