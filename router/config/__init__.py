@@ -16,7 +16,7 @@ How a directive takes effect:
 
 1. It is declared in `directives.py`, and not listed in `pending.py` or documented as ignored.
 2. A process gets all values at startup: `Boot.config` is `Config.snapshot()`, keyed by name,
-   never by an alias. In the router, `Admin.config[name]` is the value in force.
+   never by an alias. In the router, `config[name]` is the value in force.
 3. CONFIG SET calls, in this order: `Config.prepare` (validates all pairs, changes nothing),
    `Endpoint.stage` (sockets and certificates) and `RouterSettings.apply(changes)` (the
    only places that may still refuse, by SetError, and must then have changed nothing),

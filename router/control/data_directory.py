@@ -11,12 +11,12 @@ from pathlib import Path
 
 from persistence.files.renaming import Rename
 from router.common.log import logger
-from router.control.admin import Admin
+from router.control.components import Components
 
 
-def follow_rename(admin: Admin) -> None:
+def follow_rename(parts: Components) -> None:
     """Normally one system call, which does not touch the disk."""
-    config, supervisor = admin.config, admin.supervisor
+    config, supervisor = parts["config"], parts["supervisor"]
     try:
         directory = os.getcwd()
     except OSError:  # it was deleted; saves report that, until it is created again
@@ -28,7 +28,7 @@ def follow_rename(admin: Admin) -> None:
     config.values["dir"] = directory
     if config.file:
         config.file = str(rename(Path(config.file)))
-    for owner in (admin.saver, admin.rewriter, admin.replication.damage):
+    for owner in (parts["saver"], parts["rewriter"], parts["replication"].damage):
         owner.follow_rename(rename)
     for index, path in supervisor.plan.snapshots.items():
         supervisor.plan.snapshots[index] = str(rename(Path(path)))

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from actors.ipc.boot import Boot
 from protocol.commands import CommandTable
 from router.common.info import Sections, SectionsRequest
-from router.control.admin import Admin
+from router.control.components import Components
 from router.control.supervisor.child import Child
 
 AnswerSections = Callable[[Child, SectionsRequest], Awaitable[Sections]]
@@ -22,4 +22,4 @@ class Program:
     shard_main: Callable[[Boot], None]
     table: CommandTable
     replicator_main: Callable[[Boot], None] | None = None
-    info_sections: Callable[[Admin], AnswerSections] | None = None
+    info_sections: Callable[[Components], AnswerSections] | None = None

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 from actors.ipc.control import Message
 from router.common.info import SectionsRequest
-from router.control.admin import Admin
+from router.control.components import Components
 from router.control.program import Program
 from router.control.supervisor.child import Child
 
@@ -25,12 +25,12 @@ class Publisher:
     """
 
     def __init__(
-        self, admin: Admin, program: Program, answer: Callable[[Child, Message], Any]
+        self, parts: Components, program: Program, answer: Callable[[Child, Message], Any]
     ) -> None:
         self._answer = answer
-        self._sections = None if program.info_sections is None else program.info_sections(admin)
-        self._admin = admin
-        self._board = admin.supervisor.plan.status_board
+        self._sections = None if program.info_sections is None else program.info_sections(parts)
+        self._parts = parts
+        self._board = parts["supervisor"].plan.status_board
         self._values: dict[str, Any] = {}
         self._role: object = None
         self._state: object = None
@@ -59,13 +59,13 @@ class Publisher:
 
     def refresh(self) -> None:
         """Publish any state that has changed. O(directives + shards) if none has."""
-        admin = self._admin
-        config = admin.config
+        parts = self._parts
+        config = parts["config"]
         if config.values != self._values:
             self._values = config.snapshot()
             self._board.config.publish({name: config.show(name) for name in self._values})
             self.invalidate()
-        described = admin.replication.describe(admin.failover.state)
+        described = parts["replication"].describe(parts["failover"].state)
         if (role := (described[:-1], described.status.snapshot())) != self._role:
             self._role = role
             self._board.role.publish(described.encode())
@@ -80,14 +80,19 @@ class Publisher:
 
     def _info_state(self) -> object:
         """Return the INFO state, other than stats, that can change without an admin command."""
-        admin = self._admin
-        saver, rewriter, resync, bus = admin.saver, admin.rewriter, admin.resync, admin.bus
+        parts = self._parts
+        saver, rewriter, resync, bus = (
+            parts["saver"],
+            parts["rewriter"],
+            parts["resync"],
+            parts["bus"],
+        )
         return (
             (saver.in_background, saver.started, saver.last_save, saver.failed, saver.saves),
             (rewriter.is_on, rewriter.in_background, rewriter.scheduled, rewriter.started),
             (rewriter.failed, rewriter.rewrites, rewriter.place.unloaded),
-            (resync.is_active, admin.replication.damaged, admin.shutdown.continuity.deadline),
+            (resync.is_active, parts["replication"].damaged, parts["shutdown"].continuity.deadline),
             bus is not None and bus.is_up,
-            admin.reshaper.phase,
-            [(shard.epoch, shard.state) for shard in admin.supervisor.joined_shards],
+            parts["reshaper"].phase,
+            [(shard.epoch, shard.state) for shard in parts["supervisor"].joined_shards],
         )

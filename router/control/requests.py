@@ -15,6 +15,7 @@ from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.redirections import find_client
 from router.control.clients.refusals import Refusals, log_failure
+from router.control.components import Components
 from router.control.durability.aof.recovery import OPERATIONS, Recovery
 from router.control.lifecycle.libraries import libraries_beside
 from router.control.replication import sync_source
@@ -28,6 +29,7 @@ class Requests:
     """Routes each control message to the component that answers it."""
 
     admin: Admin
+    parts: Components
     recovery: Recovery
     refusals: Refusals
     uniting: Uniting
@@ -36,40 +38,42 @@ class Requests:
 
     def answer(self, child: Child, message: Message) -> Any:
         """Return the reply, or an awaitable of it. Raises ValueError for an unknown operation."""
-        admin = self.admin
-        supervisor, saver, rewriter = admin.supervisor, admin.saver, admin.rewriter
+        parts = self.parts
+        supervisor, saver, rewriter = parts["supervisor"], parts["saver"], parts["rewriter"]
         if message.get("op") == "admin":
             message["caller"]["process"] = child
-            return supervisor.to_its_end(admin.dispatch(message))
+            return supervisor.to_its_end(self.admin.dispatch(message))
         if message.get("op") == admin_blocks.BEGIN:
             return supervisor.to_its_end(self.blocks.begin(child, message["names"]))
         if message.get("op") == admin_blocks.END:
             self.blocks.end(child)
             return None
         if message.get("op") == "resync":
-            return supervisor.to_its_end(admin.resync.answer(child, cast("ResyncRequest", message)))
-        if message.get("op") == ADMIT and admin.elections is not None:
+            return supervisor.to_its_end(
+                parts["resync"].answer(child, cast("ResyncRequest", message))
+            )
+        if message.get("op") == ADMIT and parts["elections"] is not None:
             return self._admit(message)
         if message.get("op") == REPORT:
-            admin.replication.replicator.receive(message["status"])
+            parts["replication"].replicator.receive(message["status"])
             return None
         if message.get("op") == "locate-replicator":
-            return admin.replication.replicator.locate(waits_path)
+            return parts["replication"].replicator.locate(waits_path)
         if message.get("op") == "move-keys":
-            return supervisor.to_its_end(admin.open_slots.move_keys(message))
+            return supervisor.to_its_end(parts["open_slots"].move_keys(message))
         if message.get("op") == "others-keys":
-            return admin.open_slots.others_keys(child.index, message)
+            return parts["open_slots"].others_keys(child.index, message)
         if message.get("op") == "find-client":
             return find_client(supervisor, message["id"])
         if message.get("op") == "feed-due":
-            admin.feed.due.set()
+            parts["feed"].due.set()
             return None
         if message.get("op") == "cluster-relay" and self.node_data is not None:
             self.node_data.relay(message["messages"])
             return None
         if message.get("op") == NOTICES:
-            if admin.bus is not None:
-                admin.bus.follow(message["notices"])
+            if parts["bus"] is not None:
+                parts["bus"].follow(message["notices"])
             return None
         if message.get("op") == "slot-samples":
             self.uniting.note(message["samples"])
@@ -84,7 +88,7 @@ class Requests:
         if message.get("op") in OPERATIONS:
             return self.recovery.answer(child, message)
         if message.get("op") in sync_source.OPERATIONS:
-            return sync_source.Exporter(admin.config, supervisor, saver, child).answer(message)
+            return sync_source.Exporter(parts["config"], supervisor, saver, child).answer(message)
         if message.get("op") == "flushed":
             saver.flushed(child, message["changes"])
             return None
@@ -98,8 +102,8 @@ class Requests:
         raise ValueError(f"unknown request {message.get('op')!r} from {child.name}")
 
     async def _admit(self, request: Message) -> str:
-        admin = self.admin
-        assert admin.elections is not None
-        if admin.sharing is not None and "resync" not in request:
-            await admin.sharing.meet_primary()
-        return await admin.elections.admit(request)
+        parts = self.parts
+        assert parts["elections"] is not None
+        if parts["sharing"] is not None and "resync" not in request:
+            await parts["sharing"].meet_primary()
+        return await parts["elections"].admit(request)

@@ -29,11 +29,14 @@ from router.common.directory import PrivateDirectory
 from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
-from router.control.admin import Admin, command_waits
+from router.control.admin import Admin
 from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.busy_scripts import require_none
+from router.control.clients.monitor_stream import MonitorFeed
 from router.control.clients.refusals import Refusals
+from router.control.components import Components
+from router.control.configurator import Configurator
 from router.control.data_directory import follow_rename
 from router.control.durability.aof.audit import AofAudit
 from router.control.durability.aof.location import LogPlace
@@ -43,9 +46,11 @@ from router.control.durability.snapshots.saving import Saver
 from router.control.group.applier import Applier
 from router.control.group.sharing import Sharing
 from router.control.lifecycle.endpoint import Endpoint
+from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrade_new import GO_ON, Predecessor
 from router.control.lifecycle.upgrade_old import Upgrade
+from router.control.lifecycle.workers import Workers
 from router.control.process.banner import say_ready
 from router.control.process.dashboard import Dashboard
 from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
@@ -72,16 +77,23 @@ from router.control.shape.meter import Meter
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
 from router.control.shape.reshaper import Reshaper
+from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.child import Child, Role
+from router.control.supervisor.fanout import Fanout, command_waits
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
 from router.control.supervisor.watchdog import Watchdog
+from router.control.topology.key_groups.regrouping import Regrouping
 from router.control.topology.resizing.resizer import Growth
 from router.control.topology.retry import MoveError
+from router.control.topology.shard_ports.open_slots import OpenSlots
 from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.shard_ports.slot_assignment import Claims
 from router.control.topology.slot_migration.colocation import Uniting
+from router.control.topology.slot_migration.migrateslots import Migrations
 from router.control.topology.slot_migration.mover import Moves
 from router.control.topology.slot_migration.rebalancing import Rebalancing
+from router.control.user_changes import UserChanges
 from sessions.acl.renames import RenameError, renames_of
 from sessions.cluster.messages import BOOT_VIEW
 from sessions.net.tls_reload import CertificateWatcher
@@ -153,15 +165,15 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 "pinned-logs": {at: str(path) for at, path in rewriter.respawns.pinned.items()},
                 "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
                 "restored": saver.is_restoring,
-                "client-pause": admin.pause.state,
-                "monitored": admin.feed.on,
+                "client-pause": pause.state,
+                "monitored": feed.on,
                 "held-slots": moves.holds.held,
-                "users": admin.acl.snapshot(),
+                "users": acl.snapshot(),
                 "renames": renames,
                 "refusals": refusals.state,
-                "open-slots": admin.open_slots.state,
-                "closing-slot": admin.open_slots.closing,
-                "dropped-slots": admin.claims.state,
+                "open-slots": open_slots.state,
+                "closing-slot": open_slots.closing,
+                "dropped-slots": claims.state,
                 BOOT_VIEW: None if node_data is None else node_data.shared_view,
             },
             on_request=lambda child, message: publisher.answer(child, message),
@@ -224,36 +236,40 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     router = RouterSettings(config, supervisor, dashboard)
     replication.on_role = router.set_role
     endpoint = Endpoint(listeners, members, supervisor, config, startup.certificates)
-    admin = Admin(
+    pause, feed = saver.barrier.client_pause, MonitorFeed(supervisor)
+    fanout, users = Fanout(supervisor), UserChanges(supervisor, sharing)
+    stats = ServerStats(config, program.table, fanout)
+    growth.before_exit = stats.keep_stats_of
+    rewriter.map_stays = moves.ownership.lock
+    restarts = Restarts(config, supervisor, saver, rewriter, moves)
+    regrouping = Regrouping(
         config,
-        program.table,
         supervisor,
-        router.apply,
-        shutdown,
-        endpoint,
-        saver,
-        rewriter,
-        moves,
-        growth,
-        acl,
+        place,
+        growth.adding,
+        saver.busy,
+        lambda: restarts.turn.locked() or shutdown.begun.is_set() or saver.is_ending,
     )
+    open_slots = OpenSlots(supervisor, moves)
+    claims = Claims(supervisor, open_slots)
+    moves.ownership.on_owners = claims.heed_owners
+    configuring = asyncio.Lock()
+    bus = None
     node_data: NodeData | None = None
     if is_cluster_node(config.values):
         from router.control.bus.bus import Bus
         from router.control.bus.role import NodeRole
 
         node_data = NodeData(supervisor, moves)
-        admin.bus = Bus(config, supervisor, NodeRole(node_data, replication))
+        bus = Bus(config, supervisor, NodeRole(node_data, replication))
     blocks = AdminBlocks(
         supervisor,
-        admin.pause,
+        pause,
         replication.status,
         lambda: require_none(supervisor.plan.page),
-        lambda: admin.is_configuring,
+        configuring.locked,
     )
-    requests: Requests = Requests(admin, recovery, refusals, uniting, node_data, blocks)
-    publisher: Publisher = Publisher(admin, program, requests.answer)
-    admin.resync = Resync(
+    resync = Resync(
         config,
         supervisor,
         saver,
@@ -262,7 +278,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         replication.data_lost,
         replication.data_replaced,
     )
-    admin.replication, admin.failover = replication, Failover(replication)
+    failover = Failover(replication)
     obstacles = Obstacles(
         config,
         supervisor,
@@ -271,19 +287,41 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         refusals,
         moves,
         growth,
-        admin.restarts,
+        restarts,
         shutdown,
         replication,
-        admin.resync,
-        admin.failover,
-        admin.regrouping,
+        resync,
+        failover,
+        regrouping,
     )
-    admin.reshaper = Reshaper(
-        config, supervisor, moves, growth, startup.mode, obstacles, admin.configuring
+    reshaper = Reshaper(config, supervisor, moves, growth, startup.mode, obstacles, configuring)
+    configurator = Configurator(
+        config,
+        supervisor,
+        fanout,
+        router,
+        stats,
+        acl,
+        users,
+        endpoint,
+        Workers(supervisor),
+        saver,
+        rewriter,
+        moves,
+        growth,
+        reshaper,
+        restarts,
+        replication,
+        resync,
+        bus,
+        configuring,
     )
 
+    def refresh() -> None:
+        publisher.refresh()
+
     async def set_primary_port(is_open: bool) -> bool:
-        async with admin.restarts.turn:  # drained workers must not start accepting again
+        async with restarts.turn:  # drained workers must not start accepting again
             return not shutdown.begun.is_set() and await endpoint.set_primary_port(is_open)
 
     def set_leaving(is_leaving: bool) -> None:
@@ -297,32 +335,28 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
 
     member: Member | None = None
     has_gate = config["sentinel-group"] and config["primary-port"]
-    gate = PortGate(replication, set_primary_port, publisher.refresh) if has_gate else None
+    gate = PortGate(replication, set_primary_port, refresh) if has_gate else None
     replication.member_fields = lambda: fields_without_group(config.values)
     if sharing is not None:
         set_port = gate.allow if gate else set_primary_port
-        member = Member(config, replication, rewriter, supervisor, set_port, publisher.refresh)
-        admin.elections, admin.sharing = member.elections, sharing
-        configure = partial(admin.change, keeps_users=True)
+        member = Member(config, replication, rewriter, supervisor, set_port, refresh)
+        configure = partial(configurator.change, keeps_users=True)
         sharing.attach(
-            Applier(sharing.state, supervisor, admin.send_users, configure),
+            Applier(sharing.state, supervisor, users.send_users, configure),
             replication,
             member.new_queries(),
             supervisor.plan.run_id,
             command_waits,
-            publisher.refresh,
+            refresh,
         )
         member.shared_fields = partial(getattr, sharing, "fields")
         shutdown.on_leaving = set_leaving
-        admin.restarts.step_aside = partial(step_aside, config, replication, member.hand_over)
+        restarts.step_aside = partial(step_aside, config, replication, member.hand_over)
         shutdown.hand_over = member.hand_over if config["handover-on-sigterm"] else None
         if not startup.predecessor.lives:  # an upgrade keeps the role
             replication.forget_role()
-    admin.supervised_by = supervision.mode
-    supervisor.plan.before_send = publisher.refresh
-    supervisor.plan.locate_files = partial(follow_rename, admin)
     if members.file is not None:
-        admin.claims.keep_in(members.file)
+        claims.keep_in(members.file)
 
     def go_on() -> None:
         """Reacquire the data directory and ports after a failed upgrade."""
@@ -340,13 +374,13 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     if startup.predecessor.lives:
         refusals.hold_during_load(is_replicated=replication.is_replicated)
 
-    admin.upgrade = Upgrade(
+    upgrade = Upgrade(
         config,
         supervisor,
         saver,
         rewriter,
         shutdown,
-        admin.restarts,
+        restarts,
         listeners,
         members,
         supervision,
@@ -354,7 +388,42 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         go_on,
         acl,
     )
-    admin.upgrade.close_primary_port = close_for_upgrade
+    upgrade.close_primary_port = close_for_upgrade
+    parts = Components(
+        config=config,
+        table=program.table,
+        supervisor=supervisor,
+        fanout=fanout,
+        stats=stats,
+        configurator=configurator,
+        acl=acl,
+        users=users,
+        pause=pause,
+        feed=feed,
+        saver=saver,
+        rewriter=rewriter,
+        moves=moves,
+        migrations=Migrations(moves),
+        open_slots=open_slots,
+        claims=claims,
+        growth=growth,
+        reshaper=reshaper,
+        regrouping=regrouping,
+        shutdown=shutdown,
+        restarts=restarts,
+        upgrade=upgrade,
+        replication=replication,
+        resync=resync,
+        failover=failover,
+        elections=member.elections if member else None,
+        sharing=sharing,
+        bus=bus,
+        supervised_by=supervision.mode,
+    )
+    requests = Requests(Admin(parts), parts, recovery, refusals, uniting, node_data, blocks)
+    publisher: Publisher = Publisher(parts, program, requests.answer)
+    supervisor.plan.before_send = publisher.refresh
+    supervisor.plan.locate_files = partial(follow_rename, parts)
     _handle_signals(shutdown)
     for number in startup.early_signals:
         shutdown.signalled(number)
@@ -367,7 +436,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 shutdown,
                 config,
                 supervisor,
-                admin,
+                parts,
                 refusals,
                 dashboard,
                 listeners.sockets,
@@ -378,8 +447,8 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         return code
     finally:
         await supervisor.close()
-        if admin.bus is not None:
-            await admin.bus.stop()
+        if bus is not None:
+            await bus.stop()
         await asyncio.gather(*(disk.drain(DRAIN_SECONDS_MAX) for disk in (DATA_DISK, CONFIG_DISK)))
 
 
@@ -387,7 +456,7 @@ async def _run_until(
     shutdown: Shutdown,
     config: Config,
     supervisor: Supervisor,
-    admin: Admin,
+    parts: Components,
     refusals: Refusals,
     dashboard: Dashboard,
     listeners: list[Listener],
@@ -398,26 +467,26 @@ async def _run_until(
 
     logger.info("Server initialized")
     try:
-        if admin.bus is not None:
-            await admin.bus.start(admin.upgrade.predecessor.since)
+        if parts["bus"] is not None:
+            await parts["bus"].start(parts["upgrade"].predecessor.since)
     except StartError as error:
         logger.critical("The server cannot start: %s", error)
         return 1
     try:
-        logged = admin.rewriter.settle()
+        logged = parts["rewriter"].settle()
         shutdown.continuity.read_marker()
-        admin.saver.settle(admin.rewriter.place.path, logged=logged)
+        parts["saver"].settle(parts["rewriter"].place.path, logged=logged)
         if len(supervisor.shards) == 1:
-            admin.rewriter.place.unnest()
+            parts["rewriter"].place.unnest()
         shutdown.continuity.restore(from_aof=logged)
     except (OSError, LayoutError) as error:
         logger.critical("Fatal error loading the DB: %s. Exiting.", error)
         return 1
-    if admin.rewriter.is_on and not logged and len(supervisor.shards) > 1:
+    if parts["rewriter"].is_on and not logged and len(supervisor.shards) > 1:
         with contextlib.suppress(MoveError):  # the first slot move retries
-            await admin.moves.ownership.keep_map()  # for the AOF that is about to be created
+            await parts["moves"].ownership.keep_map()  # for the AOF that is about to be created
     supervisor.plan.directory.set_loading(config["port"])
-    starting = asyncio.ensure_future(supervisor.start(admin.upgrade.resumption()))
+    starting = asyncio.ensure_future(supervisor.start(parts["upgrade"].resumption()))
     stopping = asyncio.ensure_future(shutdown.begun.wait())
     await asyncio.wait(
         [starting, stopping], timeout=LONG_START_SECONDS, return_when=asyncio.FIRST_COMPLETED
@@ -432,69 +501,73 @@ async def _run_until(
         except StartError as error:
             logger.critical("The server cannot start: %s", error)
             return 1
-        admin.rewriter.begin_serving()
+        parts["rewriter"].begin_serving()
         supervisor.plan.directory.set_loading(None)
         # Clients are already being served, so a script may keep a shard from answering this.
-        starting = asyncio.ensure_future(_begin_serving(admin))
+        starting = asyncio.ensure_future(_begin_serving(parts))
         await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
     if starting.done():
         starting.result()
         say_ready(listeners, config["shards"], config["io-workers"])
-        await admin.upgrade.predecessor.relieve()
+        await parts["upgrade"].predecessor.relieve()
         supervisor.plan.aof_board.may_roll_back = False
         supervision.tell(STATUS_READY, READY)
         watchdog = Watchdog(
             supervisor,
             lambda: stuck_timeouts(config),
             lambda: config["health-grace-period"],
-            lambda: admin.moves.holds.held is not None,
-            lambda: admin.replication.is_replicated,
+            lambda: parts["moves"].holds.held is not None,
+            lambda: parts["replication"].is_replicated,
         )
-        admin.replication.on_update = watchdog.configure_health
+        parts["replication"].on_update = watchdog.configure_health
         standing = None
         if member is not None:
-            standing = StandingQuery(member.queries, admin.replication, supervisor.plan.run_id)
-            step_down = StepDown(config, supervisor, admin.replication, standing)
-            admin.replication.replicator.defers_end = step_down.begin
+            standing = StandingQuery(member.queries, parts["replication"], supervisor.plan.run_id)
+            step_down = StepDown(config, supervisor, parts["replication"], standing)
+            parts["replication"].replicator.defers_end = step_down.begin
         fence = StallFence(
             config,
             supervisor,
-            admin.replication,
-            admin.pause,
-            lambda: admin.moves.holds.awaits_shard,
+            parts["replication"],
+            parts["pause"],
+            lambda: parts["moves"].holds.awaits_shard,
             standing.ask if standing else None,
         )
         refusals.on_recovery = fence.confirm_role
         upkeep = (
-            admin.sample(),
+            parts["stats"].sample(),
             watchdog.run(),
-            admin.saver.run(),
-            admin.replication.run(),
+            parts["saver"].run(),
+            parts["replication"].run(),
             fence.run(),
-            *(one.run() for one in (member, gate, admin.sharing) if one is not None),
-            admin.rewriter.run(),
-            admin.endpoint.certificates.run(admin.reload_certificates),
-            Rebalancing(config, supervisor, admin.moves).run(),
-            admin.reshaper.run(),
+            *(one.run() for one in (member, gate, parts["sharing"]) if one is not None),
+            parts["rewriter"].run(),
+            parts["configurator"].endpoint.certificates.run(
+                parts["configurator"].reload_certificates
+            ),
+            Rebalancing(config, supervisor, parts["moves"]).run(),
+            parts["reshaper"].run(),
             Following(
-                config, supervisor, admin.replication, admin.reshaper, admin.regrouping
+                config, supervisor, parts["replication"], parts["reshaper"], parts["regrouping"]
             ).run(),
-            Driver(config, Meter(supervisor, admin.table), admin.reshaper, admin.regrouping).run(),
+            Driver(
+                config, Meter(supervisor, parts["table"]), parts["reshaper"], parts["regrouping"]
+            ).run(),
         )
         tasks = [showing, *map(asyncio.ensure_future, upkeep)]
         await stopping
         for task in tasks:
             task.cancel()
-        admin.saver.copy.cancel()
+        parts["saver"].copy.cancel()
     else:
         showing.cancel()
         starting.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await starting
-    if admin.bus is not None:
-        await admin.bus.stop()
-    if admin.upgrade.is_due:
-        return await admin.upgrade.hand_over()
+    if parts["bus"] is not None:
+        await parts["bus"].stop()
+    if parts["upgrade"].is_due:
+        return await parts["upgrade"].hand_over()
     supervision.tell(STOPPING)
     logger.info("Closing client connections, then stopping workers and shards")
     for listener in listeners:  # refuse new clients instead of leaving them waiting
@@ -504,12 +577,12 @@ async def _run_until(
     return 0
 
 
-async def _begin_serving(admin: Admin) -> None:
-    await admin.saver.loaded(skipped=admin.rewriter.place.unloaded == RDB)
-    await admin.replication.begin_serving()
-    if admin.bus is not None:
-        await admin.bus.loaded()
-    await admin.saver.begin()
+async def _begin_serving(parts: Components) -> None:
+    await parts["saver"].loaded(skipped=parts["rewriter"].place.unloaded == RDB)
+    await parts["replication"].begin_serving()
+    if parts["bus"] is not None:
+        await parts["bus"].loaded()
+    await parts["saver"].begin()
 
 
 def stuck_timeouts(config: Config) -> dict[str, int]:

@@ -1,9 +1,11 @@
 """The commands of a sentinel: its own, and those it shares with the server."""
 
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from protocol.commands import CommandTable, F
+from protocol.commands import Command, CommandTable, F, Place
+from router.control.admin import Call
 from router.table import full_table
 from sentinel.commands import actions, configuration, queries, server
 from sentinel.commands.info import info
@@ -15,11 +17,20 @@ SHARED: Final = {
 EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
+def _adapted(command: Command) -> Callable[..., Any] | None:
+    """Call one of the server's admin handlers with the sentinel's stand-ins for its components."""
+    if (handler := command.handler) is None or command.place is not Place.ADMIN:
+        return handler
+    return lambda service, caller, args, reply: handler(
+        call=Call(caller, args, reply), **service.components
+    )
+
+
 def sentinel_table() -> CommandTable:
     """Shared commands keep the server's declaration; a few get another handler."""
     handlers = {"INFO": info, **server.HANDLERS}
     shared = [
-        replace(command, handler=handlers.get(command.name, command.handler))
+        replace(command, handler=handlers.get(command.name) or _adapted(command))
         for command in full_table()
         if (command.container or command.name) in SHARED
         if command.name not in EXCLUDED and F.INTERNAL not in command.flags

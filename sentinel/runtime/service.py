@@ -41,7 +41,7 @@ class LocalDispatcher(Dispatcher):
 class Service(Barriers):
     """The host of all sessions, and the first argument of ADMIN command handlers.
 
-    It stands in for `router.control.admin.Admin` in the server's ACL and CLIENT handlers.
+    It stands in for the components that the server's ACL and CLIENT handlers use.
     """
 
     def __init__(self, system: System) -> None:
@@ -52,7 +52,11 @@ class Service(Barriers):
         self.acl, self.table = system.acl, system.acl.table
         self.run_id = os.urandom(20).hex()
         self.started = time.time()
-        self.pause = ClientPause()
+        self.components = {
+            **{"config": self.config, "table": self.table, "acl": self.acl, "pause": ClientPause()},
+            **dict.fromkeys(("fanout", "users", "stats"), self),
+            **dict.fromkeys(("supervisor", "replication", "sharing")),
+        }
         self.stopping = False
         self._admitted = 0
         self._native = NativeTable(self.table)
@@ -134,11 +138,6 @@ class Service(Barriers):
 
     # Called by the ACL and CLIENT handlers
 
-    def aliased(self, args: list[bytes]) -> None:
-        """Return None: no sentinel command is an alias of another."""
-
-    sharing = None  # each sentinel has its own users
-
     def group_change(self, caller: object, passwords: object = ()) -> contextlib.nullcontext[None]:
         return contextlib.nullcontext()
 
@@ -151,9 +150,6 @@ class Service(Barriers):
     async def ask_client_holders(self, request: dict[str, Any], node: None = None) -> list[Any]:
         answer = self.clients.answer(request)
         return [await answer if inspect.isawaitable(answer) else answer]
-
-    async def replica_output(self) -> dict[int, int]:
-        return {}
 
     async def broadcast(self, request: dict[str, Any]) -> None:
         await self.ask_client_holders(request)

@@ -30,9 +30,11 @@ from replication.process.replicator import Replicator
 from replication.stream.recording import Recording
 from replication.stream.snapshot import CHUNK_BYTES, Rdb
 from router.config import Config
+from router.control import admin
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals
+from router.control.components import Components
 from router.control.replication.continuity import Continuity
 from router.control.replication.failover import Failover
 from router.control.replication.role import Replication
@@ -268,9 +270,12 @@ class Server(World):
         return await self.supervisor.ask(self.supervisor.shards, message)
 
     async def admin(self, args: list[bytes], caller: dict[str, Any]) -> bytes:
-        reply = Reply(2)
+        reply, names = Reply(2), Components.__annotations__
+        parts = {name: getattr(self, name, None) for name in names}
         try:
-            await TABLE.table[args[0].decode()].handler(self, caller, args, reply)
+            await TABLE.table[args[0].decode()].handler(
+                call=admin.Call(caller, args, reply), **parts
+            )
         except CommandError as error:
             return b"-%b\r\n" % error.message
         return reply.take()

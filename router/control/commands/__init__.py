@@ -1,4 +1,4 @@
-"""The commands that run in the router process, as `async (admin, caller, args, reply)`."""
+"""The commands that run in the router process, declared with `admin_command`."""
 
 from types import ModuleType
 

@@ -7,7 +7,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.system.disk_queue import CONFIG_DISK
-from protocol.commands import F, Place, Request, Response, command
+from protocol.commands import F, Request, Response
 from protocol.errors import (
     NOT_INTEGER,
     SHOWN_BYTES_MAX,
@@ -24,15 +24,22 @@ from router.acl.log import AclLog
 from router.acl.rules import RuleError, Selector, UnmatchedParenthesis, has_spaces
 from router.acl.users import UsersError
 from router.common.log import logger
+from router.control.admin import Call, admin_command, aliased_command
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.acl.denials import OPERATION as TAKE_DENIALS
 from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, PERMITTED
 
 if TYPE_CHECKING:
+    from protocol.commands import CommandTable
     from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.acl.users import Acl
+    from router.config import Config
+    from router.control.group.sharing import Sharing
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.fanout import Fanout
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.user_changes import UserChanges
 
-SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 ALWAYS = F.NOSCRIPT | F.LOADING | F.STALE
 ADMIN = F.ADMIN | ALWAYS
 ALL_NODES: dict[str, Any] = {"request": Request.ALL_NODES, "response": Response.ALL_SUCCEEDED}
@@ -92,51 +99,51 @@ HELP = (
 )
 
 
-@command("ACL", arity=-2, **SERVER)
-async def acl(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL", arity=-2)
+async def acl(**_: object) -> None:
     """Declare the ACL container. Only its subcommands are ever called."""
     raise AssertionError("only its subcommands are called")
 
 
-@command("ACL|HELP", arity=2, flags=F.LOADING | F.STALE, **SERVER)
-async def acl_help(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|HELP", arity=2, flags=F.LOADING | F.STALE)
+async def acl_help(call: Call, **_: object) -> None:
     """List the subcommands. O(1)"""
-    help_reply(reply, b"ACL", HELP)
+    help_reply(call.reply, b"ACL", HELP)
 
 
-@command("ACL|LIST", arity=2, flags=ADMIN, **SERVER)
-async def acl_list(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|LIST", arity=2, flags=ADMIN)
+async def acl_list(call: Call, acl: Acl, **_: object) -> None:
     """List all users in the format of an ACL file."""
-    reply.bulks(admin.acl.lines())
+    call.reply.bulks(acl.lines())
 
 
-@command("ACL|USERS", arity=2, flags=ADMIN, **SERVER)
-async def acl_users(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|USERS", arity=2, flags=ADMIN)
+async def acl_users(call: Call, acl: Acl, **_: object) -> None:
     """Show the names of all users."""
-    reply.bulks([user.name for user in admin.acl.sorted()])
+    call.reply.bulks([user.name for user in acl.sorted()])
 
 
-@command("ACL|GETUSER", arity=3, flags=ADMIN, **SERVER)
-async def acl_getuser(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|GETUSER", arity=3, flags=ADMIN)
+async def acl_getuser(call: Call, acl: Acl, **_: object) -> None:
     """Return a user's flags, password hashes and selectors."""
-    user = admin.acl.users.get(args[2])
+    user = acl.users.get(call.args[2])
     if user is None:
-        reply.null()
+        call.reply.null()
         return
-    reply.map(6)
-    reply.bulk(b"flags")
-    reply.set(len(user.flags))
+    call.reply.map(6)
+    call.reply.bulk(b"flags")
+    call.reply.set(len(user.flags))
     for flag in user.flags:
-        reply.bulk(flag)
-    reply.bulk(b"passwords")
-    reply.bulks(list(user.passwords))
+        call.reply.bulk(flag)
+    call.reply.bulk(b"passwords")
+    call.reply.bulks(list(user.passwords))
     root, *others = user.selectors
-    _describe(reply, root)
-    reply.bulk(b"selectors")
-    reply.array(len(others))
+    _describe(call.reply, root)
+    call.reply.bulk(b"selectors")
+    call.reply.array(len(others))
     for selector in others:
-        reply.map(3)
-        _describe(reply, selector)
+        call.reply.map(3)
+        _describe(call.reply, selector)
 
 
 def _describe(reply: Reply, selector: Selector) -> None:
@@ -149,109 +156,111 @@ def _describe(reply: Reply, selector: Selector) -> None:
         reply.bulk(value)
 
 
-@command("ACL|SETUSER", arity=-3, flags=ADMIN, **ALL_NODES, **SERVER)
-async def acl_setuser(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|SETUSER", arity=-3, flags=ADMIN, **ALL_NODES)
+async def acl_setuser(call: Call, acl: Acl, users: UserChanges, **_: object) -> None:
     """Create or modify a user. The reply is sent once all processes have applied the change."""
-    if has_spaces(args[2]):
+    if has_spaces(call.args[2]):
         raise CommandError(BAD_NAME)
-    passwords = [rule[1:] for rule in args[3:] if rule.startswith(b">")]
-    async with admin.group_change(caller, passwords=passwords):
+    passwords = [rule[1:] for rule in call.args[3:] if rule.startswith(b">")]
+    async with users.group_change(call.caller, passwords=passwords):
         try:
-            message = admin.acl.set_user(args[2], args[3:])
+            message = acl.set_user(call.args[2], call.args[3:])
         except UnmatchedParenthesis as error:
             raise CommandError(UNMATCHED % quoted(error.rule)) from None
         except RuleError as error:
             raise CommandError(BAD_RULE % (quoted(error.rule), error.reason)) from None
-        await admin.tell_users({**message, "caller": caller["id"]})
-    reply.ok()
+        await users.tell_users({**message, "caller": call.caller["id"]})
+    call.reply.ok()
 
 
-@command("ACL|DELUSER", arity=-3, flags=ADMIN, **ALL_NODES, **SERVER)
-async def acl_deluser(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|DELUSER", arity=-3, flags=ADMIN, **ALL_NODES)
+async def acl_deluser(call: Call, acl: Acl, users: UserChanges, **_: object) -> None:
     """Delete users, and disconnect their clients."""
-    if DEFAULT_USER in args[2:]:
+    if DEFAULT_USER in call.args[2:]:
         raise CommandError(KEEPS_DEFAULT)
-    names = [name for name in args[2:] if not has_spaces(name)]
-    async with admin.group_change(caller):
-        message = admin.acl.delete(names)
-        await admin.tell_users({**message, "caller": caller["id"]}, names)
-    reply.integer(len(message["removed"]))
+    names = [name for name in call.args[2:] if not has_spaces(name)]
+    async with users.group_change(call.caller):
+        message = acl.delete(names)
+        await users.tell_users({**message, "caller": call.caller["id"]}, names)
+    call.reply.integer(len(message["removed"]))
 
 
-@command("ACL|LOAD", arity=2, flags=ADMIN, **SERVER)
-async def acl_load(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|LOAD", arity=2, flags=ADMIN)
+async def acl_load(
+    call: Call, config: Config, acl: Acl, users: UserChanges, sharing: Sharing | None, **_: object
+) -> None:
     """Reload the ACL file atomically: any error leaves the users unchanged.
 
     Clients of removed users are disconnected; before Redis 7.4, all but the default user's.
     """
-    if not admin.config["aclfile"]:
+    if not config["aclfile"]:
         raise CommandError(NO_FILE)
     try:
-        content = await CONFIG_DISK.run(admin.acl.read_file)
-        async with admin.group_change(caller):
-            state = None if admin.sharing is None else admin.sharing.state
-            if state and (names := state.revoked_in(admin.acl.definitions_in(content))):
+        content = await CONFIG_DISK.run(acl.read_file)
+        async with users.group_change(call.caller):
+            state = None if sharing is None else sharing.state
+            if state and (names := state.revoked_in(acl.definitions_in(content))):
                 raise CommandError(REVOKED % quoted(bytes_of(names[0]), SHOWN_BYTES_MAX))
-            message = admin.acl.load_file(content)
+            message = acl.load_file(content)
             if state:
                 state.note_files()
-            await admin.tell_users({**message, "caller": caller["id"]})
+            await users.tell_users({**message, "caller": call.caller["id"]})
     except UsersError as error:
         raise CommandError(b"ERR " + str(error).encode(errors="surrogateescape")) from None
-    reply.ok()
+    call.reply.ok()
 
 
-@command("ACL|SAVE", arity=2, flags=ADMIN, **ALL_NODES, **SERVER)
-async def acl_save(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|SAVE", arity=2, flags=ADMIN, **ALL_NODES)
+async def acl_save(call: Call, config: Config, acl: Acl, users: UserChanges, **_: object) -> None:
     """Write all users into the ACL file."""
-    if not admin.config["aclfile"]:
+    if not config["aclfile"]:
         raise CommandError(NO_FILE)
     try:
-        async with admin.writing_files():
-            await admin.acl.save_file()
+        async with users.writing_files():
+            await acl.save_file()
     except OSError as error:
         logger.warning("Saving the ACL file failed: %s", error.strerror)
         raise CommandError(NOT_SAVED) from None
-    reply.ok()
+    call.reply.ok()
 
 
-@command("ACL|CAT", arity=-2, flags=ALWAYS, **SERVER)
-async def acl_cat(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|CAT", arity=-2, flags=ALWAYS)
+async def acl_cat(call: Call, acl: Acl, **_: object) -> None:
     """Show the categories of commands, or the commands of one."""
-    categories = admin.acl.catalog.categories
-    if len(args) == 2:
-        reply.bulks([name.encode() for name in categories])
-    elif len(args) == 3:
-        entries = categories.get(args[2].decode("latin-1").lower())
+    categories = acl.catalog.categories
+    if len(call.args) == 2:
+        call.reply.bulks([name.encode() for name in categories])
+    elif len(call.args) == 3:
+        entries = categories.get(call.args[2].decode("latin-1").lower())
         if entries is None:
-            raise CommandError(b"ERR Unknown category '%b'" % quoted(args[2], SHOWN_BYTES_MAX))
-        reply.bulks([entry.name.encode() for entry in entries])
+            raise CommandError(b"ERR Unknown category '%b'" % quoted(call.args[2], SHOWN_BYTES_MAX))
+        call.reply.bulks([entry.name.encode() for entry in entries])
     else:
-        raise bad_subcommand(args)
+        raise bad_subcommand(call.args)
 
 
-@command("ACL|GENPASS", arity=-2, flags=ALWAYS, **SERVER)
-async def acl_genpass(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|GENPASS", arity=-2, flags=ALWAYS)
+async def acl_genpass(call: Call, **_: object) -> None:
     """Generate a random password, in hexadecimal."""
-    if len(args) > 3:
-        raise bad_subcommand(args)
-    bits = parse_int64(args[2]) if len(args) == 3 else BITS_DEFAULT
+    if len(call.args) > 3:
+        raise bad_subcommand(call.args)
+    bits = parse_int64(call.args[2]) if len(call.args) == 3 else BITS_DEFAULT
     if bits is None:
         raise CommandError(NOT_INTEGER)
     if not 0 < bits <= BITS_MAX:
         raise CommandError(BAD_BITS)
     characters = (bits + 3) // 4
-    reply.bulk(secrets.token_hex((characters + 1) // 2)[:characters].encode())
+    call.reply.bulk(secrets.token_hex((characters + 1) // 2)[:characters].encode())
 
 
-async def _describe_clients(admin: Admin, log: AclLog) -> None:
+async def _describe_clients(fanout: Fanout, log: AclLog) -> None:
     """Fill in the client details of log entries for which a shard knew only the client ID."""
     unknown = [entry for entry in log.entries if b" addr=" not in entry.client]
     if not unknown:
         return
     ids = {entry.client: int(entry.client.split(b" ")[0][3:]) for entry in unknown}
     request = {"op": "clients", "kind": None, "ids": list(ids.values())}
-    answers = await admin.ask_client_holders(request)
+    answers = await fanout.ask_client_holders(request)
     lines = {number: line for answer in answers for number, line in answer}
     for entry in unknown:
         line = lines.get(ids[entry.client])
@@ -261,23 +270,31 @@ async def _describe_clients(admin: Admin, log: AclLog) -> None:
             entry.client = b"%b %b %b" % (before, entry.client.partition(b" ")[2], after)
 
 
-@command("ACL|LOG", arity=-2, flags=ADMIN, **SERVER)
-async def acl_log(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|LOG", arity=-2, flags=ADMIN)
+async def acl_log(
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    fanout: Fanout,
+    stats: ServerStats,
+    acl: Acl,
+    **_: object,
+) -> None:
     """List recent ACL denials, newest first, or reset the log."""
-    if len(args) > 3:
-        raise bad_subcommand(args)
-    log = admin.acl.log
-    everyone = [*admin.supervisor.workers, *admin.supervisor.shards]
-    length = admin.config["acllog-max-len"]
-    answers = await admin.supervisor.ask(
+    if len(call.args) > 3:
+        raise bad_subcommand(call.args)
+    log = acl.log
+    everyone = [*supervisor.workers, *supervisor.shards]
+    length = config["acllog-max-len"]
+    answers = await supervisor.ask(
         everyone,
         {"op": TAKE_DENIALS},
         patient=False,
         late=lambda _, answer: log.gather([answer], length),
     )
-    log.gather([*answers, admin.denials.take()], length)
-    await _describe_clients(admin, log)
-    reply_with_log(log, args, reply)
+    log.gather([*answers, stats.denials.take()], length)
+    await _describe_clients(fanout, log)
+    reply_with_log(log, call.args, call.reply)
 
 
 def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
@@ -318,31 +335,33 @@ def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
             reply.integer(number)
 
 
-@command("ACL|DRYRUN", arity=-4, flags=ADMIN, **SERVER)
-async def acl_dryrun(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("ACL|DRYRUN", arity=-4, flags=ADMIN)
+async def acl_dryrun(
+    call: Call, config: Config, table: CommandTable, acl: Acl, **_: object
+) -> None:
     """Tell whether a user may run a command, without running it."""
-    user = admin.acl.users.get(args[2])
+    user = acl.users.get(call.args[2])
     if user is None:
-        raise CommandError(NO_USER % quoted(args[2]))
-    call = args[3:]
-    native: NativeTable = admin.acl.native_table
-    id = native.lookup(call)
-    called = admin.table.by_id[id] if id >= 0 else None
+        raise CommandError(NO_USER % quoted(call.args[2]))
+    tried = call.args[3:]
+    native: NativeTable = acl.native_table
+    id = native.lookup(tried)
+    called = table.by_id[id] if id >= 0 else None
     if called is None or F.INTERNAL in called.flags:
-        raise CommandError(NO_COMMAND % quoted(call[0]))
+        raise CommandError(NO_COMMAND % quoted(tried[0]))
     name = called.name.lower().encode()
-    if len(call) != called.arity if called.arity > 0 else len(call) < -called.arity:
+    if len(tried) != called.arity if called.arity > 0 else len(tried) < -called.arity:
         raise wrong_count(name)
-    verdict, at = admin.acl.verdict(user, call)
-    if verdict == PERMITTED and (aliased := admin.aliased(call)):
+    verdict, at = acl.verdict(user, tried)
+    if verdict == PERMITTED and (aliased := aliased_command(config, table, tried)):
         name = b"|".join(aliased[:2]).lower()
-        verdict, at = admin.acl.verdict(user, aliased)
+        verdict, at = acl.verdict(user, aliased)
     if verdict == PERMITTED:
-        reply.ok()
+        call.reply.ok()
     elif verdict == DENIED_COMMAND:
-        reply.bulk(b"User %b has no permissions to run the '%b' command" % (user.name, name))
+        call.reply.bulk(b"User %b has no permissions to run the '%b' command" % (user.name, name))
     else:
         kind = b"channel" if verdict == DENIED_CHANNEL else b"key"
-        reply.bulk(
-            b"User %b has no permissions to access the '%b' %b" % (user.name, call[at], kind)
+        call.reply.bulk(
+            b"User %b has no permissions to access the '%b' %b" % (user.name, tried[at], kind)
         )

@@ -5,17 +5,22 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, Final
 
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, bad_subcommand
 from protocol.numbers import parse_int64
+from router.control.admin import Call, Caller, admin_command
 from router.control.clients.busy_scripts import require_none
 from shards.arguments.timeouts import duration_ms
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.acl.users import Acl
+    from router.control.clients.client_pause import ClientPause
+    from router.control.replication.role import Replication
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.fanout import Fanout
+    from router.control.supervisor.supervisor import Supervisor
 
 KINDS: Final = {
     b"normal": "normal",
@@ -35,57 +40,53 @@ BAD_MODE = b"ERR CLIENT PAUSE mode must be WRITE or ALL"
 
 CONNECTION: dict[str, Any] = {
     "group": "connection",
-    "place": Place.ADMIN,
     "flags": F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE,
 }
 
 
-@command(
-    "CLIENT|LIST",
-    arity=-2,
-    tips=("nondeterministic_output",),
-    **CONNECTION,
-)
-async def client_list(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLIENT|LIST", arity=-2, tips=("nondeterministic_output",), **CONNECTION)
+async def client_list(
+    call: Call, fanout: Fanout, replication: Replication | None, **_: object
+) -> None:
     """Describe all connections, or only those of one type or with the given IDs."""
     kind: str | None = None
     ids: list[int] | None = None
-    option = args[2].lower() if len(args) > 2 else b""
-    if option == b"type" and len(args) == 4:
-        kind = _kind(args[3])
-    elif option == b"id" and len(args) > 3:
-        ids = [_client_id(argument) for argument in args[3:]]
-    elif len(args) != 2:
+    option = call.args[2].lower() if len(call.args) > 2 else b""
+    if option == b"type" and len(call.args) == 4:
+        kind = _kind(call.args[3])
+    elif option == b"id" and len(call.args) > 3:
+        ids = [_client_id(argument) for argument in call.args[3:]]
+    elif len(call.args) != 2:
         raise CommandError(SYNTAX)
-    answers = await admin.ask_client_holders(
-        {"op": "clients", "kind": kind, "ids": ids}, caller.get("node")
+    answers = await fanout.ask_client_holders(
+        {"op": "clients", "kind": kind, "ids": ids}, call.node
     )
     lines: dict[int, bytes] = {number: line for answer in answers for number, line in answer}
-    for client, pending in (await admin.replica_output()).items():
-        if client in lines:
-            lines[client] = re.sub(rb" omem=\d+", b" omem=%d" % pending, lines[client])
+    for replica in (await replication.status(drain=False)).replicas if replication else ():
+        if line := lines.get(replica.client):
+            lines[replica.client] = re.sub(rb" omem=\d+", b" omem=%d" % replica.pending_bytes, line)
     order = sorted(lines) if ids is None else [number for number in ids if number in lines]
-    reply.verbatim(b"".join(lines[number] + b"\n" for number in order), b"txt")
+    call.reply.verbatim(b"".join(lines[number] + b"\n" for number in order), b"txt")
 
 
-@command("CLIENT|KILL", arity=-3, **CONNECTION)
-async def client_kill(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLIENT|KILL", arity=-3, **CONNECTION)
+async def client_kill(call: Call, fanout: Fanout, acl: Acl, **_: object) -> None:
     """Close the connections that match all filters. The old form takes only an address.
 
     If the caller is among them, it still gets the reply.
     """
-    old_form = len(args) == 3
-    filters: dict[str, Any] = {"addr": _text(args[2]), "skipme": False}
+    old_form = len(call.args) == 3
+    filters: dict[str, Any] = {"addr": _text(call.args[2]), "skipme": False}
     if not old_form:
-        filters = _filters(args[2:], admin.acl.users)
-    answers = await admin.ask_client_holders(
-        {"op": "kill", "filters": filters, "caller": caller["id"]}, caller.get("node")
+        filters = _filters(call.args[2:], acl.users)
+    answers = await fanout.ask_client_holders(
+        {"op": "kill", "filters": filters, "caller": call.caller["id"]}, call.node
     )
     killed = sum(answers)
     if not old_form:
-        reply.integer(killed)
+        call.reply.integer(killed)
     elif killed:
-        reply.ok()
+        call.reply.ok()
     else:
         raise CommandError(NO_SUCH_CLIENT)
 
@@ -127,56 +128,63 @@ def _filters(words: list[bytes], users: Container[bytes]) -> dict[str, Any]:
     return filters
 
 
-@command("CLIENT|PAUSE", arity=-3, **CONNECTION)
-async def client_pause(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLIENT|PAUSE", arity=-3, **CONNECTION)
+async def client_pause(
+    call: Call,
+    supervisor: Supervisor,
+    fanout: Fanout,
+    stats: ServerStats,
+    pause: ClientPause,
+    **_: object,
+) -> None:
     """Pause all commands, or only writes, for some time.
 
     The reply is sent once no such command is running in any process.
     """
     mode = "all"
-    if len(args) > 4:
-        raise bad_subcommand(args)
-    if len(args) == 4:
-        mode = args[3].lower().decode("latin-1")
+    if len(call.args) > 4:
+        raise bad_subcommand(call.args)
+    if len(call.args) == 4:
+        mode = call.args[3].lower().decode("latin-1")
         if mode not in ("write", "all"):
             raise CommandError(BAD_MODE)
-    milliseconds = duration_ms(args[2], int(admin.started * 1000))
-    if not caller.get("exec"):
-        require_none(admin.supervisor.plan.page)
-    admin.pause.extend(mode, milliseconds / 1000)
-    await _apply_pause(admin, caller)
-    reply.ok()
+    milliseconds = duration_ms(call.args[2], int(stats.started * 1000))
+    if not call.in_exec:
+        require_none(supervisor.plan.page)
+    pause.extend(mode, milliseconds / 1000)
+    await _apply_pause(fanout, pause, call.caller)
+    call.reply.ok()
 
 
-@command("CLIENT|UNPAUSE", arity=2, **CONNECTION)
-async def client_unpause(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLIENT|UNPAUSE", arity=2, **CONNECTION)
+async def client_unpause(call: Call, fanout: Fanout, pause: ClientPause, **_: object) -> None:
     """End the pause, and run the postponed commands."""
-    admin.pause.end()
-    await _apply_pause(admin, caller)
-    reply.ok()
+    pause.end()
+    await _apply_pause(fanout, pause, call.caller)
+    call.reply.ok()
 
 
-@command("CLIENT|UNBLOCK", arity=-3, **CONNECTION)
-async def client_unblock(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLIENT|UNBLOCK", arity=-3, **CONNECTION)
+async def client_unblock(call: Call, fanout: Fanout, **_: object) -> None:
     """Unblock a client in a blocking command, as if it had timed out or with an error."""
-    if len(args) > 4:
-        raise bad_subcommand(args)
-    if len(args) == 4 and args[3].lower() not in (b"timeout", b"error"):
+    if len(call.args) > 4:
+        raise bad_subcommand(call.args)
+    if len(call.args) == 4 and call.args[3].lower() not in (b"timeout", b"error"):
         raise CommandError(BAD_REASON)
-    number = parse_int64(args[2])
+    number = parse_int64(call.args[2])
     if number is None:
         raise CommandError(NOT_INTEGER)
-    error = len(args) == 4 and args[3].lower() == b"error"
-    answers = await admin.ask_client_holders(
-        {"op": "unblock", "id": number, "error": error}, caller.get("node")
+    error = len(call.args) == 4 and call.args[3].lower() == b"error"
+    answers = await fanout.ask_client_holders(
+        {"op": "unblock", "id": number, "error": error}, call.node
     )
-    reply.integer(1 if any(answers) else 0)
+    call.reply.integer(1 if any(answers) else 0)
 
 
-async def _apply_pause(admin: Admin, caller: Caller) -> None:
+async def _apply_pause(fanout: Fanout, pause: ClientPause, caller: Caller) -> None:
     """Send the pause to all processes. Inside EXEC, the end of the admin block does that."""
     if not caller.get("exec"):
-        await admin.broadcast(admin.pause.announcement())
+        await fanout.broadcast(pause.announcement())
 
 
 def _kind(word: bytes) -> str:

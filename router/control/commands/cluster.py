@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from cluster.slot_arguments import BAD_ACTION, single_slots, slot_of, slot_ranges
-from protocol.commands import F, Place, Request, command
+from protocol.commands import F, Request
 from protocol.errors import (
     CLUSTER_DISABLED,
     SYNTAX,
@@ -20,10 +20,15 @@ from protocol.errors import (
 )
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
+from router.control.admin import Call, Caller, admin_command
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.config import Config
+    from router.control.bus.bus import Bus
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.topology.shard_ports.open_slots import OpenSlots
+    from router.control.topology.shard_ports.slot_assignment import Claims
+    from router.control.topology.slot_migration.mover import Moves
 
 BAD_LIMIT = b"ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."
 INSIDE = b"ERR CLUSTER SETSLOT is not allowed in a transaction or a script"
@@ -32,87 +37,87 @@ NOT_FROM_SCRIPT = b"ERR This Redis command is not allowed from script"
 
 CHANGES: dict[str, Any] = {
     "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
-    "place": Place.ADMIN,
 }
 
 
-def node_of(admin: Admin, caller: Caller) -> int:
+def node_of(config: Config, caller: Caller) -> int:
     """Return the node that the caller is addressing. Raises CommandError."""
-    if not admin.config["cluster-enabled"]:
+    if not config["cluster-enabled"]:
         raise CommandError(CLUSTER_DISABLED)
     node: int = caller.get("node", 0)
     return node
 
 
-def ids_of(admin: Admin) -> list[bytes]:
+def ids_of(supervisor: Supervisor) -> list[bytes]:
     """Return the IDs of all nodes, in shard order."""
-    return [node[0].encode() for node in admin.supervisor.plan.nodes]
+    return [node[0].encode() for node in supervisor.plan.nodes]
 
 
-def node_to_change(admin: Admin, caller: Caller) -> int:
+def node_to_change(config: Config, caller: Caller) -> int:
     """Like `node_of`, but refuse scripts: a shard cannot apply a change while it runs one.
 
     Raises CommandError.
     """
     if caller.get("script"):
         raise CommandError(NOT_FROM_SCRIPT)
-    return node_of(admin, caller)
+    return node_of(config, caller)
 
 
-@command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)
-async def addslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)
+async def addslots(call: Call, config: Config, claims: Claims, **_: object) -> None:
     """Assign slots to this node. O(their keys)"""
-    await add(admin, caller, single_slots, args, reply)
+    await add(config, claims, call, single_slots)
 
 
-@command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
-async def addslotsrange(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
+async def addslotsrange(call: Call, config: Config, claims: Claims, **_: object) -> None:
     """Assign ranges of slots to this node. O(their keys)"""
-    await add(admin, caller, slot_ranges, args, reply)
+    await add(config, claims, call, slot_ranges)
 
 
-@command("CLUSTER|DELSLOTS", arity=-3, **CHANGES)
-async def delslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|DELSLOTS", arity=-3, **CHANGES)
+async def delslots(call: Call, config: Config, claims: Claims, **_: object) -> None:
     """Unassign slots, as seen by this node. O(slots)"""
-    await delete(admin, caller, single_slots, args, reply)
+    await delete(config, claims, call, single_slots)
 
 
-@command("CLUSTER|DELSLOTSRANGE", arity=-4, **CHANGES)
-async def delslotsrange(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|DELSLOTSRANGE", arity=-4, **CHANGES)
+async def delslotsrange(call: Call, config: Config, claims: Claims, **_: object) -> None:
     """Unassign ranges of slots, as seen by this node. O(slots)"""
-    await delete(admin, caller, slot_ranges, args, reply)
+    await delete(config, claims, call, slot_ranges)
 
 
-@command(
+@admin_command(
     "CLUSTER|SLOT-STATS",
     arity=-4,
     flags=F.LOADING | F.STALE,
-    place=Place.ADMIN,
     request=Request.ALL_SHARDS,
     tips=("nondeterministic_output",),
 )
-async def slot_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+async def slot_stats(
+    call: Call, config: Config, moves: Moves, claims: Claims, bus: Bus | None, **_: object
+) -> None:
     """Return the key counts of this node's slots, or of all slots on the main port. O(slots)
 
     SLOTSRANGE first last, or ORDERBY key-count [LIMIT n] [ASC | DESC].
     """
-    node_of(admin, caller)
-    node = caller.get("node")
-    choose = chosen_slots(args)
-    counts = await admin.moves.keys(0, node)
-    slots: Iterable[int] = range(SLOTS) if node is None else admin.claims.slots_of(node)
-    if admin.bus is not None:
-        view = admin.bus.view
+    node_of(config, call.caller)
+    node = call.node
+    choose = chosen_slots(call.args)
+    counts = await moves.keys(0, node)
+    slots: Iterable[int] = range(SLOTS) if node is None else claims.slots_of(node)
+    if bus is not None:
+        view = bus.view
         held = view.mask({view.myself: 1, view.primary: 1})
         slots = [slot for slot in range(SLOTS) if held[slot]]
     chosen = choose(counts, slots)
-    reply.array(len(chosen))
+    call.reply.array(len(chosen))
     for slot in chosen:
-        reply.array(2)
-        reply.integer(slot)
-        reply.map(1)
-        reply.bulk(b"key-count")
-        reply.integer(counts[slot])
+        call.reply.array(2)
+        call.reply.integer(slot)
+        call.reply.map(1)
+        call.reply.bulk(b"key-count")
+        call.reply.integer(counts[slot])
 
 
 Choose = Callable[[Sequence[int], Iterable[int]], list[int]]
@@ -154,68 +159,77 @@ def chosen_slots(args: list[bytes]) -> Choose:
 Read = Callable[[list[bytes]], Iterable[tuple[int, int]]]
 
 
-async def add(admin: Admin, caller: Caller, read: Read, args: list[bytes], reply: Reply) -> None:
+async def add(config: Config, claims: Claims, call: Call, read: Read) -> None:
     """Implement ADDSLOTS and ADDSLOTSRANGE. Raises CommandError."""
-    node = node_to_change(admin, caller)
-    slots = admin.claims.require(node, read(args), dropped=True)
+    node = node_to_change(config, call.caller)
+    slots = claims.require(node, read(call.args), dropped=True)
     # An EXEC holds the shard, so no slot can move there until it ends.
-    await admin.claims.claim(node, slots, later=bool(caller.get("exec")))
-    reply.ok()
+    await claims.claim(node, slots, later=call.in_exec)
+    call.reply.ok()
 
 
-async def delete(admin: Admin, caller: Caller, read: Read, args: list[bytes], reply: Reply) -> None:
+async def delete(config: Config, claims: Claims, call: Call, read: Read) -> None:
     """Implement DELSLOTS and DELSLOTSRANGE. Raises CommandError."""
-    node = node_to_change(admin, caller)
-    await admin.claims.drop(node, admin.claims.require(node, read(args), dropped=False))
-    reply.ok()
+    node = node_to_change(config, call.caller)
+    await claims.drop(node, claims.require(node, read(call.args), dropped=False))
+    call.reply.ok()
 
 
-@command("CLUSTER|FLUSHSLOTS", arity=2, **CHANGES)
-async def flushslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|FLUSHSLOTS", arity=2, **CHANGES)
+async def flushslots(
+    call: Call, config: Config, supervisor: Supervisor, moves: Moves, claims: Claims, **_: object
+) -> None:
     """Unassign all of this node's slots. The node must have no keys. O(slots)"""
-    node = node_to_change(admin, caller)
-    shard = admin.supervisor.shards[node]
-    (figures,) = await admin.supervisor.ask([shard], {"op": "stats"}, patient=False)
+    node = node_to_change(config, call.caller)
+    shard = supervisor.shards[node]
+    (figures,) = await supervisor.ask([shard], {"op": "stats"}, patient=False)
     if figures is None or figures["databases"].get(0, [0])[0]:
         raise CommandError(b"ERR DB must be empty to perform CLUSTER FLUSHSLOTS.")
-    owners = admin.moves.owners
-    await admin.claims.drop(node, [slot for slot in range(SLOTS) if owners[slot] == node])
-    reply.ok()
+    owners = moves.owners
+    await claims.drop(node, [slot for slot in range(SLOTS) if owners[slot] == node])
+    call.reply.ok()
 
 
-@command("CLUSTER|BUMPEPOCH", arity=2, tips=("nondeterministic_output",), **CHANGES)
-async def bumpepoch(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|BUMPEPOCH", arity=2, tips=("nondeterministic_output",), **CHANGES)
+async def bumpepoch(call: Call, config: Config, supervisor: Supervisor, **_: object) -> None:
     """Return this node's epoch unchanged, since the router decides slot ownership. O(1)"""
-    node = node_of(admin, caller)
-    reply.status(b"STILL %d" % admin.supervisor.plan.nodes[node][2])
+    node = node_of(config, call.caller)
+    call.reply.status(b"STILL %d" % supervisor.plan.nodes[node][2])
 
 
-@command("CLUSTER|SETSLOT", arity=-4, **CHANGES)
-async def setslot(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|SETSLOT", arity=-4, **CHANGES)
+async def setslot(
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    open_slots: OpenSlots,
+    claims: Claims,
+    **_: object,
+) -> None:
     """Mark a slot as migrating, importing or stable, or set its owner. O(processes)"""
-    myself = node_of(admin, caller)
-    if caller.get("exec"):  # it waits for commands in flight, including this EXEC
+    myself = node_of(config, call.caller)
+    if call.in_exec:  # it waits for commands in flight, including this EXEC
         raise CommandError(INSIDE)
-    slot = slot_of(args[2])
-    owner = admin.open_slots.owner(slot)
-    action = args[3].upper()
-    if action == b"STABLE" and len(args) == 4:
-        await admin.open_slots.close(myself, slot)
-    elif len(args) != 5 or action not in (b"MIGRATING", b"IMPORTING", b"NODE"):
+    slot = slot_of(call.args[2])
+    owner = open_slots.owner(slot)
+    action = call.args[3].upper()
+    if action == b"STABLE" and len(call.args) == 4:
+        await open_slots.close(myself, slot)
+    elif len(call.args) != 5 or action not in (b"MIGRATING", b"IMPORTING", b"NODE"):
         raise CommandError(BAD_ACTION)
     else:
         if action == b"MIGRATING" and owner != myself:
             raise CommandError(b"ERR I'm not the owner of hash slot %d" % slot)
         if action == b"IMPORTING" and owner == myself:
             raise CommandError(b"ERR I'm already the owner of hash slot %d" % slot)
-        ids = ids_of(admin)
-        if args[4] not in ids:
+        ids = ids_of(supervisor)
+        if call.args[4] not in ids:
             unknown = b"Unknown node" if action == b"NODE" else b"I don't know about node"
-            raise CommandError(b"ERR %b %b" % (unknown, quoted(args[4])))
-        peer = ids.index(args[4])
+            raise CommandError(b"ERR %b %b" % (unknown, quoted(call.args[4])))
+        peer = ids.index(call.args[4])
         if action == b"NODE":
-            await admin.open_slots.assign(slot, peer)
-            await admin.claims.hear(myself, [slot])
+            await open_slots.assign(slot, peer)
+            await claims.hear(myself, [slot])
         else:
-            await admin.open_slots.open(myself, slot, peer, gives=action == b"MIGRATING")
-    reply.ok()
+            await open_slots.open(myself, slot, peer, gives=action == b"MIGRATING")
+    call.reply.ok()

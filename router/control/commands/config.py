@@ -7,18 +7,27 @@ import logging
 from typing import TYPE_CHECKING, Any
 
 from actors.system.disk_queue import CONFIG_DISK
-from protocol.commands import F, Place, Request, Response, command
+from protocol.commands import F, Request, Response
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
+from replication.status import SyncStats
 from router.config import SetError
 from router.config.words import text_of
+from router.control.admin import Call, Caller, admin_command
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.acl.users import Acl
+    from router.config import Config
+    from router.control.bus.bus import Bus
+    from router.control.configurator import Configurator
+    from router.control.durability.aof.rewriting import Rewriter
+    from router.control.replication.role import Replication
+    from router.control.shape.reshaper import Reshaper
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.fanout import Fanout
+    from router.control.user_changes import UserChanges
 
 ADMIN = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
 ALL_NODES: dict[str, Any] = {"request": Request.ALL_NODES, "response": Response.ALL_SUCCEEDED}
-SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 LOCAL_HOSTS = ("127.0.0.1", "[::1]", "[::ffff:127.0.0.1]")
 NO_FILE = b"ERR The server is running without a config file"
 
@@ -39,89 +48,82 @@ HELP = (
 )
 
 
-@command("CONFIG", arity=-2, **SERVER)
-async def config(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CONFIG", arity=-2)
+async def config(call: Call, **_: object) -> None:
     """Reject an unknown CONFIG subcommand."""
-    raise unknown_subcommand(args)
+    raise unknown_subcommand(call.args)
 
 
-@command(
-    "CONFIG|GET",
-    arity=-3,
-    flags=ADMIN,
-    **SERVER,
-)
-async def config_get(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CONFIG|GET", arity=-3, flags=ADMIN)
+async def config_get(call: Call, config: Config, **_: object) -> None:
     """Return the current values of the directives that match the patterns."""
-    found = admin.config.matching(args[2:])
-    reply.map(len(found))
+    found = config.matching(call.args[2:])
+    call.reply.map(len(found))
     for name, value in found.items():
-        reply.bulk(name)
-        reply.bulk(value)
+        call.reply.bulk(name)
+        call.reply.bulk(value)
 
 
-@command(
-    "CONFIG|SET",
-    arity=-4,
-    flags=ADMIN,
-    **ALL_NODES,
-    **SERVER,
-)
-async def config_set(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CONFIG|SET", arity=-4, flags=ADMIN, **ALL_NODES)
+async def config_set(call: Call, configurator: Configurator, **_: object) -> None:
     """Change directives at run time. Either all changes apply, or none do."""
-    if len(args) % 2:
+    if len(call.args) % 2:
         raise CommandError(SYNTAX)
     try:
-        pairs = list(zip(args[2::2], args[3::2], strict=True))
-        await admin.set_directives(caller, pairs, _is_local(caller))
+        pairs = list(zip(call.args[2::2], call.args[3::2], strict=True))
+        await configurator.set_directives(call.caller, pairs, _is_local(call.caller))
     except SetError as error:
         raise CommandError(str(error).encode("utf-8", "surrogateescape")) from None
-    reply.ok()
+    call.reply.ok()
 
 
-@command(
-    "CONFIG|RESETSTAT",
-    arity=2,
-    flags=ADMIN,
-    **ALL_NODES,
-    **SERVER,
-)
-async def config_resetstat(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CONFIG|RESETSTAT", arity=2, flags=ADMIN, **ALL_NODES)
+async def config_resetstat(
+    call: Call,
+    fanout: Fanout,
+    stats: ServerStats,
+    reshaper: Reshaper,
+    replication: Replication,
+    bus: Bus | None,
+    **_: object,
+) -> None:
     """Reset the statistics of all processes."""
-    admin.reset_stats()
-    admin.replication.lost_replicas.addresses.clear()
-    await admin.broadcast({"op": "resetstat"})
-    reply.ok()
+    stats.reset()
+    reshaper.decisions.clear()
+    replication.replicator.status.stats = SyncStats()
+    if bus is not None:
+        bus.reset_stats()
+    replication.lost_replicas.addresses.clear()
+    await fanout.broadcast({"op": "resetstat"})
+    call.reply.ok()
 
 
-@command(
-    "CONFIG|REWRITE",
-    arity=2,
-    flags=ADMIN,
-    **ALL_NODES,
-    **SERVER,
-)
-async def config_rewrite(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CONFIG|REWRITE", arity=2, flags=ADMIN, **ALL_NODES)
+async def config_rewrite(
+    call: Call, config: Config, acl: Acl, users: UserChanges, rewriter: Rewriter, **_: object
+) -> None:
     """Write the current values to the configuration file."""
-    await rewrite_config(admin)
-    reply.ok()
+    await rewrite_config(config, acl, users, rewriter)
+    call.reply.ok()
 
 
-async def rewrite_config(admin: Admin, all_values: bool = False) -> None:
+async def rewrite_config(
+    config: Config, acl: Acl, users: UserChanges, rewriter: Rewriter, all_values: bool = False
+) -> None:
     """Write the values to the file, if there is one. Raises CommandError."""
-    if not admin.config.file:
+    if not config.file:
         raise CommandError(NO_FILE)
     try:
-        async with admin.writing_files():
+        async with users.writing_files():
             # With an ACL file, users are stored only there.
-            users = [] if admin.config["aclfile"] else map(text_of, admin.acl.lines())
+            lines = [] if config["aclfile"] else map(text_of, acl.lines())
             # Other clients may change both while the file is written.
-            config, definitions = copy.deepcopy(admin.config), admin.acl.definitions()
-            await CONFIG_DISK.run(config.rewrite, all_values, list(users))
-            admin.config.loaded = config.loaded
-            if not admin.config["aclfile"]:
-                admin.acl.loaded = definitions
-        admin.rewriter.place.keep_start()
+            copied, definitions = copy.deepcopy(config), acl.definitions()
+            await CONFIG_DISK.run(copied.rewrite, all_values, list(lines))
+            config.loaded = copied.loaded
+            if not config["aclfile"]:
+                acl.loaded = definitions
+        rewriter.place.keep_start()
     except OSError as error:
         _log.warning("CONFIG REWRITE failed: %s", error.strerror)
         reason = (error.strerror or str(error)).encode("utf-8", "surrogateescape")
@@ -129,12 +131,12 @@ async def rewrite_config(admin: Admin, all_values: bool = False) -> None:
     _log.info("CONFIG REWRITE executed with success.")
 
 
-@command("CONFIG|HELP", arity=2, flags=F.LOADING | F.STALE, **SERVER)
-async def config_help(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CONFIG|HELP", arity=2, flags=F.LOADING | F.STALE)
+async def config_help(call: Call, **_: object) -> None:
     """List the subcommands of CONFIG."""
-    reply.array(len(HELP))
+    call.reply.array(len(HELP))
     for line in HELP:
-        reply.status(line)
+        call.reply.status(line)
 
 
 def _is_local(caller: Caller) -> bool:

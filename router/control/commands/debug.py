@@ -6,13 +6,14 @@ import contextlib
 import re
 from typing import TYPE_CHECKING
 
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import CommandError, quoted
 from protocol.words import bytes_of
 from replication import orders
 from replication.history import new_id
 from router.common.log import logger
 from router.config.directives import PROCESSES_MAX
+from router.control.admin import Call, admin_command
 from router.control.commands.config import rewrite_config
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots import reloading
@@ -21,8 +22,18 @@ from router.control.topology.resizing.resizer import GrowthError
 from shards.arguments.options import word
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.acl.users import Acl
+    from router.config import Config
+    from router.control.bus.bus import Bus
+    from router.control.durability.aof.rewriting import Rewriter
+    from router.control.durability.snapshots.saving import Saver
+    from router.control.lifecycle.shutdown import Shutdown
+    from router.control.replication.role import Replication
+    from router.control.shape.reshaper import Reshaper
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.fanout import Fanout
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.user_changes import UserChanges
 
 RELOAD_OPTIONS = b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."
 NOT_RELOADED = b"ERR Error trying to load the RDB dump, check server logs."
@@ -31,14 +42,14 @@ STALLS_PRIMARY = b"ERR DEBUG %b would stall the primary of a group. Run 'shardct
 LEADING_INTEGER = re.compile(rb"\s*([+-]?[0-9]+)")
 
 
-async def reload(admin: Admin, options: set[bytes]) -> None:
+async def reload(supervisor: Supervisor, saver: Saver, options: set[bytes]) -> None:
     """DEBUG RELOAD: save the dataset, flush it, and load it from disk."""
     if not options <= {b"MERGE", b"NOFLUSH", b"NOSAVE"}:
         raise CommandError(RELOAD_OPTIONS)
     try:
         await reloading.reload(
-            admin.saver,
-            admin.supervisor,
+            saver,
+            supervisor,
             save=b"NOSAVE" not in options,
             flush=b"NOFLUSH" not in options,
             replace=b"MERGE" in options,
@@ -47,70 +58,80 @@ async def reload(admin: Admin, options: set[bytes]) -> None:
         raise CommandError(NOT_RELOADED) from None
 
 
-async def reshape(admin: Admin, count: bytes) -> None:
+async def reshape(reshaper: Reshaper, count: bytes) -> None:
     """DEBUG RESHAPE: resize as `shards auto` would, and reply when all slots have moved."""
     if not (count.isdigit() and len(count) < 10 and 1 <= int(count) <= PROCESSES_MAX):
         raise CommandError(b"ERR The shard count must be between 1 and %d" % PROCESSES_MAX)
     try:
-        await admin.reshaper.force(int(count))
+        await reshaper.force(int(count))
     except GrowthError as error:
         raise CommandError(bytes_of(f"ERR Can't reshape now: {error}")) from None
 
 
-@command(
-    "SHARDIS.DEBUG",
-    arity=-2,
-    flags=F.ADMIN | F.INTERNAL,
-    place=Place.ADMIN,
-)
-async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS.DEBUG", arity=-2, flags=F.ADMIN | F.INTERNAL)
+async def debug(
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    fanout: Fanout,
+    stats: ServerStats,
+    acl: Acl,
+    users: UserChanges,
+    saver: Saver,
+    rewriter: Rewriter,
+    reshaper: Reshaper,
+    shutdown: Shutdown,
+    replication: Replication,
+    bus: Bus | None,
+    **_: object,
+) -> None:
     """Run a server-wide DEBUG subcommand. The worker has already checked its arity."""
-    subcommand = word(args[1])
-    if subcommand in (b"LOADAOF", b"RELOAD", b"RESHAPE") and caller.get("exec"):
+    subcommand = word(call.args[1])
+    if subcommand in (b"LOADAOF", b"RELOAD", b"RESHAPE") and call.in_exec:
         raise CommandError(INSIDE % subcommand)  # they would wait for this EXEC
-    if subcommand in (b"LOADAOF", b"RELOAD") and could_be_deposed(admin.config, admin.replication):
+    if subcommand in (b"LOADAOF", b"RELOAD") and could_be_deposed(config, replication):
         raise CommandError(STALLS_PRIMARY % subcommand)
     if subcommand == b"LOG":
-        logger.warning("DEBUG LOG: %s", quoted(args[2]).decode("utf-8", "backslashreplace"))
+        logger.warning("DEBUG LOG: %s", quoted(call.args[2]).decode("utf-8", "backslashreplace"))
     elif subcommand == b"CONFIG-REWRITE-FORCE-ALL":
-        await rewrite_config(admin, all_values=True)
+        await rewrite_config(config, acl, users, rewriter, all_values=True)
     elif subcommand == b"CHANGE-REPL-ID":
         logger.info("Changing replication IDs after receiving DEBUG change-repl-id")
-        admin.replication.replicator.status.replid = new_id()
-        admin.replication.replicator.tell(orders.ChangeId())
+        replication.replicator.status.replid = new_id()
+        replication.replicator.tell(orders.ChangeId())
     elif subcommand == b"REPLICATE":
-        admin.replication.replicator.tell(orders.Inject(args[2:]))
-        await admin.replication.status()
+        replication.replicator.tell(orders.Inject(call.args[2:]))
+        await replication.status()
     elif subcommand == b"SLEEP":
         with contextlib.suppress(ValueError):
-            admin.replication.replicator.tell(orders.Sleep(float(args[2])))
-            if admin.bus is not None:
-                admin.bus.sleep(float(args[2]))
+            replication.replicator.tell(orders.Sleep(float(call.args[2])))
+            if bus is not None:
+                bus.sleep(float(call.args[2]))
     elif subcommand == b"AOF-FLUSH-SLEEP":
-        number = LEADING_INTEGER.match(args[2])
+        number = LEADING_INTEGER.match(call.args[2])
         pause_us = max(int(number[1]), 0) if number is not None else 0
-        await admin.ask_shards({"op": "log-pause", "microseconds": pause_us})
+        await fanout.ask_shards({"op": "log-pause", "microseconds": pause_us})
     elif subcommand in (b"CLUSTERLINK", b"DROP-CLUSTER-PACKET-FILTER"):
-        if admin.bus is None:
+        if bus is None:
             raise CommandError(b"ERR DEBUG %b requires 'cluster-member server'" % subcommand)
-        await admin.bus.execute(caller, args)
+        await bus.execute(call.caller, call.args)
     elif subcommand == b"LOADAOF":
         try:
-            await admin.rewriter.reload()
+            await rewriter.reload()
         except SaveError:
             raise CommandError(NOT_RELOADED) from None
     elif subcommand == b"SET-DISABLE-DENY-SCRIPTS":
-        number = LEADING_INTEGER.match(args[2])
+        number = LEADING_INTEGER.match(call.args[2])
         allowed = number is not None and int(number[1]) != 0
-        await admin.broadcast({"op": "config", "changes": {"disable-deny-scripts": allowed}})
+        await fanout.broadcast({"op": "config", "changes": {"disable-deny-scripts": allowed}})
     elif subcommand == b"RESHAPE":
-        await reshape(admin, args[2])
+        await reshape(reshaper, call.args[2])
     elif subcommand == b"RELOAD":
-        await reload(admin, {word(option) for option in args[2:]})
+        await reload(supervisor, saver, {word(option) for option in call.args[2:]})
     else:
-        number = LEADING_INTEGER.match(args[2])
+        number = LEADING_INTEGER.match(call.args[2])
         paused = number is not None and int(number[1]) != 0
-        admin.cron_paused = paused
-        await admin.broadcast({"op": "pause-cron", "paused": paused})
-        admin.shutdown.pause(paused)
-    reply.ok()
+        stats.cron_paused = paused
+        await fanout.broadcast({"op": "pause-cron", "paused": paused})
+        shutdown.pause(paused)
+    call.reply.ok()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
-from protocol.commands import F, command
+from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from protocol.key_groups import KeyGroups, Rule, RuleError
 from protocol.slots import active_groups
@@ -29,31 +29,40 @@ from router.config.key_groups import (
 )
 from router.config.reader import read_text
 from router.config.rewriter import rewrite_file
-from router.control.commands.shardis import DATA, SERVER
+from router.control.admin import Call, Caller, admin_command
+from router.control.commands.shardis import DATA
 from router.control.topology.key_groups.regrouping import RegroupError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.acl.users import Acl
+    from router.control.durability.aof.rewriting import Rewriter
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.topology.key_groups.regrouping import Regrouping
 
 REGROUP_ARGUMENTS_MAX: Final = 4
 AOF_RESERVE_BYTES: Final = 8 << 20
 """The disk space that each shard preallocates for a new AOF."""
 
 
-@command("SHARDIS|KEY-GROUPS", arity=2, flags=DATA, **SERVER)
-async def shardis_key_groups(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|KEY-GROUPS", arity=2, flags=DATA)
+async def shardis_key_groups(
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    rewriter: Rewriter,
+    regrouping: Regrouping,
+    **_: object,
+) -> None:
     """Return the key groups in effect, those of the next start and its disk needs, as JSON."""
-    config = admin.config
-    used = admin.supervisor.plan.page.total("used_memory")  # the files are rarely larger
+    used = supervisor.plan.page.total("used_memory")  # the files are rarely larger
     directory, needed = Path(config["dir"]), used
     if config["appendonly"]:  # the pieces and the new base files exist together
-        directory = admin.rewriter.place.path
+        directory = rewriter.place.path
         needed = 2 * used + AOF_RESERVE_BYTES * config["shards"]
     try:
-        is_regrouping = admin.regrouping.is_active  # before the rules are read
+        is_regrouping = regrouping.is_active  # before the rules are read
         status = {
             "active": active_groups().encode(),
             "next": (await DATA_DISK.run(_next_groups, config)).encode(),
@@ -62,60 +71,62 @@ async def shardis_key_groups(admin: Admin, caller: Caller, args: list[bytes], re
             "bytes_free": (await DATA_DISK.run(shutil.disk_usage, directory)).free,
             "can_restart": not _is_container_command() and "-" not in sys.argv,
             "learned": KeyGroups.of(active_groups().learned).encode(),
-            "can_regroup": len(admin.supervisor.shards) == 1,
+            "can_regroup": len(supervisor.shards) == 1,
             "regrouping": is_regrouping,
-            "error": admin.regrouping.error,
+            "error": regrouping.error,
         }
     except (OSError, LayoutError) as error:
         raise _error(f"can't read the data directory: {error}") from None
-    reply.bulk(json.dumps(status).encode())
+    call.reply.bulk(json.dumps(status).encode())
 
 
-@command("SHARDIS|SET-KEY-GROUPS", arity=-3, flags=DATA, **SERVER)
+@admin_command("SHARDIS|SET-KEY-GROUPS", arity=-3, flags=DATA)
 async def shardis_set_key_groups(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+    call: Call, config: Config, acl: Acl, regrouping: Regrouping, **_: object
 ) -> None:
     """Store the key groups for the next start."""
-    config = admin.config
     try:
-        groups = KeyGroups.from_words([text_of(word) for word in args[2:]])
+        groups = KeyGroups.from_words([text_of(word) for word in call.args[2:]])
     except RuleError as error:
         raise _error(str(error)) from None
     if groups and config["cluster-enabled"]:
         raise _error(IN_CLUSTER_MODE)
-    if admin.regrouping.is_active:
-        raise _error(admin.regrouping.refusal())
-    _require_permission(admin, caller)
+    if regrouping.is_active:
+        raise _error(regrouping.refusal())
+    _require_permission(config, acl, call.caller)
     with _as_command_error():
-        await _store(admin, groups.marked(active_groups().learned), is_pending=True)
-    reply.ok()
+        await _store(config, regrouping, groups.marked(active_groups().learned), is_pending=True)
+    call.reply.ok()
 
 
-@command("SHARDIS|REGROUP", arity=-3, flags=DATA | F.NO_MULTI, **SERVER)
-async def shardis_regroup(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|REGROUP", arity=-3, flags=DATA | F.NO_MULTI)
+async def shardis_regroup(
+    call: Call, config: Config, acl: Acl, regrouping: Regrouping, **_: object
+) -> None:
     """Start adding a key group, or removing it if only its prefix is given. Needs one shard."""
-    if len(args) > REGROUP_ARGUMENTS_MAX:
+    if len(call.args) > REGROUP_ARGUMENTS_MAX:
         raise CommandError(SYNTAX)
-    _require_permission(admin, caller)
+    _require_permission(config, acl, call.caller)
     with _as_command_error():
         groups = active_groups()
-        if admin.regrouping.has_pending:
-            groups = await DATA_DISK.run(_next_groups, admin.config)
-        prefix, *form = args[2:]
+        if regrouping.has_pending:
+            groups = await DATA_DISK.run(_next_groups, config)
+        prefix, *form = call.args[2:]
         groups = groups.with_rule(Rule.parse(prefix, *form)) if form else groups.without(prefix)
-        admin.regrouping.begin(groups, partial(_store, admin))
-    reply.ok()
+        regrouping.begin(groups, partial(_store, config, regrouping))
+    call.reply.ok()
 
 
-def _require_permission(admin: Admin, caller: Caller) -> None:
-    is_configured = admin.config.requested(DIRECTIVE)
-    if is_configured and not admin.acl.permits(caller["user"], (b"CONFIG", b"REWRITE")):
+def _require_permission(config: Config, acl: Acl, caller: Caller) -> None:
+    is_configured = config.requested(DIRECTIVE)
+    if is_configured and not acl.permits(caller["user"], (b"CONFIG", b"REWRITE")):
         raise _error("changing the config file needs permission for CONFIG REWRITE")
 
 
-async def _store(admin: Admin, groups: KeyGroups, *, is_pending: bool = False) -> None:
+async def _store(
+    config: Config, regrouping: Regrouping, groups: KeyGroups, *, is_pending: bool = False
+) -> None:
     """Keep the rules where the next start looks for them. Raises RegroupError."""
-    config, regrouping = admin.config, admin.regrouping
     had_pending = regrouping.has_pending
     regrouping.has_pending = is_pending and groups != active_groups()  # before the server learns
     try:

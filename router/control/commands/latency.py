@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import time
-from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from protocol.commands import F, Place, Request, Response, command
+from protocol.commands import F, Request, Response
 from protocol.errors import CommandError, unknown_subcommand
 from protocol.help import help_reply
+from router.control.admin import Call, admin_command
 from router.control.stats.samples import Freshness
-from router.control.stats.stats import Histogram, merged_histograms
+from router.control.stats.stats import Histogram
 from sessions.stats.slowlog import SAMPLES_MAX
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.config import Config
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.fanout import Fanout
 
 ADMIN = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
-SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 GATHERED: dict[str, Any] = {
     "request": Request.ALL_NODES,
     "response": Response.SPECIAL,
@@ -67,76 +67,71 @@ class Event:
         return sorted(self.by_second.items())[-SAMPLES_MAX:]
 
 
-async def gathered(admin: Admin) -> dict[str, Event]:
+async def gathered(fanout: Fanout, stats: ServerStats) -> dict[str, Event]:
     """Collect the latency events of all processes. O(N) for N samples"""
     request = {"op": "latency"}
-    workers, shards = await asyncio.gather(admin.ask_workers(request), admin.ask_shards(request))
+    workers, shards = await asyncio.gather(fanout.ask_workers(request), fanout.ask_shards(request))
     events: dict[str, Event] = {}
-    for answer in (*workers, *shards, admin.monitor.latency.figures()):
+    for answer in (*workers, *shards, stats.monitor.latency.figures()):
         for name, (highest, samples) in (answer or {}).items():
             events.setdefault(name, Event()).add(highest, samples)
     return events
 
 
-@command("LATENCY", arity=-2, **SERVER)
-async def latency(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("LATENCY", arity=-2)
+async def latency(call: Call, **_: object) -> None:
     """Reject an unknown LATENCY subcommand."""
-    raise unknown_subcommand(args)
+    raise unknown_subcommand(call.args)
 
 
-@command("LATENCY|LATEST", arity=2, flags=ADMIN, **GATHERED, **SERVER)
-async def latency_latest(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("LATENCY|LATEST", arity=2, flags=ADMIN, **GATHERED)
+async def latency_latest(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Show the newest sample of each slow event."""
-    events = await gathered(admin)
-    reply.array(len(events))
+    events = await gathered(fanout, stats)
+    call.reply.array(len(events))
     for name, event in events.items():
         second, milliseconds = event.samples[-1]
-        reply.array(4)
-        reply.bulk(name.encode())
-        reply.integer(second)
-        reply.integer(milliseconds)
-        reply.integer(event.highest)
+        call.reply.array(4)
+        call.reply.bulk(name.encode())
+        call.reply.integer(second)
+        call.reply.integer(milliseconds)
+        call.reply.integer(event.highest)
 
 
-@command("LATENCY|HISTORY", arity=3, flags=ADMIN, **GATHERED, **SERVER)
-async def latency_history(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("LATENCY|HISTORY", arity=3, flags=ADMIN, **GATHERED)
+async def latency_history(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Show all samples of one slow event."""
-    event = (await gathered(admin)).get(args[2].decode("latin-1"))
+    event = (await gathered(fanout, stats)).get(call.args[2].decode("latin-1"))
     samples = event.samples if event else []
-    reply.array(len(samples))
+    call.reply.array(len(samples))
     for second, milliseconds in samples:
-        reply.array(2)
-        reply.integer(second)
-        reply.integer(milliseconds)
+        call.reply.array(2)
+        call.reply.integer(second)
+        call.reply.integer(milliseconds)
 
 
-@command(
-    "LATENCY|RESET",
-    arity=-2,
-    flags=ADMIN,
-    request=Request.ALL_NODES,
-    response=Response.AGG_SUM,
-    **SERVER,
+@admin_command(
+    "LATENCY|RESET", arity=-2, flags=ADMIN, request=Request.ALL_NODES, response=Response.AGG_SUM
 )
-async def latency_reset(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+async def latency_reset(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Reset the named latency events, or all of them."""
-    known = await gathered(admin)
-    named = [name.decode("latin-1") for name in args[2:]]
+    known = await gathered(fanout, stats)
+    named = [name.decode("latin-1") for name in call.args[2:]]
     gone = [name for name in known if name in named or not named]
     if gone:
-        admin.monitor.latency.reset(gone)
-        await admin.broadcast({"op": "latency-reset", "events": gone})
-    reply.integer(len(gone))
+        stats.monitor.latency.reset(gone)
+        await fanout.broadcast({"op": "latency-reset", "events": gone})
+    call.reply.integer(len(gone))
 
 
-@command("LATENCY|GRAPH", arity=3, flags=ADMIN, **GATHERED, **SERVER)
-async def latency_graph(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("LATENCY|GRAPH", arity=3, flags=ADMIN, **GATHERED)
+async def latency_graph(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Draw the samples of one slow event."""
-    name = args[2].decode("latin-1")
-    event = (await gathered(admin)).get(name)
+    name = call.args[2].decode("latin-1")
+    event = (await gathered(fanout, stats)).get(name)
     if event is None:
-        raise CommandError(b"ERR No samples available for event '%s'" % args[2])
-    reply.verbatim(graph(name, event, int(time.time())).encode("latin-1"), b"txt")
+        raise CommandError(b"ERR No samples available for event '%s'" % call.args[2])
+    call.reply.verbatim(graph(name, event, int(time.time())).encode("latin-1"), b"txt")
 
 
 def graph(name: str, event: Event, now: int) -> str:
@@ -188,11 +183,13 @@ ADVICE = {
 }
 
 
-@command("LATENCY|DOCTOR", arity=2, flags=ADMIN, **GATHERED, **SERVER)
-async def latency_doctor(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("LATENCY|DOCTOR", arity=2, flags=ADMIN, **GATHERED)
+async def latency_doctor(
+    call: Call, config: Config, fanout: Fanout, stats: ServerStats, **_: object
+) -> None:
     """Return a readable latency report, with advice."""
-    events = await gathered(admin)
-    if not admin.config["latency-monitor-threshold"]:
+    events = await gathered(fanout, stats)
+    if not config["latency-monitor-threshold"]:
         text = (
             "The latency monitor is off. Enable it with CONFIG SET latency-monitor-threshold "
             "<milliseconds>.\n"
@@ -210,52 +207,33 @@ async def latency_doctor(admin: Admin, caller: Caller, args: list[bytes], reply:
             )
         lines += ["", *(f"- {text}" for name, text in ADVICE.items() if name in events)]
         text = "\n".join(lines) + "\n"
-    reply.verbatim(text.encode("latin-1", "replace"), b"txt")
+    call.reply.verbatim(text.encode("latin-1", "replace"), b"txt")
 
 
-@command(
-    "LATENCY|HISTOGRAM",
-    arity=-2,
-    flags=ADMIN,
-    **GATHERED,
-    **SERVER,
-)
-async def latency_histogram(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("LATENCY|HISTOGRAM", arity=-2, flags=ADMIN, **GATHERED)
+async def latency_histogram(call: Call, stats: ServerStats, **_: object) -> None:
     """Return the cumulative latency histograms of commands."""
-    histograms = await command_histograms(admin, Freshness())
+    histograms = await stats.command_histograms(Freshness())
     chosen: dict[str, Histogram] = {}
-    for argument in args[2:]:
+    for argument in call.args[2:]:
         name = argument.decode("latin-1").lower()
         for full, histogram in histograms.items():
             if full == name or full.startswith(f"{name}|"):
                 chosen[full] = histogram
-    if len(args) == 2:
+    if len(call.args) == 2:
         chosen = histograms
-    reply.map(len(chosen))
+    call.reply.map(len(chosen))
     for name, histogram in chosen.items():
         steps = cumulative(histogram)
-        reply.bulk(name.encode())
-        reply.map(2)
-        reply.bulk(b"calls")
-        reply.integer(sum(histogram.values()))
-        reply.bulk(b"histogram_usec")
-        reply.map(len(steps))
+        call.reply.bulk(name.encode())
+        call.reply.map(2)
+        call.reply.bulk(b"calls")
+        call.reply.integer(sum(histogram.values()))
+        call.reply.bulk(b"histogram_usec")
+        call.reply.map(len(steps))
         for microseconds, count in steps:
-            reply.integer(microseconds)
-            reply.integer(count)
-
-
-async def command_histograms(admin: Admin, needed: Freshness) -> dict[str, Histogram]:
-    """Execution times of the commands of all processes, by full name."""
-    supervisor, ask = admin.supervisor, partial(admin.samples.collect, "histograms", needed=needed)
-    of_workers, of_shards = admin.worker_ledgers.histograms, admin.shard_ledgers.histograms
-    workers, shards = await asyncio.gather(
-        of_workers.complete(supervisor.workers, ask(supervisor.workers)),
-        of_shards.complete(supervisor.shards, ask(supervisor.shards)),
-    )
-    merged = merged_histograms([*workers, *shards, admin.histogram_figures()])
-    # A shard's part of a fan-out is included in the time that the worker has recorded.
-    return {name: times for name, times in merged.items() if not name.startswith("shardis.")}
+            call.reply.integer(microseconds)
+            call.reply.integer(count)
 
 
 def cumulative(histogram: Histogram) -> list[tuple[int, int]]:
@@ -276,7 +254,7 @@ def cumulative(histogram: Histogram) -> list[tuple[int, int]]:
     return steps
 
 
-@command("LATENCY|HELP", arity=2, flags=F.LOADING | F.STALE, **SERVER)
-async def latency_help(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("LATENCY|HELP", arity=2, flags=F.LOADING | F.STALE)
+async def latency_help(call: Call, **_: object) -> None:
     """Describe the subcommands of LATENCY."""
-    help_reply(reply, b"LATENCY", HELP)
+    help_reply(call.reply, b"LATENCY", HELP)

@@ -5,13 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from protocol.commands import Command, CommandTable, F, Place, command
+from protocol.commands import Command, CommandTable, F, Place
 from protocol.errors import CLUSTER_DISABLED, CommandError
+from router.control.admin import Call, admin_command
 from router.control.commands.cluster import CHANGES
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.config import Config
+    from router.control.bus.bus import Bus
 
 NEEDS_BUS = (
     b"ERR CLUSTER %b is not supported: the nodes of this cluster are the shards of one server. "
@@ -19,20 +20,20 @@ NEEDS_BUS = (
 )
 
 
-@command("CLUSTER|FAILOVER", arity=-2, **CHANGES)
-@command("CLUSTER|FORGET", arity=3, **CHANGES)
-@command("CLUSTER|MEET", arity=-4, **CHANGES)
-@command("CLUSTER|REPLICATE", arity=3, **CHANGES)
-@command("CLUSTER|RESET", arity=-2, flags=F.ADMIN | F.STALE | F.NOSCRIPT, place=Place.ADMIN)
-@command("CLUSTER|SAVECONFIG", arity=2, **CHANGES)
-@command("CLUSTER|SET-CONFIG-EPOCH", arity=3, **CHANGES)
-async def ask_bus(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|FAILOVER", arity=-2, **CHANGES)
+@admin_command("CLUSTER|FORGET", arity=3, **CHANGES)
+@admin_command("CLUSTER|MEET", arity=-4, **CHANGES)
+@admin_command("CLUSTER|REPLICATE", arity=3, **CHANGES)
+@admin_command("CLUSTER|RESET", arity=-2, flags=F.ADMIN | F.STALE | F.NOSCRIPT)
+@admin_command("CLUSTER|SAVECONFIG", arity=2, **CHANGES)
+@admin_command("CLUSTER|SET-CONFIG-EPOCH", arity=3, **CHANGES)
+async def ask_bus(call: Call, config: Config, bus: Bus | None, **_: object) -> None:
     """Run a subcommand in the cluster bus. O(nodes)"""
-    if not admin.config["cluster-enabled"]:
+    if not config["cluster-enabled"]:
         raise CommandError(CLUSTER_DISABLED)
-    if admin.bus is None:
-        raise CommandError(NEEDS_BUS % args[1].upper())
-    reply.raw(await admin.bus.execute(caller, args))
+    if bus is None:
+        raise CommandError(NEEDS_BUS % call.args[1].upper())
+    call.reply.raw(await bus.execute(call.caller, call.args))
 
 
 def routed_to_bus(table: CommandTable) -> CommandTable:

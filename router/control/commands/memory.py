@@ -6,15 +6,19 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from actors.system.figures import process_figures
-from protocol.commands import Place, Request, Response, command
+from protocol.commands import Request, Response
 from protocol.version import REPORTED
+from router.control.admin import Call, admin_command
 from router.control.stats.stats import Database, merged_databases, total
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.config import Config
+    from router.control.bus.bus import Bus
+    from router.control.replication.role import Replication
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.fanout import Fanout
 
-SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 GATHERED: dict[str, Any] = {
     "request": Request.ALL_SHARDS,
     "response": Response.SPECIAL,
@@ -31,36 +35,38 @@ FIELDS_74 = (
 """The fields of MEMORY STATS that Redis 7.4 added."""
 
 
-async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Database]]:
+async def figures(
+    config: Config, fanout: Fanout, stats: ServerStats, replication: Replication, bus: Bus | None
+) -> tuple[dict[str, int | float], dict[int, Database]]:
     """Return the fields of MEMORY STATS in Redis's order, and the per-database statistics.
 
     `allocator.*` is summed over the shards' malloc statistics. `fragmentation` is the ratio of
     malloc's resident memory to the memory that it has allocated.
     """
     request = {"op": "stats"}
-    workers, shards = await asyncio.gather(admin.ask_workers(request), admin.ask_shards(request))
+    workers, shards = await asyncio.gather(fanout.ask_workers(request), fanout.ask_shards(request))
     used = total(shards, "used_memory")
-    admin.peak_memory = max(admin.peak_memory, used)
+    stats.peak_memory = max(stats.peak_memory, used)
     startup = total(shards, "startup_memory")
     overhead = startup + total(shards, "overhead_memory")
     clients = total(workers, "client_bytes")
-    shard_resident = admin.resident.total(shards)
-    resident = shard_resident + admin.resident.total([process_figures(), *workers])
+    shard_resident = stats.resident.total(shards)
+    resident = shard_resident + stats.resident.total([process_figures(), *workers])
     allocated = total(shards, "allocator_allocated")
     active = total(shards, "allocator_active")
     databases = merged_databases(shards)
     keys = sum(database.keys for database in databases.values())
     dataset = max(used - overhead, 0)
-    status = await admin.replication.status(drain=False)
-    backlog, of_replicas = status.buffer_bytes(admin.config["repl-backlog-size"])
+    status = await replication.status(drain=False)
+    backlog, of_replicas = status.buffer_bytes(config["repl-backlog-size"])
     result: dict[str, int | float] = {
-        "peak.allocated": admin.peak_memory,
+        "peak.allocated": stats.peak_memory,
         "total.allocated": used,
         "startup.allocated": startup,
         "replication.backlog": backlog,
         "clients.slaves": of_replicas,
         "clients.normal": clients,
-        "cluster.links": admin.bus.status.buffered_bytes if admin.bus else 0,
+        "cluster.links": bus.status.buffered_bytes if bus else 0,
         "aof.buffer": 0,
         "lua.caches": total(shards, "script_bytes"),
         "functions.caches": total(shards, "library_bytes"),
@@ -72,7 +78,7 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
         "keys.bytes-per-key": max(used - startup, 0) // keys if keys else 0,
         "dataset.bytes": dataset,
         "dataset.percentage": dataset * 100 / max(used - startup, 1),
-        "peak.percentage": used * 100 / max(admin.peak_memory, 1),
+        "peak.percentage": used * 100 / max(stats.peak_memory, 1),
         "allocator.allocated": allocated,
         "allocator.active": active,
         "allocator.resident": active,
@@ -91,20 +97,28 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
     return result, databases
 
 
-@command("MEMORY|STATS", arity=2, **GATHERED, **SERVER)
-async def memory_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MEMORY|STATS", arity=2, **GATHERED)
+async def memory_stats(
+    call: Call,
+    config: Config,
+    fanout: Fanout,
+    stats: ServerStats,
+    replication: Replication,
+    bus: Bus | None,
+    **_: object,
+) -> None:
     """Show what memory is used for."""
-    fields, databases = await figures(admin)
-    reply.map(len(fields) + len(databases))
+    fields, databases = await figures(config, fanout, stats, replication, bus)
+    call.reply.map(len(fields) + len(databases))
     for name, value in fields.items():
-        reply.bulk(name.encode())
+        call.reply.bulk(name.encode())
         if isinstance(value, float):
-            reply.double(value)
+            call.reply.double(value)
         else:
-            reply.integer(value)
+            call.reply.integer(value)
         if name == "functions.caches":
             for number, database in databases.items():
-                _write_database(reply, number, database)
+                _write_database(call.reply, number, database)
 
 
 def _write_database(reply: Reply, number: int, database: Database) -> None:
@@ -118,10 +132,18 @@ def _write_database(reply: Reply, number: int, database: Database) -> None:
     reply.integer(0)  # there is a table for each slot
 
 
-@command("MEMORY|DOCTOR", arity=2, **GATHERED, **SERVER)
-async def memory_doctor(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MEMORY|DOCTOR", arity=2, **GATHERED)
+async def memory_doctor(
+    call: Call,
+    config: Config,
+    fanout: Fanout,
+    stats: ServerStats,
+    replication: Replication,
+    bus: Bus | None,
+    **_: object,
+) -> None:
     """Return a readable report on memory problems."""
-    fields, _ = await figures(admin)
+    fields = (await figures(config, fanout, stats, replication, bus))[0]
     findings: list[str] = []
     if fields["total.allocated"] < SMALL_BYTES:
         findings.append("The dataset is too small to analyze.")
@@ -138,31 +160,23 @@ async def memory_doctor(admin: Admin, caller: Caller, args: list[bytes], reply: 
             )
         if not findings:
             findings.append("No memory problems found.")
-    reply.verbatim("\n".join(findings).encode() + b"\n", b"txt")
+    call.reply.verbatim("\n".join(findings).encode() + b"\n", b"txt")
 
 
-@command(
-    "MEMORY|PURGE",
-    arity=2,
-    request=Request.ALL_SHARDS,
-    response=Response.ALL_SUCCEEDED,
-    **SERVER,
-)
-async def memory_purge(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MEMORY|PURGE", arity=2, request=Request.ALL_SHARDS, response=Response.ALL_SUCCEEDED)
+async def memory_purge(call: Call, fanout: Fanout, **_: object) -> None:
     """Give free memory back to the system."""
-    await admin.ask_shards({"op": "purge"})
-    reply.ok()
+    await fanout.ask_shards({"op": "purge"})
+    call.reply.ok()
 
 
-@command("MEMORY|MALLOC-STATS", arity=2, **GATHERED, **SERVER)
-async def memory_malloc_stats(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
-) -> None:
+@admin_command("MEMORY|MALLOC-STATS", arity=2, **GATHERED)
+async def memory_malloc_stats(call: Call, fanout: Fanout, **_: object) -> None:
     """Return the allocator statistics of each shard."""
-    answers = await admin.ask_shards({"op": "malloc"})
+    answers = await fanout.ask_shards({"op": "malloc"})
     lines = [
         f"shard {index}: " + ", ".join(f"{name} {value}" for name, value in answer.items())
         for index, answer in enumerate(answers)
         if answer
     ]
-    reply.verbatim("\n".join(lines).encode() + b"\n", b"txt")
+    call.reply.verbatim("\n".join(lines).encode() + b"\n", b"txt")

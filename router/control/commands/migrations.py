@@ -9,20 +9,25 @@ from typing import TYPE_CHECKING, Any
 
 from cluster.slot_arguments import slot_of
 from cluster.slot_map import slots_in
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
+from router.control.admin import Call, Caller, admin_command
 from router.control.commands.cluster import ids_of, node_of
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
-    from router.control.topology.slot_migration.migrateslots import Migration, Ranges
+    from router.config import Config
+    from router.control.bus.bus import Bus
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.topology.shard_ports.open_slots import OpenSlots
+    from router.control.topology.shard_ports.slot_assignment import Claims
+    from router.control.topology.slot_migration.migrateslots import Migration, Migrations, Ranges
+    from router.control.topology.slot_migration.mover import Moves
 
 MIGRATES: dict[str, Any] = {
     "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
-    "place": Place.ADMIN,
 }
 ID_BYTES = 40
 NOT_BETWEEN_SERVERS = (
@@ -31,25 +36,25 @@ NOT_BETWEEN_SERVERS = (
 )
 
 
-def nodes_of(admin: Admin, caller: Caller) -> list[int]:
+def nodes_of(config: Config, supervisor: Supervisor, bus: Bus | None, caller: Caller) -> list[int]:
     """Return the nodes that the caller is addressing. Raises CommandError."""
-    node_of(admin, caller)
-    if admin.bus is not None:
+    node_of(config, caller)
+    if bus is not None:
         raise CommandError(NOT_BETWEEN_SERVERS)
     node = caller.get("node")
-    return list(range(len(admin.supervisor.plan.nodes))) if node is None else [node]
+    return list(range(len(supervisor.plan.nodes))) if node is None else [node]
 
 
 class Wishes:
     """Parses and validates MIGRATESLOTS, in Valkey's order and with its errors."""
 
-    def __init__(self, admin: Admin, nodes: list[int]) -> None:
+    def __init__(self, ids: list[bytes], moves: Moves, claims: Claims, nodes: list[int]) -> None:
         self.nodes = nodes
-        self.ids = ids_of(admin)
-        self.moving = admin.moves.moving_slots()
+        self.ids = ids
+        self.moving = moves.moving_slots()
         self.owners: list[int | None] = [None] * SLOTS
         for node in range(len(self.ids)):
-            for slot in admin.claims.slots_of(node):
+            for slot in claims.slots_of(node):
                 self.owners[slot] = node
         self.seen: set[int] = set()
         self.found: list[
@@ -125,34 +130,51 @@ class Wishes:
         return id, self.ids.index(id)
 
 
-@command("CLUSTER|MIGRATESLOTS", arity=-4, **MIGRATES)
-async def migrateslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|MIGRATESLOTS", arity=-4, **MIGRATES)
+async def migrateslots(
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    moves: Moves,
+    migrations: Migrations,
+    open_slots: OpenSlots,
+    claims: Claims,
+    bus: Bus | None,
+    **_: object,
+) -> None:
     """Begin to move slots to other nodes. O(slots)"""
     from router.control.topology.retry import MoveError
 
-    nodes = nodes_of(admin, caller)
+    nodes = nodes_of(config, supervisor, bus, call.caller)
     for gives, done in ((False, b"imported"), (True, b"migrated")):
-        if any(admin.open_slots.has_open(node, gives=gives) for node in nodes):
+        if any(open_slots.has_open(node, gives=gives) for node in nodes):
             raise CommandError(b"ERR Slots are being manually %b" % done)
-    wishes = Wishes(admin, nodes)
-    wishes.read(args)
+    wishes = Wishes(ids_of(supervisor), moves, claims, nodes)
+    wishes.read(call.args)
     try:
-        admin.migrations.begin(wishes.found)
+        migrations.begin(wishes.found)
     except MoveError as error:
         raise CommandError(b"ERR %b" % str(error).encode()) from None
-    reply.ok()
+    call.reply.ok()
 
 
-@command("CLUSTER|GETSLOTMIGRATIONS", arity=2, **MIGRATES)
-async def getslotmigrations(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("CLUSTER|GETSLOTMIGRATIONS", arity=2, **MIGRATES)
+async def getslotmigrations(
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    migrations: Migrations,
+    bus: Bus | None,
+    **_: object,
+) -> None:
     """List the current and recent MIGRATESLOTS migrations. O(moves)"""
-    nodes = nodes_of(admin, caller)
-    ids = ids_of(admin)
-    found = admin.migrations.of({ids[node] for node in nodes})
-    reply.array(len(found))
+    nodes = nodes_of(config, supervisor, bus, call.caller)
+    ids = ids_of(supervisor)
+    found = migrations.of({ids[node] for node in nodes})
+    call.reply.array(len(found))
     for one in found:
-        is_export = caller.get("node") is None or one.source == ids[nodes[0]]
-        write(reply, one, b"EXPORT" if is_export else b"IMPORT")
+        is_export = call.node is None or one.source == ids[nodes[0]]
+        write(call.reply, one, b"EXPORT" if is_export else b"IMPORT")
 
 
 def write(reply: Reply, migration: Migration, operation: bytes) -> None:
@@ -180,12 +202,19 @@ def write(reply: Reply, migration: Migration, operation: bytes) -> None:
             reply.integer(value)
 
 
-@command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **MIGRATES)
+@admin_command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **MIGRATES)
 async def cancelslotmigrations(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    migrations: Migrations,
+    bus: Bus | None,
+    **_: object,
 ) -> None:
     """Cancel this node's outgoing MIGRATESLOTS migrations. O(moves)"""
-    ids = ids_of(admin)
-    if not admin.migrations.cancel({ids[node] for node in nodes_of(admin, caller)}):
+    ids = ids_of(supervisor)
+    if not migrations.cancel(
+        {ids[node] for node in nodes_of(config, supervisor, bus, call.caller)}
+    ):
         raise CommandError(b"ERR No migrations ongoing")
-    reply.ok()
+    call.reply.ok()

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import CommandError
 from protocol.help import help_reply
 from protocol.modules import write_modules
+from router.control.admin import Call, admin_command
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.config import Config
 
-SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 LOADING = F.NO_ASYNC_LOADING | F.ADMIN | F.NOSCRIPT | F.PROTECTED
 NOT_ALLOWED = (
     b'ERR MODULE command not allowed. If the enable-module-command option is set to "local", you '
@@ -34,45 +33,39 @@ HELP = (
 )
 
 
-@command("MODULE", arity=-2, **SERVER)
-async def module(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MODULE", arity=-2)
+async def module(**_: object) -> None:
     """Declare the MODULE container. Only its subcommands are ever called."""
     raise AssertionError("only its subcommands are called")
 
 
-@command("MODULE|HELP", arity=2, flags=F.LOADING | F.STALE, **SERVER)
-async def module_help(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MODULE|HELP", arity=2, flags=F.LOADING | F.STALE)
+async def module_help(call: Call, **_: object) -> None:
     """List the subcommands. O(1)"""
-    help_reply(reply, b"MODULE", HELP)
+    help_reply(call.reply, b"MODULE", HELP)
 
 
-@command(
-    "MODULE|LIST",
-    arity=2,
-    flags=F.ADMIN | F.NOSCRIPT,
-    tips=("nondeterministic_output_order",),
-    **SERVER,
+@admin_command(
+    "MODULE|LIST", arity=2, flags=F.ADMIN | F.NOSCRIPT, tips=("nondeterministic_output_order",)
 )
-async def module_list(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+async def module_list(call: Call, **_: object) -> None:
     """List the built-in modules. O(1)"""
-    write_modules(reply)
+    write_modules(call.reply)
 
 
-@command("MODULE|LOAD", arity=-3, flags=LOADING, **SERVER)
-@command("MODULE|LOADEX", arity=-3, flags=LOADING, **SERVER)
-async def module_load(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MODULE|LOAD", arity=-3, flags=LOADING)
+@admin_command("MODULE|LOADEX", arity=-3, flags=LOADING)
+async def module_load(config: Config, **_: object) -> None:
     """Refuse to load a module. O(1)"""
-    refuse(admin, NOT_LOADED)
+    refuse(config, NOT_LOADED)
 
 
-@command("MODULE|UNLOAD", arity=3, flags=LOADING, **SERVER)
-async def module_unload(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MODULE|UNLOAD", arity=3, flags=LOADING)
+async def module_unload(config: Config, **_: object) -> None:
     """Refuse to unload a module. O(1)"""
-    refuse(admin, NOT_UNLOADED)
+    refuse(config, NOT_UNLOADED)
 
 
-def refuse(admin: Admin, reason: bytes) -> None:
+def refuse(config: Config, reason: bytes) -> None:
     """Raise `reason`, or the "not allowed" error if enable-module-command is not yes."""
-    raise CommandError(
-        reason if admin.config.show("enable-module-command") == "yes" else NOT_ALLOWED
-    )
+    raise CommandError(reason if config.show("enable-module-command") == "yes" else NOT_ALLOWED)

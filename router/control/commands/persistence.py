@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
+from router.control.admin import Call, admin_command
 from router.control.durability.errors import SaveError
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.control.durability.aof.rewriting import Rewriter
+    from router.control.durability.snapshots.saving import Saver
 
-SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 IN_PROGRESS = b"ERR Background save already in progress"
 ANOTHER_ACTIVE = (
     b"ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in "
@@ -31,95 +31,87 @@ def _not_saved(error: SaveError) -> CommandError:
     return CommandError(b"ERR Can't save the DB: " + reason.encode(errors="replace"))
 
 
-@command(
-    "SAVE",
-    arity=1,
-    flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING | F.NO_MULTI,
-    **SERVER,
-)
-async def save(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SAVE", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING | F.NO_MULTI)
+async def save(call: Call, saver: Saver, **_: object) -> None:
     """Save a snapshot, and reply when it is on disk. O(N) for N keys.
 
     Other clients are served meanwhile, and their changes are not in the snapshot.
     """
-    if admin.saver.in_background:
+    if saver.in_background:
         raise CommandError(IN_PROGRESS)
     try:
-        not_merged = await admin.saver.save()
+        not_merged = await saver.save()
     except SaveError as error:
         raise _not_saved(error) from None
     if not_merged:
         raise CommandError(NOT_MERGED + " ".join(not_merged.split()).encode(errors="replace"))
-    reply.ok()
+    call.reply.ok()
 
 
-@command("BGSAVE", arity=-1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING, **SERVER)
-async def save_in_background(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("BGSAVE", arity=-1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING)
+async def save_in_background(call: Call, saver: Saver, rewriter: Rewriter, **_: object) -> None:
     """Start saving a snapshot in the background. O(1)
 
     Inside EXEC or during a slot migration, the save is scheduled instead. During an AOF rewrite,
     that needs BGSAVE SCHEDULE.
     """
-    if len(args) > 1 and (len(args) > 2 or args[1].upper() != b"SCHEDULE"):
+    if len(call.args) > 1 and (len(call.args) > 2 or call.args[1].upper() != b"SCHEDULE"):
         raise CommandError(SYNTAX)
-    saver = admin.saver
     if saver.in_background:
-        if not saver.requesters.join(caller.get("node")):
+        if not saver.requesters.join(call.node):
             raise CommandError(IN_PROGRESS)
-        if not caller.get("exec") and await saver.covers(caller["node"]):
-            reply.status(b"Background saving started")
+        if not call.in_exec and await saver.covers(call.caller["node"]):
+            call.reply.status(b"Background saving started")
         else:
             saver.scheduled = True
-            reply.status(b"Background saving scheduled")
+            call.reply.status(b"Background saving scheduled")
         return
-    in_exec = bool(caller.get("exec"))
-    if admin.rewriter.in_background and not in_exec and len(args) == 1:
+    in_exec = call.in_exec
+    if rewriter.in_background and not in_exec and len(call.args) == 1:
         raise CommandError(ANOTHER_ACTIVE)
     if saver.is_busy or in_exec:
         saver.scheduled = True
-        reply.status(b"Background saving scheduled")
+        call.reply.status(b"Background saving scheduled")
         return
-    saver.requesters.start(caller.get("node"))
+    saver.requesters.start(call.node)
     try:
         await saver.save_in_background()
     except SaveError as error:
         raise _not_saved(error) from None
-    reply.status(b"Background saving started")
+    call.reply.status(b"Background saving started")
 
 
-@command("BGREWRITEAOF", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING, **SERVER)
-async def rewrite(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("BGREWRITEAOF", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING)
+async def rewrite(call: Call, saver: Saver, rewriter: Rewriter, **_: object) -> None:
     """Start an AOF rewrite in the background. O(1)
 
     Inside EXEC or during another save, the rewrite is scheduled instead.
     """
-    rewriter = admin.rewriter
     if rewriter.in_background:
-        if not rewriter.requesters.join(caller.get("node")):
+        if not rewriter.requesters.join(call.node):
             raise CommandError(REWRITE_IN_PROGRESS)
-        reply.status(b"Background append only file rewriting started")
+        call.reply.status(b"Background append only file rewriting started")
         return
-    if admin.saver.is_busy or caller.get("exec"):
+    if saver.is_busy or call.in_exec:
         rewriter.scheduled = True
         rewriter.failures = 0
-        reply.status(b"Background append only file rewriting scheduled")
+        call.reply.status(b"Background append only file rewriting scheduled")
         return
-    rewriter.requesters.start(caller.get("node"))
+    rewriter.requesters.start(call.node)
     try:
         await rewriter.start()
     except SaveError:
         raise CommandError(NOT_REWRITTEN) from None
-    reply.status(b"Background append only file rewriting started")
+    call.reply.status(b"Background append only file rewriting started")
 
 
-@command(
+@admin_command(
     "LASTSAVE",
     arity=1,
     flags=F.LOADING | F.STALE | F.FAST,
     acl=("admin", "dangerous"),
     tips=("nondeterministic_output",),
-    **SERVER,
 )
-async def last_save(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+async def last_save(call: Call, saver: Saver, **_: object) -> None:
     """Return the Unix time of the last save, or of the server's start. O(1)"""
-    reply.integer(int(admin.saver.last_save))
+    call.reply.integer(int(saver.last_save))

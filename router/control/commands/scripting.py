@@ -10,18 +10,19 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.page import ROOM_FOR_WORKERS
-from protocol.commands import F, Place, Request, Response, command
+from protocol.commands import F, Request, Response
 from protocol.errors import BUSY, CommandError
+from router.control.admin import Call, admin_command
 from router.control.clients.busy_scripts import FUNCTION, HAS_WRITTEN, SCRIPT, running
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.supervisor import Supervisor
 
 KILL: dict[str, Any] = {
+    "group": "scripting",
     "arity": 2,
     "flags": F.NOSCRIPT | F.ALLOW_BUSY,
-    "place": Place.ADMIN,
     "request": Request.ALL_SHARDS,
     "response": Response.ONE_SUCCEEDED,
     "acl": ("SCRIPTING",),
@@ -35,78 +36,78 @@ UNKILLABLE = (
 )
 
 
-@command("SCRIPT|KILL", **KILL)
-async def script_kill(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SCRIPT|KILL", **KILL)
+async def script_kill(call: Call, supervisor: Supervisor, **_: object) -> None:
     """Kill the busy scripts that have not written anything. O(processes)"""
-    end(admin, SCRIPT)
-    reply.ok()
+    end(supervisor, SCRIPT)
+    call.reply.ok()
 
 
-@command("FUNCTION|KILL", **KILL)
-async def function_kill(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("FUNCTION|KILL", **KILL)
+async def function_kill(call: Call, supervisor: Supervisor, **_: object) -> None:
     """Kill the busy functions that have not written anything. O(processes)"""
-    end(admin, FUNCTION)
-    reply.ok()
+    end(supervisor, FUNCTION)
+    call.reply.ok()
 
 
-@command(
+@admin_command(
     "FUNCTION|STATS",
+    group="scripting",
     arity=2,
     flags=F.NOSCRIPT | F.ALLOW_BUSY,
-    place=Place.ADMIN,
     request=Request.ALL_SHARDS,
     response=Response.SPECIAL,
     tips=("nondeterministic_output",),
     acl=("SCRIPTING",),
 )
-async def function_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+async def function_stats(
+    call: Call, supervisor: Supervisor, stats: ServerStats, **_: object
+) -> None:
     """Return the busy function, if any, and the library and function counts. O(libraries)"""
-    libraries, functions = await count_functions(admin)
-    busy = running(admin.supervisor.plan.page)
-    notes = [admin.supervisor.plan.notes.read(one.process) for one in busy if one.state & FUNCTION]
+    libraries, functions = await count_functions(supervisor, stats)
+    busy = running(supervisor.plan.page)
+    notes = [supervisor.plan.notes.read(one.process) for one in busy if one.state & FUNCTION]
     if busy and not notes:
         raise CommandError(BUSY % b"SCRIPT")
-    reply.map(2)
-    reply.bulk(b"running_script")
+    call.reply.map(2)
+    call.reply.bulk(b"running_script")
     if not notes or notes[0] is None:
-        reply.null()
+        call.reply.null()
     else:
         started_ns, name, words = notes[0]
-        reply.map(3)
-        reply.bulk(b"name")
-        reply.bulk(name)
-        reply.bulk(b"command")
-        reply.array(len(words))
+        call.reply.map(3)
+        call.reply.bulk(b"name")
+        call.reply.bulk(name)
+        call.reply.bulk(b"command")
+        call.reply.array(len(words))
         for word in words:
-            reply.bulk(word)
-        reply.bulk(b"duration_ms")
-        reply.integer((time.monotonic_ns() - started_ns) // 1_000_000)
-    reply.bulk(b"engines")
-    reply.map(1)
-    reply.bulk(b"LUA")
-    reply.map(2)
-    reply.bulk(b"libraries_count")
-    reply.integer(libraries)
-    reply.bulk(b"functions_count")
-    reply.integer(functions)
+            call.reply.bulk(word)
+        call.reply.bulk(b"duration_ms")
+        call.reply.integer((time.monotonic_ns() - started_ns) // 1_000_000)
+    call.reply.bulk(b"engines")
+    call.reply.map(1)
+    call.reply.bulk(b"LUA")
+    call.reply.map(2)
+    call.reply.bulk(b"libraries_count")
+    call.reply.integer(libraries)
+    call.reply.bulk(b"functions_count")
+    call.reply.integer(functions)
 
 
-async def count_functions(admin: Admin) -> tuple[int, int]:
+async def count_functions(supervisor: Supervisor, stats: ServerStats) -> tuple[int, int]:
     """Return the library and function counts from a responsive shard, or the last known ones."""
-    busy = {one.process for one in running(admin.supervisor.plan.page)}
-    free = [
-        shard for shard in admin.supervisor.shards if ROOM_FOR_WORKERS + shard.index not in busy
-    ]
-    for answer in await admin.supervisor.ask(free, {"op": "stats"}, ASK_SECONDS_MAX):
+    busy = {one.process for one in running(supervisor.plan.page)}
+    free = [shard for shard in supervisor.shards if ROOM_FOR_WORKERS + shard.index not in busy]
+    for answer in await supervisor.ask(free, {"op": "stats"}, ASK_SECONDS_MAX):
         if answer is not None:
-            admin.functions = answer["libraries"], answer["functions"]
+            stats.functions = answer["libraries"], answer["functions"]
             break
-    return admin.functions
+    return stats.functions
 
 
-def end(admin: Admin, kind: int) -> None:
+def end(supervisor: Supervisor, kind: int) -> None:
     """Request that busy scripts of this kind stop. Raises CommandError if none can be killed."""
-    busy = running(admin.supervisor.plan.page)
+    busy = running(supervisor.plan.page)
     if not busy:
         raise CommandError(b"NOTBUSY No scripts in execution right now.")
     free = [one for one in busy if not one.state & HAS_WRITTEN]

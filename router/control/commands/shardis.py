@@ -6,10 +6,10 @@ import contextlib
 import json
 import os
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted, unknown_subcommand
 from protocol.help import help_reply
 from protocol.reply import Reply
@@ -17,6 +17,7 @@ from protocol.slots import SLOTS
 from protocol.words import bytes_of, text_of
 from router.config import ConfigError, SetError, saved_primary
 from router.config.kinds import ValueRefused
+from router.control.admin import Call, Caller, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.upgrade_new import UpgradeError
@@ -25,9 +26,19 @@ from router.control.topology.resizing.resizer import GrowthError
 from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
-    from router.control.admin import Admin, Caller
+    from router.config import Config
+    from router.control.configurator import Configurator
+    from router.control.durability.aof.rewriting import Rewriter
+    from router.control.lifecycle.restarting import Restarts
+    from router.control.lifecycle.upgrade_old import Upgrade
+    from router.control.replication.failover import Failover
+    from router.control.replication.role import Replication
+    from router.control.sentinels.elections import Elections
+    from router.control.shape.reshaper import Reshaper
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.topology.resizing.resizer import Growth
+    from router.control.topology.slot_migration.mover import Moves
 
-SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 DATA: Final = F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING
 LIFECYCLE: Final = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY
 EPOCH_DIGITS_MAX: Final = 18
@@ -77,180 +88,187 @@ HELP: Final = (
 )
 
 
-@command("SHARDIS", arity=-2, **SERVER)
-async def shardis(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS", arity=-2)
+async def shardis(call: Call, **_: object) -> None:
     """Reject an unknown SHARDIS subcommand."""
-    raise unknown_subcommand(args)
+    raise unknown_subcommand(call.args)
 
 
-@command("SHARDIS|MOVE", arity=-4, flags=DATA, **SERVER)
-async def shardis_move(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|MOVE", arity=-4, flags=DATA)
+async def shardis_move(call: Call, moves: Moves, reshaper: Reshaper, **_: object) -> None:
     """Start moving slots (such as 0-5460,7000) to a shard, and return the move ID."""
     try:
-        slots, pace = slots_named(args[3]), pace_named(args[4:])
+        slots, pace = slots_named(call.args[3]), pace_named(call.args[4:])
     except ValueError:
         raise CommandError(SYNTAX) from None
     with _as_command_error():
-        shard = _integer(args[2])
-        await admin.reshaper.before_placing(slots, shard, in_exec=bool(caller.get("exec")))
-        reply.integer(admin.moves.begin(slots, shard, **pace).id)
+        shard = _integer(call.args[2])
+        await reshaper.before_placing(slots, shard, in_exec=call.in_exec)
+        call.reply.integer(moves.begin(slots, shard, **pace).id)
 
 
-@command("SHARDIS|MOVES", arity=2, flags=DATA, **SERVER)
-async def shardis_moves(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|MOVES", arity=2, flags=DATA)
+async def shardis_moves(call: Call, moves: Moves, **_: object) -> None:
     """Return the pending and recent slot moves as JSON."""
-    _reply_json(reply, [job.figures() for job in admin.moves.jobs])
+    _reply_json(call.reply, [job.figures() for job in moves.jobs])
 
 
-@command("SHARDIS|CANCEL-MOVE", arity=3, flags=DATA, **SERVER)
-async def shardis_cancel_move(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
-) -> None:
+@admin_command("SHARDIS|CANCEL-MOVE", arity=3, flags=DATA)
+async def shardis_cancel_move(call: Call, moves: Moves, **_: object) -> None:
     """Cancel a move. Slots that have already moved stay on their new shard."""
-    reply.integer(admin.moves.cancel(_integer(args[2])))
+    call.reply.integer(moves.cancel(_integer(call.args[2])))
 
 
-@command("SHARDIS|SLOT-KEYS", arity=2, flags=DATA, **SERVER)
-async def shardis_slot_keys(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|SLOT-KEYS", arity=2, flags=DATA)
+async def shardis_slot_keys(call: Call, moves: Moves, **_: object) -> None:
     """Return the key count of every slot as JSON."""
-    _reply_json(reply, await admin.moves.keys())
+    _reply_json(call.reply, await moves.keys())
 
 
-@command("SHARDIS|SHARDS", arity=2, flags=DATA, **SERVER)
-async def shardis_shards(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|SHARDS", arity=2, flags=DATA)
+async def shardis_shards(call: Call, growth: Growth, reshaper: Reshaper, **_: object) -> None:
     """Return the shard count and the progress of a resize as JSON."""
-    _reply_json(reply, {**admin.growth.figures(), "shape": admin.reshaper.figures()})
+    _reply_json(call.reply, {**growth.figures(), "shape": reshaper.figures()})
 
 
-@command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA, **SERVER)
-async def shardis_remove_shard(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
-) -> None:
+@admin_command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA)
+async def shardis_remove_shard(call: Call, configurator: Configurator, **_: object) -> None:
     """Start removing a shard. Its slots move to the other shards."""
     with _as_command_error():
-        await admin.remove_shard(_integer(args[2]), bool(caller.get("exec")))
-    reply.ok()
+        await configurator.remove_shard(_integer(call.args[2]), call.in_exec)
+    call.reply.ok()
 
 
-@command("SHARDIS|BACKUP", arity=2, flags=DATA, **SERVER)
-async def shardis_backup(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|BACKUP", arity=2, flags=DATA)
+async def shardis_backup(call: Call, rewriter: Rewriter, **_: object) -> None:
     """Create a consistent copy of the AOF files, and return its directory."""
-    if caller.get("exec") and not admin.rewriter.is_whole.is_set():  # no rewrite can start in EXEC
+    if call.in_exec and not rewriter.is_whole.is_set():  # no rewrite can start in EXEC
         raise CommandError(b"ERR Backup failed: the AOF is waiting for a rewrite")
     try:
-        reply.bulk(os.fsencode(await admin.rewriter.back_up()))
+        call.reply.bulk(os.fsencode(await rewriter.back_up()))
     except SaveError as error:
         raise CommandError(bytes_of(f"ERR Backup failed: {error}")) from None
 
 
-@command("SHARDIS|RESTART", arity=-4, flags=LIFECYCLE, **SERVER)
-async def shardis_restart(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|RESTART", arity=-4, flags=LIFECYCLE)
+async def shardis_restart(
+    call: Call, config: Config, supervisor: Supervisor, restarts: Restarts, **_: object
+) -> None:
     """Restart processes (such as 'worker 0') one at a time, and return the restart ID."""
-    _require_own_port(admin, caller)
-    grace, supervisor = _seconds(args[2]), admin.supervisor
+    _require_own_port(config, call.caller)
+    grace = _seconds(call.args[2])
     known = {child.name.encode(): child for child in (*supervisor.workers, *supervisor.shards)}
-    for name in args[3:]:
+    for name in call.args[3:]:
         if name not in known:
             raise CommandError(b"ERR there is no %b" % quoted(name))
-    reply.integer(admin.restarts.begin([known[name] for name in args[3:]], grace).id)
+    call.reply.integer(restarts.begin([known[name] for name in call.args[3:]], grace).id)
 
 
-@command("SHARDIS|RESTARTS", arity=2, flags=LIFECYCLE, **SERVER)
-async def shardis_restarts(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|RESTARTS", arity=2, flags=LIFECYCLE)
+async def shardis_restarts(call: Call, restarts: Restarts, **_: object) -> None:
     """Return the pending and recent restarts as JSON."""
-    _reply_json(reply, [job.figures() for job in admin.restarts.jobs])
+    _reply_json(call.reply, [job.figures() for job in restarts.jobs])
 
 
-@command("SHARDIS|UPGRADE", arity=3, flags=LIFECYCLE, **SERVER)
-async def shardis_upgrade(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|UPGRADE", arity=3, flags=LIFECYCLE)
+async def shardis_upgrade(call: Call, config: Config, upgrade: Upgrade, **_: object) -> None:
     """Start replacing the running server with the installed version."""
-    _require_own_port(admin, caller)
+    _require_own_port(config, call.caller)
     with _as_command_error():
-        admin.upgrade.begin(_seconds(args[2]))
-    reply.ok()
+        upgrade.begin(_seconds(call.args[2]))
+    call.reply.ok()
 
 
-@command("SHARDIS|UPGRADE-STATUS", arity=2, flags=LIFECYCLE, **SERVER)
-async def shardis_upgrade_status(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
-) -> None:
+@admin_command("SHARDIS|UPGRADE-STATUS", arity=2, flags=LIFECYCLE)
+async def shardis_upgrade_status(call: Call, upgrade: Upgrade, **_: object) -> None:
     """Return the state of the current or last upgrade as JSON."""
-    _reply_json(reply, admin.upgrade.figures())
+    _reply_json(call.reply, upgrade.figures())
 
 
-@command("SHARDIS|ACCEPT-LOSS", arity=2, flags=LIFECYCLE, **SERVER)
+@admin_command("SHARDIS|ACCEPT-LOSS", arity=2, flags=LIFECYCLE)
 async def shardis_accept_loss(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+    call: Call,
+    supervisor: Supervisor,
+    rewriter: Rewriter,
+    replication: Replication,
+    elections: Elections | None,
+    **_: object,
 ) -> None:
     """Let a damaged server serve its remaining data. Its replicas lose the same keys."""
-    has_unloadable = admin.rewriter.respawns.abandon(admin.supervisor.shards)
-    was_unsynced = admin.replication.accept_unsynced()
-    was_unsynced |= admin.elections is not None and admin.elections.accept_loss()
-    if admin.replication.damaged:
-        await admin.replication.accept_loss()
+    has_unloadable = rewriter.respawns.abandon(supervisor.shards)
+    was_unsynced = replication.accept_unsynced()
+    was_unsynced |= elections is not None and elections.accept_loss()
+    if replication.damaged:
+        await replication.accept_loss()
         await DATA_DISK.drain()  # a restart must not find the marker
     elif not (has_unloadable or was_unsynced):
         raise CommandError(b"ERR The dataset is not damaged")
-    reply.ok()
+    call.reply.ok()
 
 
-@command("SHARDIS|ELECT", arity=-3, flags=LIFECYCLE, **SERVER)
-async def shardis_elect(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|ELECT", arity=-3, flags=LIFECYCLE)
+async def shardis_elect(
+    call: Call, config: Config, elections: Elections | None, **_: object
+) -> None:
     """Take part in a sentinel's election, with min-sync-replicas."""
-    _require_own_port(admin, caller)
-    if admin.elections is None:
+    _require_own_port(config, call.caller)
+    if elections is None:
         raise CommandError(b"ERR This server has no sentinel-group")
-    match args[2].upper(), *args[3:]:
+    match call.args[2].upper(), *call.args[3:]:
         case [b"CHECK"]:
-            reply.ok()
+            call.reply.ok()
         case [b"PROMISE" | b"FLUSH" as verb, epoch, leader] if 0 < len(leader) <= LEADER_BYTES_MAX:
             with _as_command_error():
                 flush = verb == b"FLUSH"
-                ballot = await admin.elections.promise(_epoch(epoch), text_of(leader), flush=flush)
-            reply.bulk(str(ballot).encode())
+                ballot = await elections.promise(_epoch(epoch), text_of(leader), flush=flush)
+            call.reply.bulk(str(ballot).encode())
         case [b"LEAD", epoch, _, *rest] if [word.upper() for word in rest] in ([], [b"YIELD"]):
             with _as_command_error():
-                await admin.elections.lead(_epoch(epoch), should_yield=bool(rest))
-            reply.ok()
+                await elections.lead(_epoch(epoch), should_yield=bool(rest))
+            call.reply.ok()
         case _:
             raise CommandError(SYNTAX)
 
 
-@command("SHARDIS|FORGET-REPLICAS", arity=2, flags=LIFECYCLE, **SERVER)
-async def shardis_forget_replicas(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
-) -> None:
+@admin_command("SHARDIS|FORGET-REPLICAS", arity=2, flags=LIFECYCLE)
+async def shardis_forget_replicas(call: Call, replication: Replication, **_: object) -> None:
     """Stop protecting replicas that are not connected: none will come back."""
-    await admin.replication.forget_replicas()
+    await replication.forget_replicas()
     await DATA_DISK.drain()  # a restart must not find the marker
-    reply.ok()
+    call.reply.ok()
 
 
-@command("SHARDIS|MIGRATE-FROM", arity=-3, flags=ROLE_FLAGS | F.NO_MULTI, **SERVER)
+@admin_command("SHARDIS|MIGRATE-FROM", arity=-3, flags=ROLE_FLAGS | F.NO_MULTI)
 async def shardis_migrate_from(
-    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+    call: Call,
+    config: Config,
+    replication: Replication,
+    failover: Failover,
+    elections: Elections | None,
+    **_: object,
 ) -> None:
     """Like REPLICAOF, but keep the link out of the config file."""
-    only_checks = [word.upper() for word in args[2:]] == [b"CHECK"]
-    if not only_checks and len(args) != 4:
+    only_checks = [word.upper() for word in call.args[2:]] == [b"CHECK"]
+    if not only_checks and len(call.args) != 4:
         raise CommandError(SYNTAX)
-    config = admin.config
     try:
         await CONFIG_DISK.run(saved_primary.check_removable, config)
         if not only_checks:
-            await replicaof(admin, caller, args[1:], Reply(2))
-            config.has_temporary_link = admin.replication.primary is not None
+            await replicaof(
+                Call(call.caller, call.args[1:], Reply(2)), config, replication, failover, elections
+            )
+            config.has_temporary_link = replication.primary is not None
             await CONFIG_DISK.run(saved_primary.remove, config)
     except (ValueRefused, ConfigError, OSError) as error:
         reason = f"ERR A restart would make this server a replica again: {error}"
         raise CommandError(bytes_of(" ".join(reason.split()))) from None
-    reply.ok()
+    call.reply.ok()
 
 
-@command("SHARDIS|HELP", arity=2, flags=F.LOADING | F.STALE, **SERVER)
-async def shardis_help(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("SHARDIS|HELP", arity=2, flags=F.LOADING | F.STALE)
+async def shardis_help(call: Call, **_: object) -> None:
     """List the subcommands of SHARDIS."""
-    help_reply(reply, b"SHARDIS", HELP)
+    help_reply(call.reply, b"SHARDIS", HELP)
 
 
 def pace_named(options: Sequence[bytes]) -> dict[str, int]:
@@ -273,9 +291,9 @@ def slots_named(text: bytes) -> list[int]:
     return found
 
 
-def _require_own_port(admin: Admin, caller: Caller) -> None:
+def _require_own_port(config: Config, caller: Caller) -> None:
     """Refuse a caller on primary-port, which would lead to another server after the handover."""
-    if caller.get("primary-port") and admin.config["sentinel-group"]:
+    if caller.get("primary-port") and config["sentinel-group"]:
         raise CommandError(
             b"ERR primary-port leads to any server of the group. Use the main port of the one that "
             b"you mean"

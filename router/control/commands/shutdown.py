@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
+from router.control.admin import Call, admin_command
 from router.control.lifecycle.shutdown import ShutdownRefused
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
+    from router.control.lifecycle.shutdown import Shutdown
 
 NOT_IN_PROGRESS = b"ERR No shutdown in progress."
 TOO_LATE = b"ERR The shutdown can no longer be aborted."
@@ -19,20 +19,18 @@ NOT_SAVED = b"ERR Errors trying to SHUTDOWN. Check logs."
 WORDS = {b"SAVE", b"NOSAVE", b"NOW", b"FORCE", b"ABORT"}
 
 
-@command(
+@admin_command(
     "SHUTDOWN",
     arity=-1,
     flags=F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY,
-    place=Place.ADMIN,
-    group="server",
 )
-async def shutdown(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+async def shutdown(call: Call, shutdown: Shutdown, **_: object) -> None:
     """Stop the server, saving first if so configured.
 
     A successful shutdown has no reply: the connection closes, and later commands in it do not run.
     NOW skips the wait for commands in flight.
     """
-    words = {word.partition(b"\0")[0].upper() for word in args[1:]}
+    words = {word.partition(b"\0")[0].upper() for word in call.args[1:]}
     if (
         not words <= WORDS
         or (b"ABORT" in words and len(words) > 1)
@@ -40,15 +38,15 @@ async def shutdown(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
     ):
         raise CommandError(SYNTAX)
     if b"ABORT" in words:
-        if not admin.shutdown.abort():
-            raise CommandError(TOO_LATE if admin.shutdown.begun.is_set() else NOT_IN_PROGRESS)
-        reply.ok()
+        if not shutdown.abort():
+            raise CommandError(TOO_LATE if shutdown.begun.is_set() else NOT_IN_PROGRESS)
+        call.reply.ok()
         return
-    admin.shutdown.blocked_clients += 1
+    shutdown.blocked_clients += 1
     try:
-        await admin.shutdown.begin({word.decode().lower() for word in words})
+        await shutdown.begin({word.decode().lower() for word in words})
     except ShutdownRefused:
         raise CommandError(NOT_SAVED) from None
     finally:
-        admin.shutdown.blocked_clients -= 1
+        shutdown.blocked_clients -= 1
     await asyncio.Event().wait()  # until the process ends

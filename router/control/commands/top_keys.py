@@ -8,21 +8,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from protocol.commands import F, Place, command
+from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from protocol.numbers import parse_int64
+from router.control.admin import Call, Caller, admin_command
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from router.control.admin import Admin, Caller
     from router.control.stats.stats import SurveyFigures
+    from router.control.supervisor.fanout import Fanout
 
 COUNT: Final = 10
 COUNT_MAX: Final = 20
 """Each shard tracks this many keys, so the merged ranking is valid only up to this length."""
 ABOUT_KEYS: Final[dict[str, Any]] = {
     "flags": F.ADMIN,  # they reveal key names, whatever the ACLs allow
-    "place": Place.ADMIN,
     "tips": ("nondeterministic_output",),
 }
 MEASURES: Final = {b"MEMORY": "largest", b"LENGTH": "longest"}
@@ -44,9 +44,9 @@ def count_of(given: dict[bytes, bytes]) -> int:
     return count
 
 
-async def surveys(admin: Admin, caller: Caller) -> dict[int, SurveyFigures]:
+async def surveys(fanout: Fanout, caller: Caller) -> dict[int, SurveyFigures]:
     """Return the key statistics of the shards that the caller is addressing."""
-    answers = await admin.ask_shards({"op": "survey", "slots": False})
+    answers = await fanout.ask_shards({"op": "survey", "slots": False})
     node = caller.get("node")
     return {
         shard: answer
@@ -71,19 +71,19 @@ def write_keys(reply: Reply, keys: list[dict[bytes, int | float | bytes]]) -> No
                 reply.integer(value)
 
 
-@command("OBJECT|HOTKEYS", arity=-2, **ABOUT_KEYS)
-async def hotkeys(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("OBJECT|HOTKEYS", arity=-2, **ABOUT_KEYS)
+async def hotkeys(call: Call, fanout: Fanout, **_: object) -> None:
     """Show the keys with the most operations: [COUNT n]. O(shards)"""
-    count = count_of(options(args, b"COUNT"))
-    known = await surveys(admin, caller)
+    count = count_of(options(call.args, b"COUNT"))
+    known = await surveys(fanout, call.caller)
     found = sorted(
         ((*entry, shard) for shard, one in known.items() for entry in one["busiest"]), reverse=True
     )
-    reply.map(2)
-    reply.bulk(b"sampled.seconds")
-    reply.integer(int(min((one["seconds"] for one in known.values()), default=0)))
+    call.reply.map(2)
+    call.reply.bulk(b"sampled.seconds")
+    call.reply.integer(int(min((one["seconds"] for one in known.values()), default=0)))
     write_keys(
-        reply,
+        call.reply,
         [
             {b"key": key, b"db": database, b"shard": shard, b"ops.per-sec": round(rate, 1)}
             for rate, database, key, shard in found[:count]
@@ -91,28 +91,28 @@ async def hotkeys(admin: Admin, caller: Caller, args: list[bytes], reply: Reply)
     )
 
 
-@command("MEMORY|BIGKEYS", arity=-2, **ABOUT_KEYS)
-async def bigkeys(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+@admin_command("MEMORY|BIGKEYS", arity=-2, **ABOUT_KEYS)
+async def bigkeys(call: Call, fanout: Fanout, **_: object) -> None:
     """Show the keys that take the most memory, or have the most elements. O(shards)
 
     [BY MEMORY | LENGTH] [COUNT n]. Strings have no elements.
     """
-    given = options(args, b"COUNT", b"BY")
+    given = options(call.args, b"COUNT", b"BY")
     count, by = count_of(given), given.get(b"BY", b"MEMORY").upper()
     if by not in MEASURES:
         raise CommandError(SYNTAX)
-    known = await surveys(admin, caller)
+    known = await surveys(fanout, call.caller)
     entries = [
         (*entry, shard)
         for shard, one in known.items()
         for entry in one[MEASURES[by]]  # type: ignore[literal-required]
     ]
-    reply.map(2)
-    reply.bulk(b"checked.percentage")
-    reply.double(min((one["looked_at"] for one in known.values()), default=0.0))
+    call.reply.map(2)
+    call.reply.bulk(b"checked.percentage")
+    call.reply.double(min((one["looked_at"] for one in known.values()), default=0.0))
     keys: list[dict[bytes, int | float | bytes]] = []
     for first, second, kind, database, key, shard in sorted(entries, reverse=True)[:count]:
         size, length = (first, second) if by == b"MEMORY" else (second, first)
         place = {b"key": key, b"db": database, b"shard": shard}
         keys.append({**place, b"type": kind, b"bytes": size, b"length": length})
-    write_keys(reply, keys)
+    write_keys(call.reply, keys)

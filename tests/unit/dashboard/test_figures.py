@@ -19,7 +19,7 @@ from dashboard.figures import Look, grown, merged, percentile, shown, skews, slo
 from dashboard.history import POINTS_MAX, STEP_SECONDS, History, SlotHistory
 from dashboard.metrics import scrape
 from dashboard.panels import readable, unescaped
-from router.control.commands.info import escaped
+from router.control.info.keys import escaped
 from tests.meta.sources import ROOT
 
 INFO = """redis_version:7.2.6\r

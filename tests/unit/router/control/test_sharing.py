@@ -15,6 +15,7 @@ from persistence.files.layout import SHARED_FILE
 from protocol.errors import CommandError
 from router.acl.users import Acl
 from router.command_line import read_command_line
+from router.control.admin import Call
 from router.control.commands.sharing import shardis_share
 from router.control.group import ledger, sharing
 from router.control.group.applier import Applier
@@ -201,9 +202,10 @@ def test_a_damaged_record_is_ignored(damage):
 @pytest.mark.parametrize("renamed", ["acl", "config"])
 def test_after_a_rename_only_a_grant_by_name_allows_share(renamed):
     one = Member({}, 1, FILE + "user repl on >old +@all +shardis|share")
-    admin = SimpleNamespace(**vars(one), is_renamed={renamed, "shardis"}.__contains__)
+    one.config.lines["rename-command"] = [(renamed, ""), ("shardis", "other")]
+    parts = one.config, one.acl, one.sharing
     args = [b"SHARDIS", b"SHARE", b"main", b"{}"]
     with pytest.raises(CommandError, match="NOPERM"):
-        asyncio.run(shardis_share(admin, CALLER, args, MagicMock()))
-    asyncio.run(shardis_share(admin, {"id": 1, "user": b"repl"}, args, reply := MagicMock()))
+        asyncio.run(shardis_share(Call(CALLER, args, MagicMock()), *parts))
+    asyncio.run(shardis_share(Call({"id": 1, "user": b"repl"}, args, reply := MagicMock()), *parts))
     assert json.loads(reply.bulk.call_args[0][0])["is_stored"]

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from router.control.admin import Waits
+from router.control.supervisor.fanout import Waits
 
 
 def test_waits_that_overlap_count_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from router.control.commands.info import loading_progress
+from router.control.info.persistence import loading_progress
 from shards.modules.search.index import catalog, follower
 from shards.process.indexing import Indexing
 from shards.process.loader import Loader
@@ -58,5 +58,5 @@ def test_a_loaded_shard_counts_towards_progress_only_at_startup(is_starting, per
         shards=[{"loading": loader.progress()}, {"loading": whole | {"loaded_bytes": 5}}]
     )
     refusals = Mock(is_starting=is_starting, awaits_indexes=False)
-    figures.admin.resync = Mock(is_active=False, refusals=refusals)
-    assert dict(loading_progress(figures))["loading_loaded_perc"] == percent
+    resync = Mock(is_active=False, refusals=refusals)
+    assert dict(loading_progress(figures, resync))["loading_loaded_perc"] == percent

@@ -9,6 +9,7 @@ import pytest
 
 from protocol.errors import CommandError
 from protocol.reply import Reply
+from router.control.admin import Call
 from router.control.commands import persistence
 
 SCHEDULED = b"+Background saving scheduled\r\n"
@@ -18,9 +19,11 @@ ERROR = b"ERR Another child process is active (AOF?)"
 
 def bgsave(*words: bytes, busy: bool, rewrites: bool, in_exec: bool = False) -> bytes:
     saver = Mock(in_background=False, is_busy=busy or rewrites, save_in_background=AsyncMock())
-    admin = Mock(saver=saver, rewriter=Mock(in_background=rewrites))
+    rewriter = Mock(in_background=rewrites)
     reply = Reply(2)
-    call = persistence.save_in_background(admin, {"exec": in_exec}, [b"BGSAVE", *words], reply)
+    call = persistence.save_in_background(
+        Call({"exec": in_exec}, [b"BGSAVE", *words], reply), saver, rewriter
+    )
     try:
         asyncio.run(call)  # type: ignore[arg-type]
     except CommandError as error:

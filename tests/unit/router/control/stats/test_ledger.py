@@ -6,10 +6,12 @@ import asyncio
 import os
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock
 
-from router.control.commands.info import shard_times
+from router.config import Config
 from router.control.stats.ledger import Ledgers, processor_time
+from router.control.stats.server_stats import ServerStats
+from tests.support.shard import TABLE
 
 
 def child(index: int, epoch: int = 1) -> Any:
@@ -70,15 +72,13 @@ def test_processes_that_are_fewer_leave_what_they_had_counted() -> None:
 
 def test_latencies_are_those_of_the_shards_that_are_there() -> None:
     """INFO showed one more shard for good after their number was reduced."""
-    admin: Any = SimpleNamespace(
-        shard_ledgers=Ledgers(),
-        supervisor=SimpleNamespace(shards=[child(0), child(1)]),
-        ask_shards=AsyncMock(return_value=[[(511, 1)], [(1023, 2)]]),
-    )
-    assert asyncio.run(shard_times(admin)) == [[(511, 1)], [(1023, 2)]]
-    del admin.supervisor.shards[1]
-    admin.ask_shards.return_value = [[(511, 3)]]
-    assert asyncio.run(shard_times(admin)) == [[(511, 3)]]
+    fanout = MagicMock(ask_shards=AsyncMock(return_value=[[(511, 1)], [(1023, 2)]]))
+    fanout.supervisor.shards = [child(0), child(1)]
+    stats = ServerStats(Config(), TABLE.table, fanout)
+    assert asyncio.run(stats.shard_times()) == [[(511, 1)], [(1023, 2)]]
+    del fanout.supervisor.shards[1]
+    fanout.ask_shards.return_value = [[(511, 3)]]
+    assert asyncio.run(stats.shard_times()) == [[(511, 3)]]
 
 
 def test_resetstat_leaves_only_processor_time() -> None:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import pytest
 
 from router.common.info import HIDDEN, chosen_sections
-from router.control.commands.info import SECTIONS, human, lines_of, safe
+from router.control.info.activity import safe
+from router.control.info.keys import lines_of
+from router.control.info.memory import human
+from router.control.info.rendering import SECTIONS
 from router.control.stats.stats import merged_commands, merged_databases, merged_errors, total
 
 

@@ -15,6 +15,7 @@ from persistence.aof import log_layout
 from persistence.aof.manifest import Manifest, path_of, write
 from persistence.files.slot_files import read_slot_map
 from protocol.errors import CommandError
+from router.control.admin import Call
 from router.control.clients.refusals import Refusals
 from router.control.commands.shardis import shardis_backup
 from router.control.durability.aof.location import LogPlace
@@ -249,7 +250,7 @@ def test_a_backup_in_a_transaction_does_not_wait_for_a_rewrite(tmp_path: Path) -
     async def scenario() -> None:
         shards = Shards(tmp_path)
         shards.rewriter.switched(True)
-        await shardis_backup(shards, {"exec": True}, [], None)
+        await shardis_backup(Call({"exec": True}, [], None), shards.rewriter)
 
     with pytest.raises(CommandError, match="waiting for a rewrite"):
         asyncio.run(scenario())

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock, PropertyMock
 import pytest
 
 from router.config import Config
-from router.control.admin import Admin
+from router.control.configurator import Configurator
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import Growth, GrowthError
@@ -85,21 +85,21 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
         busy = asyncio.Lock()
         saver = Mock(busy=busy)
         type(saver).is_busy = PropertyMock(side_effect=busy.locked)
-        admin: Any = Admin.__new__(Admin)
-        admin.configuring, admin.saver = asyncio.Lock(), saver
-        admin.growth = Growth(Mock(), Mock(shards=[1, 2]), saver, *[Mock()] * 4)
-        admin._check = lambda pairs, local, in_exec: dict(pairs)
+        configurator: Any = Configurator.__new__(Configurator)
+        configurator.configuring, configurator.saver = asyncio.Lock(), saver
+        configurator.growth = Growth(Mock(), Mock(shards=[1, 2]), saver, *[Mock()] * 4)
+        configurator._check = lambda pairs, local, in_exec: dict(pairs)
         done: list[dict[str, int]] = []
 
         async def change(changes: dict[str, int], in_exec: bool, keeps_users: bool) -> None:
             done.append(changes)
 
-        admin._change = change
+        configurator._change = change
         async with busy:
-            more = asyncio.create_task(admin.change([("shards", 3)]))
+            more = asyncio.create_task(configurator.change([("shards", 3)]))
             await asyncio.sleep(0)
-            await admin.change([("shards", 1)])
-            await admin.change([("timeout", 5)])
+            await configurator.change([("shards", 1)])
+            await configurator.change([("timeout", 5)])
             assert done == [{"shards": 1}, {"timeout": 5}]
         await more
         assert done[2:] == [{"shards": 3}]

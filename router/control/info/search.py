@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from urllib.parse import quote
 
 from router.common.info import Fields
+from router.control.info.figures import Figures
 from router.control.stats.stats import ShardStats
 
 
@@ -16,16 +17,16 @@ def indexed_share(shards: Iterable[ShardStats | None]) -> float | None:
     return sum(shares) / len(shares) if shares else None
 
 
-def search_fields(shards: Iterable[ShardStats]) -> Fields:
+def search(figures: Figures, **_: object) -> Fields:
     """Return the INFO search fields. Names are percent-encoded, as they may contain separators."""
     parts = defaultdict(list)
     skipped: dict[bytes, bytes] = {}
     memory = 0
-    for shard in shards:
+    for shard in figures.shards:
         memory += shard.get("search_bytes", 0)
         skipped.update(shard.get("skipped_indexes", ()))
-        for name, *figures in shard.get("indexes", ()):
-            parts[name].append(figures)
+        for name, *counts in shard.get("indexes", ()):
+            parts[name].append(counts)
     lines: Fields = []
     building = 0
     for number, name in enumerate(sorted(parts)):

@@ -1,0 +1,73 @@
+"""The parts of the control process that admin commands and INFO sections can ask for.
+
+Such a function has one parameter for each component that it uses, named as here, and ignores the
+rest with `**_`. mypy checks the names and types against `Components`:
+
+    async def last_save(call: Call, saver: Saver, **_: object) -> None: ...
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypedDict
+
+if TYPE_CHECKING:
+    from protocol.commands import CommandTable
+    from router.acl.users import Acl
+    from router.config import Config
+    from router.control.bus.bus import Bus
+    from router.control.clients.client_pause import ClientPause
+    from router.control.clients.monitor_stream import MonitorFeed
+    from router.control.configurator import Configurator
+    from router.control.durability.aof.rewriting import Rewriter
+    from router.control.durability.snapshots.saving import Saver
+    from router.control.group.sharing import Sharing
+    from router.control.lifecycle.restarting import Restarts
+    from router.control.lifecycle.shutdown import Shutdown
+    from router.control.lifecycle.upgrade_old import Upgrade
+    from router.control.replication.failover import Failover
+    from router.control.replication.role import Replication
+    from router.control.replication.sync_target import Resync
+    from router.control.sentinels.elections import Elections
+    from router.control.shape.reshaper import Reshaper
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.fanout import Fanout
+    from router.control.supervisor.supervisor import Supervisor
+    from router.control.topology.key_groups.regrouping import Regrouping
+    from router.control.topology.resizing.resizer import Growth
+    from router.control.topology.shard_ports.open_slots import OpenSlots
+    from router.control.topology.shard_ports.slot_assignment import Claims
+    from router.control.topology.slot_migration.migrateslots import Migrations
+    from router.control.topology.slot_migration.mover import Moves
+    from router.control.user_changes import UserChanges
+
+
+class Components(TypedDict):
+    config: Config
+    table: CommandTable
+    supervisor: Supervisor
+    fanout: Fanout
+    stats: ServerStats
+    configurator: Configurator
+    acl: Acl
+    users: UserChanges
+    pause: ClientPause
+    feed: MonitorFeed
+    saver: Saver
+    rewriter: Rewriter
+    moves: Moves
+    migrations: Migrations
+    open_slots: OpenSlots
+    claims: Claims
+    growth: Growth
+    reshaper: Reshaper
+    regrouping: Regrouping
+    shutdown: Shutdown
+    restarts: Restarts
+    upgrade: Upgrade
+    replication: Replication
+    resync: Resync
+    failover: Failover
+    elections: Elections | None  # with sentinel-group
+    sharing: Sharing | None  # likewise
+    bus: Bus | None  # with cluster-member server
+    supervised_by: str  # "no", or the init system that answered at startup

@@ -1,0 +1,241 @@
+"""Changes the configuration of the running server, in all its components and processes."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from actors.system.descriptors import fit_maxclients
+from actors.system.disk_queue import DATA_DISK
+from persistence.files.ownership import DirectoryInUse
+from protocol.words import text_of
+from router.acl.users import Acl
+from router.config import Config, SetError, set_failed
+from router.config.directives import lookup
+from router.config.scopes import SHARED
+from router.config.sizing import AUTO, note_shards
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
+from router.control.lifecycle.endpoint import Endpoint
+from router.control.lifecycle.restarting import Restarts
+from router.control.lifecycle.workers import Workers
+from router.control.replication.role import Replication
+from router.control.replication.sync_target import Resync
+from router.control.settings import RouterSettings
+from router.control.shape.reshaper import Reshaper
+from router.control.stats.server_stats import ServerStats
+from router.control.supervisor.fanout import Fanout
+from router.control.supervisor.scheduling import follow_process_count
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.resizing.resizer import Growth, GrowthError
+from router.control.topology.retry import MoveError
+from router.control.topology.slot_migration.mover import Moves
+from router.control.user_changes import UserChanges
+from sessions.net.tls_context import TlsError
+from sessions.stats.slowlog import DIRECTIVES
+
+if TYPE_CHECKING:
+    from router.control.bus.bus import Bus
+
+
+@dataclass
+class Configurator:
+    config: Config
+    supervisor: Supervisor
+    fanout: Fanout
+    settings: RouterSettings
+    stats: ServerStats
+    acl: Acl
+    users: UserChanges
+    endpoint: Endpoint
+    workers: Workers
+    saver: Saver
+    rewriter: Rewriter
+    moves: Moves
+    growth: Growth
+    reshaper: Reshaper
+    restarts: Restarts
+    replication: Replication
+    resync: Resync
+    bus: Bus | None
+    configuring: asyncio.Lock  # one CONFIG SET at a time
+
+    async def set_directives(
+        self, caller: dict[str, Any], pairs: list[tuple[bytes, bytes]], local: bool = False
+    ) -> None:
+        """Run a client's CONFIG SET. Raises CommandError, SetError."""
+        in_exec = bool(caller.get("exec"))
+        named = ((lookup(text_of(name).lower()), value) for name, value in pairs)
+        shared = {one.name: value for one, value in named if one and one.name in SHARED}
+        if self.users.sharing is None or not shared:
+            await self.change(pairs, local, in_exec)
+            return
+        self.config.prepare(pairs, local)  # reject bad input without waiting for the group
+        passwords = [shared["requirepass"]] if "requirepass" in shared else []
+        async with self.users.group_change(caller, shared, passwords):
+            await self.change(pairs, local, in_exec)
+
+    async def change(
+        self,
+        pairs: list[tuple[bytes, bytes]],
+        local: bool = False,
+        in_exec: bool = False,
+        *,
+        keeps_users: bool = False,
+    ) -> None:
+        """Run CONFIG SET atomically. The caller may reply +OK on return. Raises SetError.
+
+        Changes are serialized, so all processes see them in the same order. `local`: the client is
+        on this machine. `in_exec`: the client's EXEC is holding locks. `keeps_users`: requirepass
+        does not change the default user.
+        """
+        for may_wait in (True, False):
+            async with self.configuring:
+                changes = self._check(pairs, local, in_exec)
+                if not (may_wait and self.growth.has_to_wait(changes)):
+                    await self._change(changes, in_exec, keeps_users)
+                    return
+            async with self.saver.busy:  # wait without blocking other CONFIG SETs
+                pass
+
+    async def reload_certificates(self) -> None:
+        """Make every process load the TLS files again. Raises TlsError if they are invalid.
+
+        Unlike CONFIG SET, it marks no directive as changed, which an upgrade would carry over.
+        """
+        async with self.configuring:
+            same = {"tls-cert-file": self.config["tls-cert-file"]}
+            try:
+                if self.bus is not None:
+                    self.bus.check(same)
+                staged = self.endpoint.stage(same)
+                self.settings.apply(same)
+            except SetError as error:
+                raise TlsError(str(error)) from None
+            self.endpoint.commit(staged)
+            if self.bus is not None:
+                self.bus.configure(same)
+            await self.fanout.broadcast({"op": "config", "changes": same})
+
+    async def remove_shard(self, number: int, in_exec: bool) -> None:
+        """Remove the given shard. Raises GrowthError, SetError."""
+        async with self.configuring:
+            count = self.growth.choose(number)
+            try:
+                changes = self._check([(b"shards", b"%d" % count)], False, in_exec)
+                await self._change(changes, in_exec)
+            except SetError:
+                self.growth.forget_choice()
+                raise
+
+    def _check(
+        self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool
+    ) -> dict[str, Any]:
+        """Validate a CONFIG SET and return the new values. Raises SetError."""
+        is_loading = (
+            self.supervisor.is_loading or self.resync.is_active or self.restarts.is_reloading_shard
+        )
+        changes = self.config.prepare(pairs, local, is_loading)
+        self.workers.check(changes, in_exec, auto=self.reshaper.active)
+        self.growth.check(changes, in_exec)
+        if self.bus is not None:
+            self.bus.check(changes)
+        return changes
+
+    async def _change(
+        self, changes: dict[str, Any], in_exec: bool, keeps_users: bool = False
+    ) -> None:
+        moves_files = not changes.keys().isdisjoint(("appendonly", "dir"))
+        disables_aof = not changes.get("appendonly", True)
+        if disables_aof:
+            await self.supervisor.settlement.await_outcomes()
+        if moves_files:
+            async with self.rewriter.committing:  # nothing is awaited from here to the commit
+                pass
+        if disables_aof and self.supervisor.settlement.needs_logs():
+            raise set_failed(
+                "appendonly",
+                "Crash recovery still needs the AOF. Retry once all processes are up.",
+            )
+        shards = self.config["shards"]
+        if turns_auto := changes.get("shards") == AUTO:
+            changes["shards"] = shards
+        fit_maxclients(changes, self.config.values)
+        staged = self.endpoint.stage(changes)
+        try:
+            self._claim_directory(changes)
+            self.settings.apply(changes)
+        except SetError:
+            staged.abandon()
+            self._release_directories(changes)
+            raise
+        switched = changes.get("appendonly", self.config["appendonly"])
+        switched = switched != self.config["appendonly"]
+        if switched:
+            self.rewriter.switched(changes["appendonly"])
+        elif self.config["appendonly"] and "dir" in changes:
+            self.rewriter.place.stay(Path(changes["dir"]))
+        self.config.commit(changes)
+        self._release_directories(changes)
+        self.endpoint.commit(staged)
+        if self.bus is not None:
+            self.bus.configure(changes)
+        self.stats.monitor.apply({name: self.config[name] for name in DIRECTIVES})
+        if "requirepass" in changes and not keeps_users:
+            await self.users.tell_users(self.acl.set_password(changes["requirepass"]))
+        if "shards" in changes:
+            await self.reshaper.configured(auto=turns_auto)
+        self.acl.log.trim(self.config["acllog-max-len"])
+        await self.fanout.broadcast({"op": "config", "changes": changes})
+        await self.endpoint.hand_over(staged)
+        if changes.get("appendfsync") == "always" and self.config["appendonly"]:
+            # From now on, no write may depend on one that another shard has not fsynced.
+            await self.supervisor.ask(
+                self.supervisor.shards, {"op": "sync-all-logs"}, patient=False
+            )
+        await self.replication.reconfigure()
+        await self.saver.reconfigure()
+        if moves_files:
+            await DATA_DISK.drain()
+        if "io-workers" in changes:
+            await self.workers.resize(changes["io-workers"])
+            follow_process_count(self.config, self.supervisor)
+        if changes.get("shards", shards) != shards:
+            await self._resize_shards(changes["shards"])
+        if switched and changes["appendonly"]:
+            await self._begin_log(in_exec)
+
+    def _claim_directory(self, changes: dict[str, Any]) -> None:
+        try:
+            self.rewriter.place.claim_for(changes)
+        except DirectoryInUse as error:
+            name = next(one for one in ("dir", "appendonly", "save") if one in changes)
+            raise set_failed(name, str(error)) from None
+
+    def _release_directories(self, changes: dict[str, Any]) -> None:
+        if not changes.keys().isdisjoint(("appendonly", "dir")):
+            self.rewriter.place.hold()
+
+    async def _resize_shards(self, count: int) -> None:
+        try:
+            await self.growth.resize(count)
+        except GrowthError as error:
+            present = {"shards": len(self.supervisor.shards)}
+            note_shards(self.config, present["shards"])
+            await self.fanout.broadcast({"op": "config", "changes": present})
+            raise set_failed("shards", str(error)) from None
+
+    async def _begin_log(self, in_exec: bool) -> None:
+        """Enable the AOF. On failure, set appendonly back to no and raise SetError."""
+        try:
+            await self.moves.ownership.keep_map()
+            await self.rewriter.begin_log(in_exec)
+        except (MoveError, SaveError):
+            off = {"appendonly": False}
+            self.rewriter.switched(False)
+            self.config.commit(off)
+            await self.fanout.broadcast({"op": "config", "changes": off})
+            raise set_failed("appendonly", "Unable to turn on AOF. Check server logs.") from None

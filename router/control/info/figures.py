@@ -1,0 +1,115 @@
+"""The input of INFO's sections, and how it is collected from all processes."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+from replication.status import Status
+from router.common.info import WITHOUT_STATS
+from router.control.stats.samples import Freshness
+from router.control.stats.stats import (
+    Histogram,
+    SurveyFigures,
+    total,
+)
+
+if TYPE_CHECKING:
+    from router.control.replication.role import Replication
+    from router.control.stats.server_stats import ServerStats
+
+
+TIMED: Final = frozenset({"latencystats", "commandlatency"})
+SURVEYED: Final = frozenset({"slotstats", "topkeys"})
+
+
+@dataclass(slots=True)
+class Figures:
+    """The input of all INFO sections, collected with one request to each process.
+
+    The answers come from a `Ledger`, so a process that is down contributes only its past counters.
+    """
+
+    stats: ServerStats
+    workers: list[Any]  # WorkerStats, or None if a worker has never answered
+    shards: list[Any]  # ShardStats, or None
+    histograms: dict[str, Histogram]  # by command; empty unless a TIMED section was asked for
+    node: int | None = None  # on a shard's own port: report only that node
+    times: list[list[tuple[int, int]] | None] = field(default_factory=list)  # for shardlatency
+    surveys: list[SurveyFigures | None] = field(default_factory=list)  # for slotstats and topkeys
+    replication: Status = field(default_factory=Status)
+    replicator: list[Any] = field(default_factory=list)  # its WorkerStats, if there is one
+    worker_answers: list[Any] = field(default_factory=list)  # without their predecessors' counts
+    queue_waits: list[float | None] = field(default_factory=list)  # seconds, for commandlatency
+    clients: list[Any] = field(init=False)  # ClientStats of workers and of shards' ports
+
+    def __post_init__(self) -> None:
+        if self.node is not None:
+            self.workers, self.shards = [], self.shards[self.node : self.node + 1]
+            self.times = self.times[self.node : self.node + 1]
+            self.surveys = self.surveys[self.node : self.node + 1]
+        ports = [shard["clients"] for shard in self.shards if shard and "clients" in shard]
+        self.clients = [*self.workers, *ports, *(self.replicator if self.node is None else ())]
+
+    @property
+    def processes(self) -> list[Any]:
+        if self.node is not None:
+            return [*self.clients, *self.shards]
+        own = {"commands": self.stats.commands, "errors": self.stats.errors}
+        return [*self.clients, *self.shards, own]
+
+    @property
+    def used_memory(self) -> int:
+        """The total memory that the shards last reported."""
+        return total(self.shards, "used_memory")
+
+
+async def collect(
+    stats: ServerStats,
+    replication: Replication,
+    chosen: set[str],
+    needed: Freshness,
+    *,
+    drain: bool,
+    node: int | None = None,
+) -> Figures:
+    """Query all processes concurrently, so that a busy one delays INFO only once."""
+    if chosen <= WITHOUT_STATS:
+        status = await replication.status(drain=drain) if "replication" in chosen else None
+        return Figures(stats, [], [], {}, node, replication=status or Status())
+    status = await replication.status(drain=drain)
+    supervisor, samples = stats.supervisor, stats.samples
+    worker_answers: list[Any] = []
+    # The probes go first, or they would measure the requests below.
+    waits = (
+        await stats.fanout.ask_workers({"op": "queue-wait"}) if "commandlatency" in chosen else []
+    )
+
+    async def ask_workers() -> list[Any]:
+        worker_answers.extend(await samples.collect("stats", supervisor.workers, needed))
+        return worker_answers
+
+    workers, shards, by_command, times, surveys, replicator = await asyncio.gather(
+        stats.worker_ledgers.stats.complete(supervisor.workers, ask_workers()),
+        stats.shard_ledgers.stats.complete(
+            supervisor.shards, samples.collect("stats", supervisor.shards, needed)
+        ),
+        stats.command_histograms(needed) if chosen & TIMED else nothing(),
+        stats.shard_times() if "shardlatency" in chosen else nothing(),
+        stats.fanout.ask_shards({"op": "survey", "slots": True})
+        if chosen & SURVEYED
+        else nothing(),
+        stats.replicator_stats(needed),
+    )
+    histograms = dict(by_command)
+    figures = Figures(
+        stats, workers, shards, histograms, node, times, surveys, status, replicator, worker_answers
+    )
+    figures.queue_waits = waits
+    return figures
+
+
+async def nothing() -> list[Any]:
+    """Return no answers, in place of a query that is not needed."""
+    return []

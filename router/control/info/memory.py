@@ -1,0 +1,125 @@
+"""INFO memory."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from actors.system.container import memory_bytes
+from actors.system.figures import process_figures
+from protocol.transit import transit_budget
+from router.common.info import Fields
+from router.control.info.figures import Figures
+from router.control.stats.stats import (
+    largest,
+    total,
+)
+
+if TYPE_CHECKING:
+    from router.config import Config
+    from router.control.bus.bus import Bus
+    from router.control.stats.server_stats import ServerStats
+
+
+def human(size: int) -> str:
+    """Format a size as in INFO's *_human fields."""
+    if size < 1024:
+        return f"{size}B"
+    value = float(size)
+    for unit in "KMGTP":
+        value /= 1024
+        if value < 1024 or unit == "P":
+            return f"{value:.2f}{unit}"
+    raise AssertionError("unreachable")
+
+
+def memory(
+    figures: Figures, config: Config, stats: ServerStats, bus: Bus | None, **_: object
+) -> Fields:
+    used = figures.used_memory
+    shard_resident = stats.resident.total(figures.shards)
+    resident = stats.resident.total([*figures.workers, *figures.replicator]) + shard_resident
+    allocated = total(figures.shards, "allocator_allocated")
+    active = total(figures.shards, "allocator_active")
+    startup = total(figures.shards, "startup_memory")
+    overhead = total(figures.shards, "overhead_memory")
+    peak = used  # no peak is tracked per node
+    if figures.node is None:
+        resident += stats.resident.total([process_figures()])
+        peak = stats.peak_memory = max(stats.peak_memory, used)
+    backlog, of_replicas = figures.replication.buffer_bytes(config["repl-backlog-size"])
+    pubsub = total(figures.shards, "channel_bytes") + total(figures.clients, "subscriber_bytes")
+    installed = memory_bytes()
+    limit = config["maxmemory"]
+    return [
+        ("used_memory", used),
+        ("used_memory_human", human(used)),
+        ("used_memory_rss", resident),
+        ("used_memory_rss_human", human(resident)),
+        ("used_memory_peak", peak),
+        ("used_memory_peak_human", human(peak)),
+        ("used_memory_peak_perc", f"{used * 100 / peak if peak else 0:.2f}%"),
+        ("used_memory_overhead", overhead),
+        ("used_memory_startup", startup),
+        ("used_memory_dataset", max(used - overhead, 0)),
+        (
+            "used_memory_dataset_perc",
+            f"{max(used - overhead, 0) * 100 / max(used - startup, 1):.2f}%",
+        ),
+        ("allocator_allocated", allocated),
+        ("allocator_active", active),
+        ("allocator_resident", active),
+        ("allocator_muzzy", 0),  # a page state of jemalloc
+        ("total_system_memory", installed),
+        ("total_system_memory_human", human(installed)),
+        *script_memory(figures),
+        ("maxmemory", limit),
+        ("maxmemory_human", human(limit)),
+        ("maxmemory_policy", config["maxmemory-policy"]),
+        ("allocator_frag_ratio", f"{active / max(allocated, 1):.2f}"),
+        ("allocator_frag_bytes", active - allocated),
+        ("allocator_rss_ratio", "1.00"),
+        ("allocator_rss_bytes", 0),
+        ("rss_overhead_ratio", f"{resident / max(shard_resident, 1):.2f}"),
+        ("rss_overhead_bytes", resident - shard_resident),
+        # Covers only the shards' allocators: interpreter memory would dominate on small servers.
+        ("mem_fragmentation_ratio", f"{active / max(allocated, 1):.2f}"),
+        ("mem_fragmentation_bytes", active - allocated),
+        ("mem_not_counted_for_evict", total(figures.shards, "uncounted_bytes")),
+        ("mem_replication_backlog", backlog),
+        ("mem_total_replication_buffers", backlog + of_replicas),
+        ("mem_clients_slaves", of_replicas),
+        ("mem_clients_normal", total(figures.clients, "client_bytes")),
+        ("mem_cluster_links", bus.status.buffered_bytes if bus else 0),
+        ("mem_aof_buffer", 0),
+        ("mem_allocator", "libc"),
+        ("mem_overhead_db_hashtable_rehashing", total(figures.shards, "rehashing_bytes")),
+        ("active_defrag_running", 0),
+        ("lazyfree_pending_objects", total(figures.shards, "lazyfree_pending")),
+        ("lazyfreed_objects", total(figures.shards, "lazyfreed")),
+        ("mem_in_transit", total(figures.shards, "transit_bytes")),
+        ("mem_transit_budget", transit_budget(config.values)),
+        ("mem_pubsub", pubsub),
+    ]
+
+
+def script_memory(figures: Figures) -> Fields:
+    """Return the Lua fields. Memory is summed; scripts count once, as all shards have them."""
+    shards = figures.shards
+    eval_bytes = total([*figures.workers, *shards], "lua_bytes")
+    function_bytes = total(shards, "function_lua_bytes")
+    scripts, libraries = total(shards, "script_bytes"), total(shards, "library_bytes")
+    return [
+        ("used_memory_lua", eval_bytes),
+        ("used_memory_vm_eval", eval_bytes),
+        ("used_memory_lua_human", human(eval_bytes)),
+        ("used_memory_scripts_eval", scripts),
+        ("number_of_cached_scripts", largest(shards, "scripts")),
+        ("number_of_functions", largest(shards, "functions")),
+        ("number_of_libraries", largest(shards, "libraries")),
+        ("used_memory_vm_functions", function_bytes),
+        ("used_memory_vm_total", eval_bytes + function_bytes),
+        ("used_memory_vm_total_human", human(eval_bytes + function_bytes)),
+        ("used_memory_functions", libraries),
+        ("used_memory_scripts", scripts + libraries),
+        ("used_memory_scripts_human", human(scripts + libraries)),
+    ]

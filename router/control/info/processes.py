@@ -1,0 +1,150 @@
+"""INFO cpu, shards, workers and router."""
+
+from __future__ import annotations
+
+import os
+import resource
+from typing import TYPE_CHECKING, Any
+
+from actors.ipc.live_counts import ROOM_FOR_DATABASES
+from actors.system.figures import resident_bytes
+from router.common.info import Fields
+from router.control.info.figures import Figures
+
+if TYPE_CHECKING:
+    from router.config import Config
+    from router.control.shape.reshaper import Reshaper
+    from router.control.stats.server_stats import ServerStats
+    from router.control.supervisor.supervisor import Supervisor
+
+
+def cpu(figures: Figures, stats: ServerStats, **_: object) -> Fields:
+    own = resource.getrusage(resource.RUSAGE_SELF)
+    processes = [
+        answer for answer in (*figures.workers, *figures.replicator, *figures.shards) if answer
+    ]
+    system = sum(answer.get("cpu_system", 0.0) for answer in processes)
+    user = sum(answer.get("cpu_user", 0.0) for answer in processes)
+    if figures.node is None:
+        system += own.ru_stime
+        user += own.ru_utime
+    # The CPU time of exited processes that the totals above do not include.
+    ended = resource.getrusage(resource.RUSAGE_CHILDREN)
+    ledgers = stats.worker_ledgers.stats, stats.shard_ledgers.stats
+    ended_system = ended.ru_stime - sum(ledger.past("cpu_system") for ledger in ledgers)
+    ended_user = ended.ru_utime - sum(ledger.past("cpu_user") for ledger in ledgers)
+    return [
+        ("used_cpu_sys", f"{system:.6f}"),
+        ("used_cpu_user", f"{user:.6f}"),
+        ("used_cpu_sys_children", f"{max(ended_system, 0.0):.6f}"),
+        ("used_cpu_user_children", f"{max(ended_user, 0.0):.6f}"),
+        ("used_cpu_sys_main_thread", f"{own.ru_stime:.6f}"),
+        ("used_cpu_user_main_thread", f"{own.ru_utime:.6f}"),
+    ]
+
+
+def cpu_seconds(figure: dict[str, Any]) -> str:
+    """Format the total CPU time of one process."""
+    return f"{figure.get('cpu_user', 0.0) + figure.get('cpu_system', 0.0):.6f}"
+
+
+def shards(
+    figures: Figures, config: Config, supervisor: Supervisor, reshaper: Reshaper, **_: object
+) -> Fields:
+    owned: dict[int, int] = {}
+    for first, last, shard in supervisor.plan.slots:
+        owned[shard] = owned.get(shard, 0) + last - first + 1
+    joined = supervisor.joined_shards
+    children = joined if figures.node is None else [supervisor.shards[figures.node]]
+    found = list(zip(children, figures.shards, strict=False))  # a resize may be in progress
+    fields: Fields = [("shards", len(found) if figures.node is None else len(joined))]
+    shape = reshaper.figures()
+    fields += [(f"shape_{name}", _as_one_value(str(value))) for name, value in shape.items()]
+    for child, answer in found:
+        figure = answer or {}
+        keys = sum(entry[0] for entry in figure.get("databases", {}).values())
+        if config["databases"] <= ROOM_FOR_DATABASES:  # the answer may be older
+            keys = supervisor.plan.status_board.counts.keys(child.index)
+        saving = figure.get("persistence", {}).get("saving")
+        fields.append(
+            (
+                f"shard{child.index}",
+                f"state={child.state},pid={child.pid},epoch={child.epoch}"
+                f",restarts={child.restarts},slots={owned.get(child.index, 0)},keys={keys}"
+                f",used_memory={figure.get('used_memory', 0)},rss={figure.get('rss', 0)}"
+                f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}"
+                f",hits={figure.get('hits', 0)},misses={figure.get('misses', 0)}"
+                f",expired={figure.get('expired', 0)},evicted={figure.get('evicted', 0)}"
+                f",connections={figure.get('clients', {}).get('connections', 0)}"
+                f",blocked={figure.get('blocked_clients', 0)}"
+                f",queued_bytes={queued_bytes(figures.workers, child.index)}"
+                f",unsynced_ms={figure.get('log', {}).get('unsynced_ms', 0)}"
+                f",saved_perc={100 * saving[0] / max(saving[1], 1) if saving else 100:.2f}"
+                f",spin={figure.get('spin_us', 0) / 1e6:.6f}",
+            )
+        )
+    return fields
+
+
+def _as_one_value(text: str) -> str:
+    """One line without "," and "=", at which INFO parsers split a value."""
+    return " ".join(text.replace("=", " ").replace(", ", "; ").replace(",", "").split())
+
+
+def queued_bytes(workers: list[Any], shard: int) -> int:
+    """Return the bytes of unanswered commands that workers have sent or queued for a shard."""
+    return sum(
+        worker["links"][shard]["bytes_in_flight"]
+        for worker in workers
+        if worker and len(worker.get("links", ())) > shard
+    )
+
+
+def workers(figures: Figures, supervisor: Supervisor, **_: object) -> Fields:
+    children = supervisor.workers if figures.node is None else []
+    found = list(zip(children, figures.workers, strict=False))
+    fields: Fields = [("workers", len(found) if figures.node is None else len(supervisor.workers))]
+    for child, answer in found:
+        figure = answer or {}
+        fields.append(
+            (
+                f"worker{child.index}",
+                f"state={child.state},pid={child.pid},epoch={child.epoch}"
+                f",restarts={child.restarts},connections={figure.get('connections', 0)}"
+                f",tls_connections={figure.get('connections_by_kind', {}).get('tls', 0)}"
+                f",unix_connections={figure.get('connections_by_kind', {}).get('unix', 0)}"
+                f",failed_handshakes={figure.get('failed_handshakes', 0)}"
+                f",rss={figure.get('rss', 0)},input_bytes={figure.get('input_bytes', 0)}"
+                f",output_bytes={figure.get('output_bytes', 0)}"
+                f",messages={sum(link['messages'] for link in figure.get('links', ()))}"
+                f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}"
+                f",spin={figure.get('spin_us', 0) / 1e6:.6f}",
+            )
+        )
+    if (replicator := supervisor.replicator) is not None and figures.node is None:
+        figure = next(iter(figures.replicator), None) or {}
+        link = figures.replication.link
+        fields.append(
+            (
+                "replicator",
+                f"state={replicator.state},pid={replicator.pid},epoch={replicator.epoch}"
+                f",restarts={replicator.restarts},rss={figure.get('rss', 0)}"
+                f",rounds={link.rounds},dependent_rounds={link.dependent_rounds}"
+                f",dropped_replicas={figures.replication.stats.limit_disconnections}"
+                f",cpu={cpu_seconds(figure)}",
+            )
+        )
+    return fields
+
+
+def router(stats: ServerStats, **_: object) -> Fields:
+    own = resource.getrusage(resource.RUSAGE_SELF)
+    figure = {"cpu_user": own.ru_utime, "cpu_system": own.ru_stime}
+    commands = sum(calls for calls, *_ in stats.commands.values())
+    return [
+        (
+            "router",
+            f"state=up,pid={os.getpid()},rss={resident_bytes(os.getpid())},commands={commands}"
+            f",cpu={cpu_seconds(figure)}",
+        )
+    ]

@@ -1,0 +1,86 @@
+"""Sends a request to many processes on behalf of an admin command."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Final
+
+from actors.ipc.control import Message
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+
+ASK_SECONDS_MAX: Final = 5.0
+"""How long INFO waits for a busy process before replying without its stats."""
+
+
+class Waits:
+    """Measures the time a command waits for other processes, to exclude it from its duration.
+
+    A reentrant context manager.
+    """
+
+    def __init__(self) -> None:
+        self.ns = 0
+        self._depth = 0
+        self._since = 0
+
+    def __enter__(self) -> None:
+        if not self._depth:
+            self._since = time.perf_counter_ns()
+        self._depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._depth -= 1
+        if not self._depth:
+            self.ns += time.perf_counter_ns() - self._since
+
+
+_waits: ContextVar[Waits] = ContextVar("waits")
+"""The wait timer of the current command."""
+
+
+def begin_waits() -> Waits:
+    _waits.set(waits := Waits())
+    return waits
+
+
+def command_waits() -> Waits:
+    return _waits.get(Waits())
+
+
+@dataclass(frozen=True, slots=True)
+class Fanout:
+    supervisor: Supervisor
+
+    async def ask_shards(self, request: Message) -> list[Any]:
+        """Send a request to every shard. Return the replies in order, with None if one is down."""
+        return await self.ask(self.supervisor.shards, request)
+
+    async def ask_workers(self, request: Message) -> list[Any]:
+        """Send a request to every worker, and return the replies in order."""
+        return await self.ask(self.supervisor.workers, request)
+
+    async def ask_client_holders(self, request: Message, node: int | None = None) -> list[Any]:
+        """Send a request to every process that may have clients, and return the non-None replies.
+
+        If the caller is on a shard port, `node` is that shard, and only it is asked.
+        """
+        supervisor = self.supervisor
+        holders = supervisor.client_holders if node is None else [supervisor.shards[node]]
+        answers = await self.ask(holders, request)
+        return [answer for answer in answers if answer is not None]
+
+    async def ask(self, processes: Sequence[Child], request: Message) -> list[Any]:
+        with command_waits():
+            return await self.supervisor.ask(processes, request, ASK_SECONDS_MAX, patient=False)
+
+    async def broadcast(self, request: Message, *, patient: bool = False) -> None:
+        """Send to all workers and shards, and wait until every live one has acknowledged.
+
+        A shard that is busy with a slow script handles the request when the script ends. Only
+        `patient` waits for that.
+        """
+        await self.supervisor.ask(self.supervisor.everyone, request, patient=patient)

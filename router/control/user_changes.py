@@ -1,0 +1,53 @@
+"""Applies a change of ACL users or shared settings to all processes, and to the whole group."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import Any
+
+from actors.ipc.control import Message
+from router.control.group.sharing import Sharing
+from router.control.supervisor.supervisor import Supervisor
+
+
+@dataclass(frozen=True, slots=True)
+class UserChanges:
+    supervisor: Supervisor
+    sharing: Sharing | None
+
+    def group_change(
+        self,
+        caller: dict[str, Any],
+        settings: Collection[str] = (),
+        passwords: Iterable[bytes] = (),
+    ) -> AbstractAsyncContextManager[None]:
+        """In a group, the change made in this context reaches all members. Raises CommandError."""
+        if self.sharing is None:
+            return contextlib.nullcontext()
+        return self.sharing.change(caller, settings, passwords)
+
+    def writing_files(self) -> AbstractAsyncContextManager[None]:
+        """The context in which to write the config file or the ACL file."""
+        return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
+
+    async def tell_users(self, message: Message, named: Iterable[bytes] = ()) -> None:
+        """Publish a command's ACL change. `named` are users that only other members may have."""
+        if self.sharing is not None:
+            self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])
+        if message["changed"] or message["removed"]:
+            await self.send_users(message)
+
+    async def send_users(self, message: Message) -> None:
+        """Send an ACL change to all processes. On return, the old permissions apply nowhere.
+
+        A stuck worker could resume with the old permissions, so it is killed.
+        """
+        supervisor = self.supervisor
+        # Shards with their own port have clients too.
+        await supervisor.ask(supervisor.everyone, message, patient=bool(supervisor.plan.nodes))
+        for worker in supervisor.workers:
+            if worker.is_stuck:
+                supervisor.kill_child(worker)
