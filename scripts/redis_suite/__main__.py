@@ -41,12 +41,13 @@ def main() -> None:
         runner.run(options.checkout, options.units, logs, options.jobs, options.timeout, shape)
     elif not (logs / runner.MANIFEST).exists():
         parser.error(f"no finished run in {logs}")
-    text = page.render(logs)
+    report = page.render(logs)
     if options.units:
-        print(text)
+        print(report.details)
     else:
-        (runner.ROOT / "docs/compatibility.md").write_text(text)
-        print(f"Wrote docs/compatibility.md from the logs in {logs}")
+        (runner.ROOT / "docs/compatibility.md").write_text(report.page)
+        Path(__file__).with_name("RESULTS.md").write_text(report.details)
+        print(f"Wrote docs/compatibility.md and RESULTS.md from the logs in {logs}")
 
 
 if __name__ == "__main__":

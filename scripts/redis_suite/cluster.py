@@ -5,7 +5,7 @@ python -m scripts.redis_suite.cluster CHECKOUT sentinel                one suite
 python -m scripts.redis_suite.cluster CHECKOUT cluster/02 unit/links   files that start like this
 
 Needs Tcl with its tls package, openssl and util-linux.
-docs/compatibility.md has the results, and lists the edits made to the suites.
+RESULTS.md has the results, and lists the edits made to the suites.
 """
 
 from __future__ import annotations
