@@ -1,6 +1,6 @@
 # The documentation's site. `make docs` adds the pages of directives and commands (scripts/site.py).
 site_name: shardis
-site_description: A Redis 7.4-compatible server that puts every core behind one endpoint
+site_description: A Redis 7.4-compatible server that splits its keys across several processes behind one port
 theme:
   name: material
   font: false # the site loads nothing from elsewhere

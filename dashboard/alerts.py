@@ -1,6 +1,6 @@
 """Alerts for stats that exceed a threshold.
 
-Each rule has a warning and a critical threshold. docs/dashboard.md lists them too.
+Each rule has a warning and a critical threshold. `make reference` lists them in the manual.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class Rule:
     """An alert rule: a value, its warning and critical thresholds, and the message."""
 
     name: str
+    meaning: str  # of the value, for the reference
     value: Callable[[Facts], float]
     warning: float
     critical: float
@@ -124,6 +125,7 @@ def replica_silence(facts: Facts) -> float:
 RULES: Final = (
     Rule(
         "processes",
+        "1 if a process is busy, 2 if it is stuck or down",
         worst_state,
         *(1, 2),
         "A process is not responding",
@@ -131,6 +133,7 @@ RULES: Final = (
     ),
     Rule(
         "loading",
+        "1 while the dataset is loading",
         lambda facts: facts.now.loaded_percent is not None,
         *(1, 2),
         "Loading the dataset",
@@ -138,6 +141,7 @@ RULES: Final = (
     ),
     Rule(
         "cluster",
+        "1 while a cluster node considers its cluster down",
         lambda facts: facts.now.number("cluster_down"),
         *(1, 1),
         "The cluster is down",
@@ -145,6 +149,7 @@ RULES: Final = (
     ),
     Rule(
         "restarts",
+        "Process restarts in the last hour",
         lambda facts: facts.restarts,
         *(1, 5),
         "Process restarts in the last hour: {value:.0f}",
@@ -152,6 +157,7 @@ RULES: Final = (
     ),
     Rule(
         "memory",
+        "Percentage of `maxmemory` used, under `noeviction`",
         memory_of_limit,
         *(80, 95),
         "Memory is at {value:.0f}% of maxmemory",
@@ -159,6 +165,7 @@ RULES: Final = (
     ),
     Rule(
         "machine",
+        "RSS of all processes as a percentage of system memory",
         lambda facts: percent(facts, "used_memory_rss", "total_system_memory"),
         *(80, 90),
         "RSS is at {value:.0f}% of system memory",
@@ -166,6 +173,7 @@ RULES: Final = (
     ),
     Rule(
         "fragmentation",
+        "`mem_fragmentation_ratio`, once at least 100 MB is wasted",
         fragmentation,
         *(1.5, 2),
         "Memory fragmentation ratio is {value:.1f}",
@@ -173,6 +181,7 @@ RULES: Final = (
     ),
     Rule(
         "clients",
+        "Percentage of `maxclients` used",
         lambda facts: percent(facts, "connected_clients", "maxclients"),
         *(80, 95),
         "Connections are at {value:.0f}% of maxclients",
@@ -180,6 +189,7 @@ RULES: Final = (
     ),
     Rule(
         "rejected",
+        "Connections rejected in the last minute",
         lambda facts: facts.last_minute("rejected_connections"),
         *(1, 10),
         "Connections rejected in the last minute: {value:.0f}",
@@ -187,6 +197,7 @@ RULES: Final = (
     ),
     Rule(
         "denied",
+        "Authentication failures in the last minute",
         lambda facts: facts.last_minute("acl_access_denied_auth"),
         *(10, 100),
         "Authentication failures in the last minute: {value:.0f}",
@@ -194,6 +205,7 @@ RULES: Final = (
     ),
     Rule(
         "evictions",
+        "Keys evicted per second",
         lambda facts: facts.per_second("evicted_keys"),
         *(1, 1000),
         "Keys evicted per second: {value:.0f}",
@@ -201,6 +213,7 @@ RULES: Final = (
     ),
     Rule(
         "snapshot",
+        "1 if the last snapshot failed",
         failed("rdb_last_bgsave_status"),
         *(1, 1),
         "The last snapshot failed",
@@ -208,6 +221,7 @@ RULES: Final = (
     ),
     Rule(
         "log",
+        "1 if the last AOF write or rewrite failed",
         failed("aof_last_write_status", "aof_last_bgrewrite_status"),
         *(1, 1),
         "The last AOF write or rewrite failed",
@@ -215,6 +229,7 @@ RULES: Final = (
     ),
     Rule(
         "fsync",
+        "Age of the oldest unsynced AOF write, in seconds",
         lambda facts: worst_shard("unsynced")(facts) / 1000,
         *(3, 10),
         "AOF fsync is {value:.0f} s behind",
@@ -222,6 +237,7 @@ RULES: Final = (
     ),
     Rule(
         "queue",
+        "MB of commands in flight to one shard",
         lambda facts: worst_shard("queued")(facts) / (1 << 20),
         *(16, 48),
         "{value:.0f} MB of commands are queued for one shard",
@@ -229,6 +245,7 @@ RULES: Final = (
     ),
     Rule(
         "damaged",
+        "1 if a primary has stopped serving because a shard lost its data",
         lambda facts: bool(facts.now.status.replication.damaged),
         *(1, 1),
         "A shard lost its data, and the server has stopped serving to protect its replicas",
@@ -236,6 +253,7 @@ RULES: Final = (
     ),
     Rule(
         "stuck",
+        "1 if the server refuses `PING` and writes",
         lambda facts: bool(facts.now.status.replication.stuck),
         *(1, 1),
         lambda facts: printable(
@@ -245,6 +263,7 @@ RULES: Final = (
     ),
     Rule(
         "stalled",
+        "Seconds for which replication has not advanced",
         lambda facts: facts.now.status.replication.stalled_seconds,
         *(2, 10),
         lambda facts: printable(
@@ -254,6 +273,7 @@ RULES: Final = (
     ),
     Rule(
         "link",
+        "1 if this replica is syncing, 2 if its link is down",
         link_state,
         *(1, 2),
         describe_link,
@@ -261,6 +281,7 @@ RULES: Final = (
     ),
     Rule(
         "lag",
+        "MB of replication lag",
         lambda facts: (facts.now.status.replication.lag_bytes or 0) / (1 << 20),
         *(LAG_BYTES_HIGH >> 20, 128),
         "Replication is {value:.0f} MB behind",
@@ -268,6 +289,7 @@ RULES: Final = (
     ),
     Rule(
         "replica",
+        "Seconds since a replica's last acknowledgement",
         replica_silence,
         *(LAG_SECONDS_HIGH, 30),
         "A replica has not acknowledged for {value:.0f} s",
@@ -275,6 +297,7 @@ RULES: Final = (
     ),
     Rule(
         "skew",
+        "One shard's throughput, data size or key count, divided by the average",
         skew,
         *(SKEW_MIN, 3),
         describe_skew,
@@ -282,6 +305,7 @@ RULES: Final = (
     ),
     Rule(
         "spread",
+        "Ratio of the most to the fewest connections of a worker, if they differ by 10 or more",
         connection_skew,
         *(worker_skew.RATIO_MIN, math.inf),
         describe_connection_skew,

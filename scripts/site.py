@@ -20,7 +20,7 @@ from protocol.commands import Command, F, Place
 from router.config.directives import BY_NAME, DIRECTIVES, LINES_ONLY, OWN, Directive, Mark
 from router.config.kinds import INT_MAX, Bool, Choice, Integer
 from router.config.pending import NOT_ACTED_ON
-from scripts.reference import ROW, documented_commands
+from scripts.reference.declarations import ROW, documented_commands
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
@@ -41,20 +41,20 @@ PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
     "First steps": ("getting-started", "comparison", "differences", "migrating"),
     "Usage": (
-        *("transactions", "key-groups", "scripts", "pubsub", "newer-commands"),
-        *("json", "search", "vector-sets", "timeseries", "sketches"),
+        *("transactions", "key-groups", "scripts"),
+        *("newer-commands", "search", "modules"),
     ),
     "Administration": (
-        *("production", "deploy", "configuration", "security", "sizing", "memory"),
+        *("production", "deploy", "configuration", "security", "sizing"),
         *("persistence", "backup", "operations", "upgrading"),
-        *("monitoring", "dashboard", "shardctl", "troubleshooting"),
+        *("monitoring", "troubleshooting"),
     ),
     "Replication and clusters": (
-        *("topologies", "availability", "replication", "sentinel"),
-        *("cluster", "cluster-nodes"),
+        *("topologies", "availability", "replication", "sentinel", "cluster"),
     ),
     "Reference": (
-        *("reference/commands", "reference/directives", "formats"),
+        *("reference/commands", "reference/directives", "reference/shardctl"),
+        *("reference/info", "reference/metrics", "formats"),
         *("benchmarks", "compatibility", "glossary"),
     ),
     "Development": ("architecture", "testing", "dependencies", "decisions/README"),

@@ -1,7 +1,7 @@
 """Directives that are recognized, but have no effect.
 
-After implementing one, delete its entry here and in the manual; a test compares the two. Nothing
-else has to change for it to be accepted.
+After implementing one, delete its entry here and run `make reference`. Nothing else has to change
+for it to be accepted.
 
 refuses(reason)     only the default is accepted, at startup and by CONFIG SET. Use this when
                     ignoring the directive would break a safety guarantee.

@@ -1,6 +1,12 @@
 """Data written by released versions still loads, and their interfaces still exist.
 
-The archives are in tests/data/released; docs/testing.md describes their format.
+Each tar archive in tests/data/released holds data directories, and an ./index.json with these keys:
+
+    directories, nodes  For each server or cluster node, its `options`, and its replies to DEBUG
+                        DIGEST and `FCALL greet 0` in `digest_and_fcall_greet`. `backup` and
+                        `followed` are restored first.
+    search              The total of `FT.SEARCH kept shoe` in each directory.
+    info, names         The INFO fields, and names such as `command get`, that must still exist.
 """
 
 from __future__ import annotations

@@ -11,10 +11,13 @@ from pathlib import Path
 import click
 import pytest
 
+from dashboard.metrics import INSTANCE
 from protocol.commands import F
 from router.config.directives import BY_NAME, DIRECTIVES, LINES_ONLY
 from router.table import full_table
-from scripts import reference, site
+from scripts import site
+from scripts.reference import fields
+from scripts.reference import pages as reference
 from shardctl.main import main as shardctl
 from tests.meta.sources import ROOT, tracked
 
@@ -129,6 +132,25 @@ def test_the_reference_is_current() -> None:
     assert set(pages) == set(reference.FOLDER.iterdir())
     for path, text in pages.items():
         assert path.read_text() == text, "run: make reference"
+
+
+def source_of(*folders: str) -> str:
+    paths = (path for path in tracked() if path.parts[0] in folders)
+    return "".join(text_of(path) for path in paths if path.suffix in (".py", ".pyx"))
+
+
+def test_the_optional_info_fields_of_the_reference_are_in_the_source() -> None:
+    source = source_of("router", "replication", "shards")
+    described = {name for section in fields.SOMETIMES.values() for name in section}
+    assert {name for name in described if f'"{re.sub("N.*", "", name)}' not in source} == set()
+
+
+def test_the_reference_has_the_metrics_that_a_new_server_lacks() -> None:
+    source = "".join(path.read_text() for path in (ROOT / "dashboard").glob("*metrics.py"))
+    named = set(re.findall(r'"((?:shardis|redis)_\w+)"', source)) - set(INSTANCE)
+    page = text_of(Path("docs/reference/metrics.md"))
+    assert named
+    assert {name for name in named if not re.search(rf"`{name}(_total)?`", page)} == set()
 
 
 def test_the_site_has_all_pages() -> None:

@@ -1,4 +1,16 @@
-"""Run the swarm. docs/testing.md explains the environment variables."""
+"""Run the swarm, which checks that:
+
+- every command gets a reply, unless a fault or role change disconnects its client;
+- every acknowledged write is present exactly once, and no refused one is. A failover may lose only
+  what WAIT did not confirm;
+- a power failure or backup leaves a prefix of the writes, including all that WAITAOF or SAVE
+  confirmed;
+- replicas equal their primary, and search results match a scan of the keys.
+
+SHARDIS_SWARM_SEEDS chooses the seeds, and SHARDIS_SWARM_SECONDS the length of `make soak`. A seed
+fixes the schedule but not the timing, so a race may need several runs. To add a workload, feature
+or fault, write one decorated function in its file, and list it in FIRST_SEEDS in plans.py.
+"""
 
 from __future__ import annotations
 

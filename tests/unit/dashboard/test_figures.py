@@ -168,7 +168,7 @@ def test_the_spread_alert_compares_the_workers_that_accept(other, state, text) -
 
 
 def test_the_page_of_the_documentation_has_every_rule_with_its_limits() -> None:
-    page = (ROOT / "docs" / "dashboard.md").read_text()
+    page = (ROOT / "docs/reference/metrics.md").read_text().partition("## Dashboard alerts")[2]
     rows = dict(re.findall(r"^\| `(\w+)` \|[^|]*\| ([^|]+ \| [^|]+) \|$", page, re.MULTILINE))
     expected = {rule.name: f"{rule.warning:g} | {rule.critical:g}" for rule in RULES}
     assert rows == expected

@@ -7,6 +7,7 @@ what must hold without one.
 from __future__ import annotations
 
 import os
+import re
 import stat
 from pathlib import Path
 
@@ -473,11 +474,13 @@ def test_a_stock_module_that_is_not_built_in_gets_a_warning() -> None:
 
 
 def test_the_page_lists_what_has_no_effect() -> None:
-    page = (ROOT / "docs" / "configuration.md").read_text()
+    page = (ROOT / "docs/reference/directives.md").read_text()
+    refused, _, accepted = page.partition("## Directives without effect")[2].partition("ignored,")
     listed = [
-        tuple(cell.strip(" `") for cell in line.strip("|").split("|"))
-        for line in page.splitlines()
-        if line.startswith("| `")
+        (name.strip("`"), kind, reason)
+        for kind, text in (("refused", refused), ("accepted", accepted))
+        for names, reason in re.findall(r"^- (.*?`): (.*)\.$", text, re.MULTILINE)
+        for name in names.split(", ")
     ]
     expected = [
         (name, "accepted" if pending.taken else "refused", pending.reason)

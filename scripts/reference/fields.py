@@ -1,0 +1,145 @@
+"""Descriptions of the INFO fields that Redis lacks, or that mean something else here."""
+
+ALWAYS = {
+    "server": {
+        "shardis_version": "The version of shardis.",
+        "shardis_health": "`ok`, `damaged` or `stuck`.",
+        "shardis_key_groups": "The key groups in effect, [encoded](../formats.md#key-groups).",
+        "python_version": "The version of the interpreter.",
+    },
+    "memory": {
+        "used_memory_rss": "An estimate for all processes, which counts shared pages once.",
+        "total_system_memory": "The cgroup limit, if that is below physical memory.",
+        "mem_in_transit": "[Temporary copies](../sizing.md#memory-in-transit) between shards.",
+        "mem_transit_budget": "The limit on `mem_in_transit`.",
+        "mem_pubsub": "An estimate for all subscriptions, which `used_memory` does not include.",
+    },
+    "persistence": {"rdb_saved_since_start": "0 until a snapshot succeeds."},
+    "shards": {
+        "shards": "The number of shards.",
+        "shape_mode": "`auto`, `fixed` or `manual`.",
+        "shape_max": "The most shards that `shards auto` would use.",
+        "shape_target": "The number of shards after the current resize.",
+        "shape_resizing": "1 during a resize.",
+        "shape_reason": "Why the server has this number of shards.",
+        "shape_outlook": "What would change that number.",
+        "shape_obstacle": "What prevents a change at the moment.",
+        "shape_splits": "Automatic splits so far.",
+        "shape_merges": "Automatic merges so far.",
+        "shape_regroupings": "Changes to the learned key groups so far.",
+        "shape_postponed": "Resizes that had to wait.",
+        "shape_failed": "Resizes that failed.",
+        "shape_on_demand": "How many shards a slot move may name; missing ones are started.",
+        "shape_stuck": "1 if the server would merge, but its data is too large.",
+        "shape_ticks": "How often the policy has run.",
+        "shardN": (
+            "One shard. `epoch` changes at each restart, `connections` are those on its shard "
+            "port, `queued_bytes` is the size of its requests in flight, `unsynced_ms` the age of "
+            "its oldest write awaiting fsync, and `saved_perc` its snapshot's progress. `cpu` is "
+            "in seconds, and includes the [busy-polling](../sizing.md#connections) in `spin`."
+        ),
+    },
+    "workers": {
+        "workers": "The number of workers.",
+        "workerN": (
+            "One worker. `messages` counts those sent to shards, and `commands` those that the "
+            "worker executed itself."
+        ),
+    },
+    "router": {"router": "The router."},
+    "slots": {"slots_N": "A range of slots, as in `slots_0-8191`, and the `shard` that owns it."},
+    "search": {
+        "search_number_of_indexes": "The number of indexes.",
+        "search_indexes_building": "How many of them are being built.",
+        "search_used_memory_indexes": "Their memory, which counts towards `maxmemory`.",
+    },
+    "batching": {
+        "cross_shard_commands": "Commands that used several shards, excluding a script's calls.",
+        "dependent_requests": (
+            "Requests that could not be split by shard, and `EXEC` calls on contended keys."
+        ),
+        "batched_requests": "How many of those ran in a [batch](../transactions.md#batches).",
+        "batches": "The number of batches.",
+        "batch_usec": "Time that batches spent waiting for and holding locks.",
+        "link_messages": (
+            "Messages between workers and shards. Large values and `zeromq-io-threads yes` are "
+            "not counted."
+        ),
+        "link_reads": "The system calls that read those messages.",
+    },
+    "shardlatency": {
+        "shardN_latency_usec": "A histogram of non-cumulative `upper bound=calls` buckets."
+    },
+}
+"""By section, the fields that every server has."""
+
+SOMETIMES = {
+    "clients": {
+        "relayed_clients": "Connections to `primary-port` that are relayed to the primary.",
+        "clients_waiting_for_primary": "Connections to `primary-port` that await a primary.",
+        "held_clients": "Clients with a reply that `min-sync-replicas` is holding.",
+        "held_bytes": "The size of those replies.",
+        "total_held_replies": "Replies held so far.",
+        "total_held_usec": "The time for which they were held.",
+        "total_held_timeouts": "Holds that reached `sync-replicas-timeout`.",
+        "sync_replicas": "The replicas that count for `min-sync-replicas`.",
+        "sync_lease": "0 while reads are refused for lack of a confirmation.",
+    },
+    "persistence": {
+        "shardis_merged_copy_status": "`err` if [`dump.rdb`](../persistence.md#dumprdb) failed.",
+        "shardis_unloaded_data": "Data that the start ignored because of `appendonly`.",
+        "loading_indexed_perc": "The progress of search index builds during loading.",
+    },
+    "replication": {
+        "master_link_error": "Why the link is down.",
+        "master_link_stopped": "The link has [stopped](../replication.md#stopped-links).",
+        "refuses_stale_reads": "The replica answers `-MASTERDOWN`.",
+        "lost_replicas": (
+            "Replicas that have disconnected and not been replaced. A failover, restart or "
+            "`CONFIG RESETSTAT` clears it."
+        ),
+        "missing_replicas": (
+            "How many replicas are missing, judging by `sentinel-servers`. An unlisted replica "
+            "can hide a missing one."
+        ),
+        "damaged": "The server is [damaged](../replication.md#damaged-servers).",
+        "damaged_reason": "The cause of the damage.",
+        "stuck": "The server is [stuck](../replication.md#stuck-servers).",
+        "stuck_reason": "The process or disk that does not respond.",
+        "stalled_seconds": "For how long replication has not advanced, from two seconds on.",
+        "stalled_reason": "The cause of the stall.",
+        "sentinel_state": "A group member's [readiness](../availability.md#readiness).",
+        "member_id": "A group member's ID, which changes if it loses its volume.",
+        "member_position": "[How recent](../availability.md#comparing-positions) its data is.",
+        "sync_guarantee": "`active` if [no write can be lost](../availability.md#no-lost-writes).",
+        "sync_guarantee_reason": "Why the guarantee is `inactive`.",
+        "backup_followers": "Connected followers of a continuous backup.",
+        "backup_age_seconds": "The age of the latest state that the backup can restore.",
+    },
+    "cluster": {
+        "cluster_member": "`server` on a node of a cluster across machines.",
+        "cluster_down": "1 while that node considers its cluster down.",
+        "cluster_bus_pid": "The PID of its bus process.",
+        "cluster_bus_restarts": "Restarts of that process.",
+    },
+    "workers": {"replicator": "The process that produces or applies the replication stream."},
+    "search": {
+        "search_index_N": "An index's `name`, `docs`, `memory`, `failures` and `percent_indexed`.",
+        "search_skipped_index_N": "The `name` of an index that was not loaded, and the `reason`.",
+    },
+    "crosskeys": {
+        "cross_keyN": "A key that dependent requests often declare, estimated by sampling.",
+        "cross_prefixN": (
+            "A prefix that all keys of such requests share, up to the given number of `colons`: "
+            "a candidate for a [key group](../key-groups.md)."
+        ),
+        "cross_sampleN": "The `keys` of a sampled request.",
+    },
+    "commandlatency": {
+        "queue_wait_usec": "The longest sampled round trip to a shard in the last 10 seconds.",
+        "latency_histogram_usec_NAME": "A command's histogram, as in `Shardlatency`.",
+    },
+    "slotstats": {"slot_N": "A slot's `keys`, and its estimated `memory` and `ops_per_sec`."},
+    "topkeys": {"largest_keyN": "The largest keys.", "busiest_keyN": "The busiest keys."},
+}
+"""By section, the fields that depend on the configuration, the state or the traffic."""

@@ -1,0 +1,56 @@
+"""The reference of /metrics and the dashboard's alerts, from the dashboard's own collectors."""
+
+from collections.abc import Iterator
+
+from prometheus_client.core import Metric
+
+from dashboard.alerts import RULES
+from dashboard.figures import Look
+from dashboard.metrics import CLUSTER_COUNTERS, OF_HELD_REPLIES, Extras, Scrape
+from scripts.reference.markdown import names, table, title
+
+OPTIONAL_FIELDS = (
+    *("# Replication", "role:slave", "master_host:primary", "master_port:1"),
+    *("master_link_status:down", "master_link_down_since_seconds:1", "master_sync_in_progress:1"),
+    *("master_sync_total_bytes:2", "master_sync_read_bytes:1", "slave_priority:1"),
+    *("slave_repl_offset:1", "slave_read_repl_offset:1"),
+    "slave0:ip=replica,port=1,state=online,offset=0,lag=0",
+    *("backup_followers:1", "backup_age_seconds:1", "sync_guarantee:active"),
+    "search_index_0:name=index,docs=0,memory=0,failures=0,percent_indexed=100",
+    *(f"{name}:0" for name in OF_HELD_REPLIES),
+)
+"""INFO lines that a new server lacks, and without which some metrics are omitted."""
+CONNECTED = ("master_link_status:up", "master_sync_in_progress:0")
+
+
+def families(info: str) -> list[Metric]:
+    """Return every metric family that a scrape can have, sorted by name."""
+    cluster = dict.fromkeys(CLUSTER_COUNTERS, "0")
+    extras = Extras(0, [], [], [], {"io-threads": "1"}, cluster)
+    found: dict[str, Metric] = {}
+    for link in ((), CONNECTED):
+        look = Look.of("\r\n".join((info, *OPTIONAL_FIELDS, *link)))
+        found |= {family.name: family for family in Scrape(look, extras, 0).collect()}
+    return [found[name] for name in sorted(found)]
+
+
+def metric_row(family: Metric) -> tuple[str, ...]:
+    name = family.name + "_total" * (family.type == "counter")
+    labels = names(getattr(family, "_labelnames", ()))
+    return f"`{name}`", family.type, labels, family.documentation
+
+
+def lines(info: str) -> Iterator[str]:
+    yield from title("Metrics and alerts")
+    yield "[Monitoring](../monitoring.md#prometheus-and-grafana) explains how to scrape `/metrics`."
+    yield "Metrics of replication, backups and clusters appear only when they apply."
+    found = families(info)
+    for heading, prefix in (("shardis metrics", "shardis_"), ("redis_exporter metrics", "redis_")):
+        rows = [metric_row(family) for family in found if family.name.startswith(prefix)]
+        yield from ("", f"## {heading}", *table(("Metric", "Type", "Labels", "Meaning"), rows))
+    yield from ("", "A cluster node also has a gauge for each other field of `CLUSTER INFO`.")
+    yield from ("", "## Dashboard alerts")
+    yield from table(
+        ("Name", "Value", "Warning at", "Critical at"),
+        ((f"`{one.name}`", one.meaning, f"{one.warning:g}", f"{one.critical:g}") for one in RULES),
+    )

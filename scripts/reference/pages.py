@@ -1,0 +1,20 @@
+"""The text of each reference page."""
+
+from pathlib import Path
+
+from scripts.reference import declarations, info, metrics, tool
+
+FOLDER = Path(__file__).parents[2] / "docs" / "reference"
+
+
+def pages() -> dict[Path, str]:
+    """Return the text that each page must have to match the code. Starts a temporary server."""
+    sample = info.sample()
+    lines = {
+        "commands.md": declarations.command_lines(),
+        "directives.md": declarations.directive_lines((FOLDER / "directives.md").read_text()),
+        "shardctl.md": tool.lines(),
+        "info.md": info.lines(sample),
+        "metrics.md": metrics.lines(sample),
+    }
+    return {FOLDER / name: "\n".join(page) + "\n" for name, page in lines.items()}
