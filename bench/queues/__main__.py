@@ -1,6 +1,6 @@
 """Measure how fast job queue workers drain a full queue, on a new server for each run.
 
-Needs `sidekiq` on PATH, and `bullmq` in NODE_PATH. `make test` installs Celery.
+Needs `sidekiq` on PATH, and `bullmq` in NODE_PATH. `make test` installs Celery and RQ.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ HERE = Path(__file__).parent
 SIDEKIQ = str(HERE / "sidekiq_app.rb")
 BULLMQ = ["node", str(HERE / "bullmq_app.cjs")]
 CELERY = [sys.executable, str(HERE / "celery_app.py")]
+RQ = [sys.executable, str(HERE / "rq_app.py")]
 QUEUES = ["-q", "critical", "-q", "default", "-q", "low"]
 SERVERS: dict[str, Callable[[], Server]] = {
     "Redis 7.2": start_redis,
@@ -43,6 +44,7 @@ APPS = {
     "Sidekiq": App(["ruby", SIDEKIQ], ["sidekiq", "-r", SIDEKIQ, *QUEUES], 10_000),
     "BullMQ": App(BULLMQ, BULLMQ, 10_000),
     "Celery": App(CELERY, CELERY, 1_500),
+    "RQ": App(RQ, RQ, 300),
 }
 
 
