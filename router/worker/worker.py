@@ -70,8 +70,8 @@ GARBAGE_INTERVAL_SECONDS = 5.0
 CRON_SECONDS = 0.1
 IDLE_CRON_SECONDS = 0.5
 HEAP_BLOCK_BYTES_MAX = 8 << 20
-LINGER_SECONDS = 0.001
-"""How long a few replies wait to be sent together with more from the same pipeline."""
+LINGER_NS = 1_000_000
+"""How often to review the replies that wait for the rest of their pipeline."""
 SHUTDOWN_POLL_SECONDS = 0.002
 LEAVE_POLL_SECONDS = 0.05
 LEAVE_GRACE_SECONDS = 1.0
@@ -202,7 +202,6 @@ class Worker(Host):
         )
         self.monitors.tell_router(self.control)
         self._run_reactor()
-        self.reactor.on_linger = self._linger
         keep_freed_buffers()
         self.reactor.on_more = partial(self.loop.call_soon, self.reactor.go_on)
         assert self.dispatcher.subscriptions is not None
@@ -217,6 +216,7 @@ class Worker(Host):
             logger.warning("Using a slower, nested event loop with this uvloop build: %s", error)
             self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
             return
+        self.reactor.linger_ns = LINGER_NS
         setting = int(self.settings["spin-microseconds"])
         expects = Expectation(self.dispatcher) if setting == AUTOMATIC else None
         self.spinning = Spinning(self.loop, self.fused_loop, setting, expects, is_shard=False)
@@ -269,9 +269,6 @@ class Worker(Host):
         """Handle a shard link that has become readable."""
         self.dispatcher.wake(shard, bulk)
         self.reactor.collect()
-
-    def _linger(self) -> None:
-        self.loop.call_later(LINGER_SECONDS, self.reactor.flush_lingering)
 
     # Connections
 

@@ -204,10 +204,10 @@ cdef class FusedLoop:
         while True:
             record = self._spin_record() if timeout_ms else NULL
             with nogil:
-                count = self._wait(events, timeout_ms, record)
+                count = self._wait(events, self._until_due_ms(timeout_ms), record)
             if unlikely(count < 0):
                 break           # uvloop runs Python's signal handlers
-            if count:
+            if count or self.reactor.due_ns:
                 self.uv.update_time(self.uv_loop)   # new timers count from now
                 self.reactor.serve(events, count)
             timeout_ms = self._timeout_ms()
@@ -222,6 +222,14 @@ cdef class FusedLoop:
             return 0
         self.uv.update_time(self.uv_loop)
         return self.uv.backend_timeout(self.uv_loop)
+
+    cdef int _until_due_ms(self, int timeout_ms) noexcept nogil:
+        """Shorten a timeout to the reactor's deadline."""
+        if self.reactor.due_ns == 0:
+            return timeout_ms
+        cdef int64_t left_ns = max(self.reactor.due_ns - clock_ns(CLOCK_MONOTONIC), <int64_t>0)
+        cdef int left_ms = <int>((left_ns + 999_999) // 1_000_000)
+        return timeout_ms if 0 <= timeout_ms < left_ms else left_ms
 
     cdef int _wait(self, epoll_event *events, int timeout_ms, Record *record) except -2 nogil:
         """The number of events; -1 if a signal arrived."""

@@ -3,7 +3,7 @@
 An event whose tag has its lowest bit set belongs to `watch`. Subclasses define all other tags.
 """
 
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 cdef extern from "sys/epoll.h" nogil:
     ctypedef union epoll_data_t:
@@ -21,6 +21,7 @@ cdef enum:
 cdef class Poller:
     cdef int epoll_fd
     cdef dict watchers          # fd -> callback
+    cdef readonly int64_t due_ns    # CLOCK_MONOTONIC: call `serve` then, even without events; or 0
     # Handle events that the caller has just taken from the set. `count` may be 0 or negative.
     cdef int serve(self, const epoll_event *events, int count) except -1
     cdef int call_watcher(self, uint64_t tag) except -1

@@ -3,6 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from actors.ipc.unread cimport UnreadInput
+from protocol.buffer cimport Buffer
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport Session
 from sessions.net.held cimport HeldReplies
@@ -15,7 +16,7 @@ cdef class Reactor(Poller):
     cdef list tls_streams       # by descriptor: a TlsStream, or None
     # (socket, peer) -> (client id, address, local address), or None to refuse
     cdef object on_accept
-    cdef public object on_linger  # starts the timer for `flush_lingering`; None: nothing lingers
+    cdef public int64_t linger_ns   # the period of `flush_lingering`; 0: nothing lingers
     cdef public object on_more    # has `go_on` called soon; None: nobody waits meanwhile
     cdef bint more_due          # it has been asked to
     cdef public object before_output    # called before clients are written to; None: nobody cares
@@ -27,7 +28,7 @@ cdef class Reactor(Poller):
     cdef list later_hearers     # those that come after them
     cdef public int hearers_max # written to in a turn
     cdef dict lingering         # sessions whose replies wait for more -> periods so far
-    cdef bint linger_due        # `flush_lingering` is
+    cdef Buffer overlaps        # a byte per descriptor: the last read found requests unanswered
     cdef bint pumping           # events of epoll are being served; they name sessions by address
     cdef list closed_meanwhile  # sessions that must outlive these events
     cdef char *buffer           # for reads; shared by all connections

@@ -21,9 +21,10 @@ from cpython.ref cimport PyObject
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport SIZE_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
+from libc.string cimport memset
 
 from actors.ipc.page cimport atomic_load
-from protocol.buffer cimport buffer_reserve
+from protocol.buffer cimport buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from sessions.buffers.arrival cimport (
@@ -71,7 +72,7 @@ cdef enum:
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
     BUSY_EVENTS_MIN = 4                 # fewer: the next ones are not worth another look yet
-    LINGER_PERIODS_MAX = 4              # for a pipeline that takes several round trips
+    LINGER_PERIODS_MAX = 4              # a round trip can take several under load
     HEARERS_MAX = 256                   # subscribers that are written to before others have a turn
 
 # More output than this does not wait for further replies.
@@ -92,6 +93,10 @@ ACCEPT_RETRY_ERRORS = frozenset({
 EXHAUSTED_ERRORS = frozenset({_errno.EMFILE, _errno.ENFILE})
 
 logger = logging.getLogger("shardis")
+
+
+cdef inline bint is_waiting(Session session) noexcept:
+    return session.state != 0 or not ring_is_empty(&session.ring)
 
 
 cdef bint waits_briefly(Session session) noexcept:
@@ -128,6 +133,15 @@ cdef inline TlsStream tls_of(Reactor reactor, int fd):
     if <size_t>fd < <size_t>len(reactor.tls_streams):
         return <TlsStream>reactor.tls_streams[fd]
     return None
+
+
+cdef inline char *overlap_of(Reactor reactor, int fd) noexcept:
+    cdef size_t missing
+    if unlikely(<size_t>fd >= reactor.overlaps.used):
+        missing = <size_t>fd + 1 - reactor.overlaps.used
+        memset(buffer_reserve(&reactor.overlaps, missing), 0, missing)
+        reactor.overlaps.used += missing
+    return reactor.overlaps.data + fd
 
 
 cdef size_t burst_length(Session session, char *data, size_t n, int64_t arrived_ns) noexcept:
@@ -174,9 +188,8 @@ cdef int read_unix(Reactor reactor, Session session) except -1:
 cdef class Reactor(Poller):
     """`on_accept(connection, peer)` is asked about each new connection.
 
-    `on_linger()`, if set, owes a call of `flush_lingering` after a millisecond or so; `on_more()`
-    one of `go_on` when others have had their turn. Without `on_more`, a tick goes on until nothing
-    more comes.
+    `on_more()`, if set, must have `go_on` called once others have had their turn. Without it, a
+    tick goes on until nothing more comes. Set `linger_ns` only if the event loop honors `due_ns`.
     """
 
     def __init__(self, Dispatcher dispatcher, on_accept):
@@ -200,6 +213,7 @@ cdef class Reactor(Poller):
 
     def __dealloc__(self):
         free(self.buffer)
+        buffer_free(&self.overlaps)
         if self.spare >= 0:
             c_close(self.spare)
 
@@ -252,6 +266,8 @@ cdef class Reactor(Poller):
             if count < BUSY_EVENTS_MIN or round >= self.rounds_max:
                 break
             events, count = more, epoll_wait(self.epoll_fd, more, EVENTS_MAX, 0)
+        if 0 < self.due_ns <= started:
+            self.flush_lingering()
         self._end_cycle(started)
         return 0
 
@@ -482,6 +498,7 @@ cdef class Reactor(Poller):
         self.input_bytes += n
         if session.state & STATE_CLOSING:
             return 0            # read and forgotten, so that our last reply is not lost to a reset
+        overlap_of(self, session.fd)[0] = is_waiting(session)
         if unlikely(direct):
             session.input.buffer.used += n
             session.feed(NULL, 0)
@@ -602,13 +619,8 @@ cdef class Reactor(Poller):
                 session.is_dirty = False
                 if session.state & STATE_CLOSED:
                     continue
-                if (
-                    unlikely(session.state or not ring_is_empty(&session.ring))
-                    and session.pinned < 0
-                    and self._lingers(session)
-                ):
-                    continue
-                self._send(session)
+                if not (unlikely(is_waiting(session)) and self._lingers(session)):
+                    self._send(session)
             # Sessions that went on (a throttle or barrier ended) have filled batches.
             if self.dispatcher.flush():
                 self.dispatcher.receive()
@@ -669,6 +681,8 @@ cdef class Reactor(Poller):
     cdef int _send(self, Session session) except -1:
         if unlikely(len(self.lingering) > 0):
             self.lingering.pop(session, None)
+            if not self.lingering:
+                self.due_ns = 0
         if likely(session.fd >= 0):
             self._flush_session(session)
         elif likely(self.held is None) or self.held.sendable(session) == SIZE_MAX:
@@ -676,41 +690,39 @@ cdef class Reactor(Poller):
         return 0
 
     cdef bint _lingers(self, Session session) except -1:
-        """Whether to keep a few replies back for a moment: more of the client's are on their way.
+        """Whether to hold a few replies back until the rest of their pipeline is answered.
 
-        A pipeline over several shards is answered in several messages; one write for all of them
-        costs the kernel, and the client, less than one for each.
+        As in Redis, one read then costs one write. A client that sends more without waiting may be
+        multiplexing. It gets its replies at once, so that it can work while the shards do.
         """
         if (
-            self.on_linger is None
+            self.linger_ns == 0
+            or (session.fd >= 0 and overlap_of(self, session.fd)[0])
             or (session.state and not waits_briefly(session))
             or session.input_ended
+            or session.pinned >= 0
             or session.output.first != NULL
             or session.output.sent
             or session.interest & EPOLLOUT      # it would wake the reactor until it is written to
             or exceeds(session.output.tail.used, LINGER_BYTES_MAX)
         ):
             return False
-        if not self.linger_due:
-            self.linger_due = True
-            self.on_linger()
+        if self.due_ns == 0:
+            self.due_ns = clock_ns(CLOCK_MONOTONIC) + self.linger_ns
         self.lingering.setdefault(session, 0)
         return True
 
     def flush_lingering(self):
-        """Write the replies that were held back. Due once after each `on_linger()`.
-
-        A pipeline that needs further round trips lingers on, for LINGER_PERIODS_MAX of these calls.
-        """
+        """End a period, and write the replies that have waited long enough or need not wait."""
         cdef Session session
         cdef dict lingering = self.lingering
         cdef int periods
         self.lingering = {}
-        self.linger_due = False
+        self.due_ns = 0
         for session, periods in lingering.items():
             if session.state & STATE_CLOSED or not session.output.tail.used:
                 continue
-            if session.state and periods + 1 < LINGER_PERIODS_MAX and self._lingers(session):
+            if periods + 1 < LINGER_PERIODS_MAX and is_waiting(session) and self._lingers(session):
                 self.lingering[session] = periods + 1
             else:
                 self._send(session)

@@ -74,6 +74,23 @@ def test_work_that_the_reactor_schedules_runs(world: World, work: str, spin: int
         loop.remove_reader(near.fileno())
 
 
+@pytest.mark.parametrize("spin", [0, 1_000_000])
+def test_held_replies_are_sent_although_no_event_follows(world: World, spin: int) -> None:
+    near, far = socket.socketpair()
+    with far:
+        near.setblocking(False)
+        session = world.reactor.adopt(near, (1, "", ""))
+        world.reactor.linger_ns = 1_000_000
+        world.fused.set_spin(spin)
+        far.sendall(b"PING\r\nGET unanswered\r\n")
+        world.loop.add_reader(far.fileno(), world.finish)
+        world.run()
+        world.loop.remove_reader(far.fileno())
+        assert far.recv(100) == b"+PONG\r\n"
+        assert not world.reactor.due_ns
+        session.abort()
+
+
 def test_a_busy_loop_does_not_starve_the_reactor(world: World) -> None:
     def again() -> None:
         if not world.done.done():

@@ -24,6 +24,7 @@ from tests.support.resp_client import encode
 from tests.support.rig import Client, Rig, reply_to
 
 MIB = 1 << 20
+NEVER_NS = 1 << 50
 
 
 @pytest.fixture
@@ -430,26 +431,55 @@ def test_who_is_told_of_a_subscribers_end_need_not_wait_for_the_next_event(rig: 
 def test_few_replies_wait_a_moment_for_the_rest_of_their_pipeline(
     rig: Rig, connection: socket.socket
 ) -> None:
-    started: list[bool] = []
-    rig.reactor.on_linger = lambda: started.append(True)
+    rig.reactor.linger_ns = NEVER_NS
     connection.sendall(encode("GET", rig.key(0)) + encode("GET", rig.key(1)))
     rig.tick()
     first, second = rig.shards[0].runs()[0], rig.shards[1].runs()[0]
     rig.shards[0].answer(reply_to(first, b"$1\r\na\r\n"))
     rig.tick()
-    assert received(connection) is None
-    assert started == [True]
-    rig.reactor.flush_lingering()
+    for _ in range(4):
+        assert received(connection) is None
+        assert rig.reactor.due_ns
+        rig.reactor.flush_lingering()
     assert received(connection) == b"$1\r\na\r\n"
+    assert not rig.reactor.due_ns
     rig.shards[1].answer(reply_to(second, b"$1\r\nb\r\n"))
     rig.tick()
     assert received(connection) == b"$1\r\nb\r\n"
 
 
+def test_an_answered_pipeline_leaves_no_deadline(rig: Rig, connection: socket.socket) -> None:
+    rig.reactor.linger_ns = NEVER_NS
+    connection.sendall(encode("MULTI") + encode("GET", rig.key(0)) + encode("EXEC"))
+    rig.tick()
+    assert rig.reactor.due_ns
+    rig.shards[0].answer(reply_to(rig.shards[0].runs()[0], b"*1\r\n$-1\r\n"))
+    rig.tick()
+    assert received(connection) == b"+OK\r\n+QUEUED\r\n*1\r\n$-1\r\n"
+    assert not rig.reactor.due_ns
+
+
+def test_a_reply_does_not_wait_for_requests_that_were_sent_later(
+    rig: Rig, connection: socket.socket
+) -> None:
+    rig.reactor.linger_ns = NEVER_NS
+    get = [encode("GET", rig.key(shard)) for shard in (0, 1)]
+    for sends, expected in ((get, b":0\r\n"), ([b"".join(get)], None)):
+        for data in sends:
+            connection.sendall(data)
+            rig.tick()
+        rig.shards[0].answer(reply_to(rig.shards[0].runs()[0], b":0\r\n"))
+        rig.tick()
+        assert received(connection) == expected
+        rig.shards[1].answer(reply_to(rig.shards[1].runs()[0], b":1\r\n"))
+        rig.tick()
+        assert (expected or b"") + received(connection) == b":0\r\n:1\r\n"
+
+
 def test_replies_also_wait_while_their_pipeline_stops_for_a_round_trip(
     rig: Rig, connection: socket.socket
 ) -> None:
-    rig.reactor.on_linger = lambda: None
+    rig.reactor.linger_ns = NEVER_NS
     pops = [encode("BLPOP", rig.key(shard), 0) for shard in (0, 1, 0)]
     connection.sendall(b"".join(pops))
     for shard in (0, 1, 0):
@@ -463,7 +493,7 @@ def test_replies_also_wait_while_their_pipeline_stops_for_a_round_trip(
 
 
 def test_lingering_replies_do_not_wake_the_reactor(rig: Rig, connection: socket.socket) -> None:
-    rig.reactor.on_linger = lambda: None
+    rig.reactor.linger_ns = NEVER_NS
     connection.sendall(encode("PING") + encode("BLPOP", rig.key(0), 0))
     rig.tick()
     assert not is_readable(rig.reactor.fileno())
@@ -479,7 +509,7 @@ def test_lingering_replies_do_not_wake_the_reactor(rig: Rig, connection: socket.
 def test_each_pipeline_lingers_for_its_own_four_periods(
     rig: Rig, connection: socket.socket
 ) -> None:
-    rig.reactor.on_linger = lambda: None
+    rig.reactor.linger_ns = NEVER_NS
     for periods in (3, 3, 4):
         connection.sendall(b"".join(encode("BLPOP", rig.key(shard), 0) for shard in (0, 1)))
         rig.tick()
