@@ -159,6 +159,9 @@ copy-asan copy-debug: copy-%:
 	    | while IFS= read -r -d '' file; do test ! -e "$$file" || printf '%s\0' "$$file"; done \
 	    | xargs -0 cp --preserve=timestamps --parents --target-directory=build/$*
 
+# GCC 14 and later refuse these, so an older compiler must not let them in.
+build-asan build-debug: export SHARDIS_CFLAGS += \
+    $(addprefix -Werror=,incompatible-pointer-types int-conversion implicit-function-declaration)
 build-asan build-debug: build-%: copy-% .stamps/run
 	@cd build/$* && SHARDIS_BUILD=$* SHARDIS_JOBS=$(JOBS) $(ABSOLUTE_PY) setup.py -q build_ext --inplace
 	@cd build/$* && SHARDIS_BUILD=$* $(BUILD_PROBES)

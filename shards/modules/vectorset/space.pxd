@@ -187,14 +187,16 @@ cdef inline float component(const Space *space, const Vector *vector, uint32_t i
 
 cdef inline float distance(const Space *space, const Vector *a, const Vector *b) noexcept nogil:
     """From 0 for the same direction to 2 for the opposite one. Never NaN."""
+    cdef const void *first = a + 1      # the components, whose type depends on the quantization
+    cdef const void *second = b + 1
     cdef float result
     if space.quantization == QUANTIZATION_INT8:
         result = (a.range / <float>127) * (b.range / <float>127)
-        result = <float>1 - <float>int8_product(a + 1, b + 1, space.dimension) * result
+        result = <float>1 - <float>int8_product(first, second, space.dimension) * result
     elif space.quantization == QUANTIZATION_NONE:
-        result = <float>1 - float_product(a + 1, b + 1, space.dimension)
+        result = <float>1 - float_product(first, second, space.dimension)
     else:
-        result = 2 * differing_bits(a + 1, b + 1, space.vector_bytes // sizeof(uint64_t))
+        result = 2 * differing_bits(first, second, space.vector_bytes // sizeof(uint64_t))
         result /= <float>space.dimension
     if result > 0:
         return min(result, <float>2)
