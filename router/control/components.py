@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from router.control.replication.failover import Failover
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import Resync
+    from router.control.scheduler import Scheduler
     from router.control.sentinels.elections import Elections
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
@@ -45,6 +46,7 @@ class Components(TypedDict):
     config: Config
     table: CommandTable
     supervisor: Supervisor
+    scheduler: Scheduler
     fanout: Fanout
     stats: ServerStats
     configurator: Configurator

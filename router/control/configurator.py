@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,10 +19,10 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.endpoint import Endpoint
-from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.workers import Workers
 from router.control.replication.role import Replication
 from router.control.replication.sync_target import Resync
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.settings import RouterSettings
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats
@@ -45,6 +44,7 @@ if TYPE_CHECKING:
 class Configurator:
     config: Config
     supervisor: Supervisor
+    scheduler: Scheduler
     fanout: Fanout
     settings: RouterSettings
     stats: ServerStats
@@ -57,11 +57,9 @@ class Configurator:
     moves: Moves
     growth: Growth
     reshaper: Reshaper
-    restarts: Restarts
     replication: Replication
     resync: Resync
     bus: Bus | None
-    configuring: asyncio.Lock  # one CONFIG SET at a time
 
     async def set_directives(
         self, caller: dict[str, Any], pairs: list[tuple[bytes, bytes]], local: bool = False
@@ -93,20 +91,19 @@ class Configurator:
         does not change the default user.
         """
         for may_wait in (True, False):
-            async with self.configuring:
+            async with self.scheduler.run(Operation.CONFIGURE):
                 changes = self._check(pairs, local, in_exec)
                 if not (may_wait and self.growth.has_to_wait(changes)):
                     await self._change(changes, in_exec, keeps_users)
                     return
-            async with self.saver.busy:  # wait without blocking other CONFIG SETs
-                pass
+            await self.scheduler.wait_for(Resource.DATASET)  # without blocking other CONFIG SETs
 
     async def reload_certificates(self) -> None:
         """Make every process load the TLS files again. Raises TlsError if they are invalid.
 
         Unlike CONFIG SET, it marks no directive as changed, which an upgrade would carry over.
         """
-        async with self.configuring:
+        async with self.scheduler.run(Operation.CONFIGURE):
             same = {"tls-cert-file": self.config["tls-cert-file"]}
             try:
                 if self.bus is not None:
@@ -122,7 +119,7 @@ class Configurator:
 
     async def remove_shard(self, number: int, in_exec: bool) -> None:
         """Remove the given shard. Raises GrowthError, SetError."""
-        async with self.configuring:
+        async with self.scheduler.run(Operation.CONFIGURE):
             count = self.growth.choose(number)
             try:
                 changes = self._check([(b"shards", b"%d" % count)], False, in_exec)
@@ -135,9 +132,9 @@ class Configurator:
         self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool
     ) -> dict[str, Any]:
         """Validate a CONFIG SET and return the new values. Raises SetError."""
-        is_loading = (
-            self.supervisor.is_loading or self.resync.is_active or self.restarts.is_reloading_shard
-        )
+        is_loading = self.supervisor.is_loading or self.resync.is_active
+        # `appendonly` decides which files a restarting shard loads.
+        is_loading |= Operation.RELOAD_SHARD in self.scheduler.running
         changes = self.config.prepare(pairs, local, is_loading)
         self.workers.check(changes, in_exec, auto=self.reshaper.active)
         self.growth.check(changes, in_exec)
@@ -153,8 +150,7 @@ class Configurator:
         if disables_aof:
             await self.supervisor.settlement.await_outcomes()
         if moves_files:
-            async with self.rewriter.committing:  # nothing is awaited from here to the commit
-                pass
+            await self.scheduler.wait_for(Resource.AOF_FILES)  # the last await before the commit
         if disables_aof and self.supervisor.settlement.needs_logs():
             raise set_failed(
                 "appendonly",

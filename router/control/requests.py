@@ -88,7 +88,8 @@ class Requests:
         if message.get("op") in OPERATIONS:
             return self.recovery.answer(child, message)
         if message.get("op") in sync_source.OPERATIONS:
-            return sync_source.Exporter(parts["config"], supervisor, saver, child).answer(message)
+            needs = parts["config"], supervisor, parts["scheduler"], saver
+            return sync_source.Exporter(*needs, child).answer(message)
         if message.get("op") == "flushed":
             saver.flushed(child, message["changes"])
             return None

@@ -65,6 +65,7 @@ from router.control.replication.stepping_aside import step_aside
 from router.control.replication.sync_target import Resync
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.sentinels.guarantee import fields_without_group
 from router.control.sentinels.member import Member
 from router.control.sentinels.stalls import StallFence
@@ -192,11 +193,12 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     recovery.board.set_slot_map(map_checksum(startup.slots))
     recovery.board.may_roll_back = startup.predecessor.lives
     refusals.supervisor = supervisor
-    saver = Saver(config, supervisor, refusals)
-    moves = Moves(config, supervisor, saver, place)
+    scheduler = Scheduler()
+    saver = Saver(config, supervisor, scheduler, refusals)
+    moves = Moves(config, supervisor, scheduler, place)
     uniting = Uniting(config, moves)
-    rewriter = Rewriter(config, supervisor, saver, recovery, place)
-    growth = Growth(config, supervisor, saver, rewriter, recovery, moves, members)
+    rewriter = Rewriter(config, supervisor, scheduler, saver, recovery, place)
+    growth = Growth(config, supervisor, scheduler, saver, rewriter, recovery, moves, members)
 
     async def end_others() -> None:
         rewriter.abandon()
@@ -240,20 +242,11 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     fanout, users = Fanout(supervisor), UserChanges(supervisor, sharing)
     stats = ServerStats(config, program.table, fanout)
     growth.before_exit = stats.keep_stats_of
-    rewriter.map_stays = moves.ownership.lock
-    restarts = Restarts(config, supervisor, saver, rewriter, moves)
-    regrouping = Regrouping(
-        config,
-        supervisor,
-        place,
-        growth.adding,
-        saver.busy,
-        lambda: restarts.turn.locked() or shutdown.begun.is_set() or saver.is_ending,
-    )
+    restarts = Restarts(config, supervisor, scheduler, saver, rewriter, moves)
+    regrouping = Regrouping(config, supervisor, scheduler, place, shutdown.begun)
     open_slots = OpenSlots(supervisor, moves)
     claims = Claims(supervisor, open_slots)
     moves.ownership.on_owners = claims.heed_owners
-    configuring = asyncio.Lock()
     bus = None
     node_data: NodeData | None = None
     if is_cluster_node(config.values):
@@ -267,11 +260,12 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         pause,
         replication.status,
         lambda: require_none(supervisor.plan.page),
-        configuring.locked,
+        partial(scheduler.in_use, Resource.CONFIG),
     )
     resync = Resync(
         config,
         supervisor,
+        scheduler,
         saver,
         rewriter,
         refusals,
@@ -282,22 +276,23 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     obstacles = Obstacles(
         config,
         supervisor,
+        scheduler,
         saver,
         rewriter,
         refusals,
         moves,
         growth,
-        restarts,
         shutdown,
         replication,
         resync,
         failover,
         regrouping,
     )
-    reshaper = Reshaper(config, supervisor, moves, growth, startup.mode, obstacles, configuring)
+    reshaper = Reshaper(config, supervisor, scheduler, moves, growth, startup.mode, obstacles)
     configurator = Configurator(
         config,
         supervisor,
+        scheduler,
         fanout,
         router,
         stats,
@@ -310,18 +305,16 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         moves,
         growth,
         reshaper,
-        restarts,
         replication,
         resync,
         bus,
-        configuring,
     )
 
     def refresh() -> None:
         publisher.refresh()
 
     async def set_primary_port(is_open: bool) -> bool:
-        async with restarts.turn:  # drained workers must not start accepting again
+        async with scheduler.run(Operation.SET_PRIMARY_PORT):  # or drained workers would accept
             return not shutdown.begun.is_set() and await endpoint.set_primary_port(is_open)
 
     def set_leaving(is_leaving: bool) -> None:
@@ -377,6 +370,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     upgrade = Upgrade(
         config,
         supervisor,
+        scheduler,
         saver,
         rewriter,
         shutdown,
@@ -393,6 +387,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         config=config,
         table=program.table,
         supervisor=supervisor,
+        scheduler=scheduler,
         fanout=fanout,
         stats=stats,
         configurator=configurator,

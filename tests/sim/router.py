@@ -17,6 +17,7 @@ from actors.ipc.passage import Passage
 from protocol.slots import mask_of
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
+from router.control.scheduler import Scheduler
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import Moves
 from shards.migration.moving import Moving
@@ -189,9 +190,8 @@ class MovingWorld(World):
             self.equip(shard)
         config = Config()
         config.values |= {"appendonly": False, "dir": str(directory)}
-        saver: Any = SimpleNamespace(busy=asyncio.Lock())
         supervisor: Any = SimSupervisor(self)
-        self.moves = Moves(config, supervisor, saver, LogPlace(config))
+        self.moves = Moves(config, supervisor, Scheduler(), LogPlace(config))
         self.jobs: list[Job] = []
         for _ in range(moves):
             self.at_random(self.begin_move)

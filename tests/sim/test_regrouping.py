@@ -18,6 +18,7 @@ from protocol.regrouping import change_groups, end_relinking
 from protocol.slots import SLOTS, active_groups, key_slot
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
+from router.control.scheduler import Resource, Scheduler
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 from shards.process import regrouping as shard_side
 from tests.sim.router import MovingWorld, SimSupervisor
@@ -62,10 +63,10 @@ class RegroupingWorld(MovingWorld):
         del self.supervisor.shards[1:]
         self.config = Config()
         self.config.values["dir"] = str(directory)
-        self.adding = asyncio.Lock()
+        self.scheduler = Scheduler()
         place = LogPlace(self.config)
         self.regrouping = Regrouping(
-            self.config, self.supervisor, place, self.adding, asyncio.Lock(), lambda: False
+            self.config, self.supervisor, self.scheduler, place, asyncio.Event()
         )
 
     def equip(self, shard: SimShard) -> None:
@@ -204,7 +205,7 @@ def test_a_shard_that_dies_while_it_relinks_ends_the_change(tmp_path: Path) -> N
             world.kill_shard()
         end_relinking()  # that state dies with a real process
         await task
-        assert not world.adding.locked()
+        assert not world.scheduler.in_use(Resource.NEW_SHARDS)
 
     world.play(script(), [])
     assert active_groups() == TAGGED

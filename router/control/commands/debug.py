@@ -18,6 +18,7 @@ from router.control.commands.config import rewrite_config
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots import reloading
 from router.control.replication.stepping_aside import could_be_deposed
+from router.control.scheduler import Scheduler
 from router.control.topology.resizing.resizer import GrowthError
 from shards.arguments.options import word
 
@@ -42,7 +43,9 @@ STALLS_PRIMARY = b"ERR DEBUG %b would stall the primary of a group. Run 'shardct
 LEADING_INTEGER = re.compile(rb"\s*([+-]?[0-9]+)")
 
 
-async def reload(supervisor: Supervisor, saver: Saver, options: set[bytes]) -> None:
+async def reload(
+    supervisor: Supervisor, scheduler: Scheduler, saver: Saver, options: set[bytes]
+) -> None:
     """DEBUG RELOAD: save the dataset, flush it, and load it from disk."""
     if not options <= {b"MERGE", b"NOFLUSH", b"NOSAVE"}:
         raise CommandError(RELOAD_OPTIONS)
@@ -50,6 +53,7 @@ async def reload(supervisor: Supervisor, saver: Saver, options: set[bytes]) -> N
         await reloading.reload(
             saver,
             supervisor,
+            scheduler,
             save=b"NOSAVE" not in options,
             flush=b"NOFLUSH" not in options,
             replace=b"MERGE" in options,
@@ -73,6 +77,7 @@ async def debug(
     call: Call,
     config: Config,
     supervisor: Supervisor,
+    scheduler: Scheduler,
     fanout: Fanout,
     stats: ServerStats,
     acl: Acl,
@@ -127,7 +132,7 @@ async def debug(
     elif subcommand == b"RESHAPE":
         await reshape(reshaper, call.args[2])
     elif subcommand == b"RELOAD":
-        await reload(supervisor, saver, {word(option) for option in call.args[2:]})
+        await reload(supervisor, scheduler, saver, {word(option) for option in call.args[2:]})
     else:
         number = LEADING_INTEGER.match(call.args[2])
         paused = number is not None and int(number[1]) != 0

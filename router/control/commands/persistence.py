@@ -8,6 +8,7 @@ from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from router.control.admin import Call, admin_command
 from router.control.durability.errors import SaveError
+from router.control.scheduler import Resource, Scheduler
 
 if TYPE_CHECKING:
     from router.control.durability.aof.rewriting import Rewriter
@@ -49,7 +50,9 @@ async def save(call: Call, saver: Saver, **_: object) -> None:
 
 
 @admin_command("BGSAVE", arity=-1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING)
-async def save_in_background(call: Call, saver: Saver, rewriter: Rewriter, **_: object) -> None:
+async def save_in_background(
+    call: Call, scheduler: Scheduler, saver: Saver, rewriter: Rewriter, **_: object
+) -> None:
     """Start saving a snapshot in the background. O(1)
 
     Inside EXEC or during a slot migration, the save is scheduled instead. During an AOF rewrite,
@@ -69,7 +72,7 @@ async def save_in_background(call: Call, saver: Saver, rewriter: Rewriter, **_: 
     in_exec = call.in_exec
     if rewriter.in_background and not in_exec and len(call.args) == 1:
         raise CommandError(ANOTHER_ACTIVE)
-    if saver.is_busy or in_exec:
+    if scheduler.in_use(Resource.DATASET) or in_exec:
         saver.scheduled = True
         call.reply.status(b"Background saving scheduled")
         return
@@ -82,7 +85,7 @@ async def save_in_background(call: Call, saver: Saver, rewriter: Rewriter, **_: 
 
 
 @admin_command("BGREWRITEAOF", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING)
-async def rewrite(call: Call, saver: Saver, rewriter: Rewriter, **_: object) -> None:
+async def rewrite(call: Call, scheduler: Scheduler, rewriter: Rewriter, **_: object) -> None:
     """Start an AOF rewrite in the background. O(1)
 
     Inside EXEC or during another save, the rewrite is scheduled instead.
@@ -92,7 +95,7 @@ async def rewrite(call: Call, saver: Saver, rewriter: Rewriter, **_: object) -> 
             raise CommandError(REWRITE_IN_PROGRESS)
         call.reply.status(b"Background append only file rewriting started")
         return
-    if saver.is_busy or call.in_exec:
+    if scheduler.in_use(Resource.DATASET) or call.in_exec:
         rewriter.scheduled = True
         rewriter.failures = 0
         call.reply.status(b"Background append only file rewriting scheduled")

@@ -45,7 +45,7 @@ def _discard(future: asyncio.Future[Any]) -> None:
 
 
 class Barrier:
-    """Pauses all shards for saves, AOF rewrites and reloads, which `Saver.busy` serializes."""
+    """Pauses all shards for the one operation that holds the scheduler's DATASET."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor

@@ -15,7 +15,7 @@ import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -27,6 +27,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.shard_handover import save_for_successor
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import MoveError
@@ -73,18 +74,17 @@ class Restarts:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         saver: Saver,
         rewriter: Rewriter,
         moves: Moves,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._saver = saver
         self._rewriter = rewriter
         self._moves = moves
-        self.turn = asyncio.Lock()  # held while processes are being stopped
-        # While set, `appendonly` must not change: it decides which files the successor loads.
-        self.is_reloading_shard = False
         # In a group: see router/control/replication/stepping_aside.
         self.step_aside: Callable[[], Awaitable[str]] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -102,13 +102,13 @@ class Restarts:
         return job
 
     async def _run(self, job: Job) -> None:
-        async with self.turn:
+        async with self._scheduler.run(Operation.RESTART):
             job.state = "restarting"
             for child in job.processes:
                 began = time.monotonic()
                 try:
                     found = await self._restart(child, job.grace_seconds)
-                except RestartError as error:
+                except (MoveError, RestartError, SaveError) as error:
                     job.state, job.error = "failed", f"{child.name}: {error}"
                     _log.warning("Failed to restart %s: %s", child.name, error)
                     return
@@ -154,22 +154,12 @@ class Restarts:
         answers = await self._supervisor.ask(processes, message, seconds_max)
         return [answer for answer in answers if answer]
 
-    @contextlib.asynccontextmanager
-    async def _files_loadable(self) -> AsyncIterator[None]:
-        """Exclude saves and rewrites, once the AOF is complete or off. Raises RestartError."""
-        try:
-            async with self._rewriter.when_complete():
-                self.is_reloading_shard = True
-                try:
-                    yield
-                finally:
-                    self.is_reloading_shard = False
-        except SaveError as error:
-            raise RestartError(str(error)) from None
-
     async def _restart_shard(self, shard: Child) -> float:
-        """Restart a shard, and return the pause in seconds. On RestartError, it keeps running."""
-        async with self._files_loadable():
+        """Restart a shard, and return the pause in seconds.
+
+        Raises MoveError, RestartError or SaveError, in which case it keeps running.
+        """
+        async with self._rewriter.when_complete(Operation.RELOAD_SHARD):
             logged = self._rewriter.is_on
             unsaved = 0
             snapshot: Path | None = None
@@ -191,8 +181,6 @@ class Restarts:
                         self._supervisor.replace(shard, self._end_seconds)
                     )
                     await asyncio.wait([replaced], timeout=HELD_SECONDS_MAX)
-            except (MoveError, SaveError) as error:
-                raise RestartError(str(error)) from None
             finally:
                 held_seconds = time.monotonic() - began
                 if replaced is not None:

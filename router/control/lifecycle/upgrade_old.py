@@ -56,6 +56,7 @@ from router.control.lifecycle.upgrade_new import (
 )
 from router.control.process.container import waiting_init
 from router.control.process.supervision import Supervision
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.shard_ports.shard_nodes import Members
 
@@ -151,6 +152,7 @@ class Upgrade:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         saver: Saver,
         rewriter: Rewriter,
         shutdown: Shutdown,
@@ -165,6 +167,7 @@ class Upgrade:
         """`go_on` reacquires this server's resources if the successor fails."""
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._saver = saver
         self._rewriter = rewriter
         self._shutdown = shutdown
@@ -225,9 +228,9 @@ class Upgrade:
     async def _run(self, grace_seconds: float) -> None:
         successor: Successor | None = None
         try:
-            async with self._restarts.turn:
+            async with self._scheduler.run(Operation.UPGRADE):
                 if not self._rewriter.is_whole.is_set():
-                    async with self._rewriter.when_complete():
+                    async with self._rewriter.when_complete(Operation.CHECK_AOF):
                         pass
                 step_aside = self._restarts.step_aside
                 if step_aside is not None and (refusal := await step_aside()):

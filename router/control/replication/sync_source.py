@@ -18,6 +18,7 @@ from router.config import Config
 from router.control.durability.barrier import HOLD_SECONDS_MAX
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
@@ -30,10 +31,16 @@ class Exporter:
     """Answers one request of the replicator."""
 
     def __init__(
-        self, config: Config, supervisor: Supervisor, saver: Saver, replicator: Child
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        scheduler: Scheduler,
+        saver: Saver,
+        replicator: Child,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._saver = saver
         self._replicator = replicator
 
@@ -59,21 +66,21 @@ class Exporter:
             checked=bool(self._config["rdbchecksum"]),
             sizes=[],
         )
-        await self._saver.busy.acquire()
+        await self._scheduler.begin(Operation.SEND_SYNC)
         try:
             reply["sizes"] = await self._cut(request)
         except BaseException as error:
-            self._saver.busy.release()
+            self._scheduler.end(Operation.SEND_SYNC)
             if not isinstance(error, SaveError):
                 raise
             reply["error"] = str(error)
         else:
-            self._saver.run_in_background(self._finish(request["diskless"]))
+            self._saver.run_in_background(Operation.SEND_SYNC, self._finish(request["diskless"]))
         return reply
 
     async def _cut(self, request: SnapshotRequest) -> list[Any]:
         barrier = self._saver.barrier
-        if self._saver.is_ending:
+        if self._scheduler.is_ending:
             raise SaveError("the server is shutting down")
         try:
             # Even a read-only transaction has parts, which must all be recorded or none.

@@ -1,6 +1,6 @@
 """The router's part in a replica's full sync. The replicator sends the keys to the shards.
 
-From "begin" until "commit" or "abort" the sync holds `Saver.busy`, so nothing is saved and no slot
+From "begin" until "commit" or "abort" the sync holds DATASET, so nothing is saved and no slot
 moves. The old AOF stays valid until the end: a crash during the load brings back the old dataset.
 """
 
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import DATA_DISK
 from router.control.durability.errors import SaveError
+from router.control.scheduler import Operation, Scheduler
 
 if TYPE_CHECKING:
     from actors.ipc.control import Message
@@ -51,6 +52,7 @@ class Resync:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         saver: Saver,
         rewriter: Rewriter,
         refusals: Refusals,
@@ -59,6 +61,7 @@ class Resync:
     ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._saver = saver
         self._barrier = saver.barrier
         self._rewriter = rewriter
@@ -67,7 +70,7 @@ class Resync:
         self._on_replaced = on_replaced
         self._in_order = asyncio.Lock()
         self._epochs: list[int] = []  # the shards' epochs when the sync began
-        self._waiting: asyncio.Task[None] | None = None  # for `Saver.busy`
+        self._waiting: asyncio.Task[None] | None = None  # for the scheduler
         self._watch: asyncio.Task[None] | None = None
         self._indexing: asyncio.Task[None] | None = None
         self._changed = False  # the dataset no longer matches the files
@@ -113,7 +116,7 @@ class Resync:
         async with self._in_order:
             if step in ("begin", "abort"):
                 await self._end()
-            elif not self.is_active or self._saver.is_ending:
+            elif not self.is_active or self._scheduler.is_ending:
                 raise SaveError(SHUTTING_DOWN)
             if step == "begin":
                 self.serves_reads = request["serves_reads"]
@@ -171,15 +174,15 @@ class Resync:
             await asyncio.sleep(POLL_SECONDS)
         self._saver.abandon()
         self._rewriter.abandon()
-        await self._saver.busy.acquire()
+        await self._scheduler.begin(Operation.LOAD_SYNC)
 
     async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
-        """End the sync if the replicator dies, or if a shutdown needs `Saver.busy` to save."""
+        """End the sync if the replicator dies, or if a shutdown has to save."""
         refuses_at = time.monotonic() + BRIEF_SECONDS
         while replicator.epoch == epoch:
             if time.monotonic() > refuses_at:
                 await self.refusals.set_loading(True, serves_reads=self.serves_reads)
-            if self._saver.is_ending and not self._saver.is_flushed_for_sync:
+            if self._scheduler.is_ending and not self._saver.is_flushed_for_sync:
                 break
             await asyncio.sleep(POLL_SECONDS)
         async with self._in_order:
@@ -191,7 +194,7 @@ class Resync:
 
         Called once the shards are paused, which a busy script can prevent.
         """
-        if self._saver.is_ending:
+        if self._scheduler.is_ending:
             raise SaveError(SHUTTING_DOWN)
         self._saver.is_flushed_for_sync = self._changed = True
         self._dropped_keys = has_keys
@@ -204,7 +207,7 @@ class Resync:
 
     async def _end(self) -> None:
         """Drop whatever is still staged, and bring the files in line with the dataset."""
-        if not self.is_active or (self._saver.is_flushed_for_sync and self._saver.is_ending):
+        if not self.is_active or (self._saver.is_flushed_for_sync and self._scheduler.is_ending):
             return
         if self._dropped_keys:
             self._dropped_keys = False
@@ -214,7 +217,7 @@ class Resync:
             with contextlib.suppress(SaveError):  # a shard that restarts has neither
                 await self._barrier.ask_all(message, to_the_end=True)
         self._saver.is_flushed_for_sync = False
-        self._saver.busy.release()
+        self._scheduler.end(Operation.LOAD_SYNC)
         if changed and self._rewriter.is_on:
             try:
                 await self._rewriter.begin_log(in_exec=False)

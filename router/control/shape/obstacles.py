@@ -15,11 +15,11 @@ from router.config import Config
 from router.control.clients.refusals import Refusals
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.snapshots.saving import Saver
-from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.replication.failover import Failover
 from router.control.replication.role import Replication
 from router.control.replication.sync_target import Resync
+from router.control.scheduler import Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
 from router.control.topology.resizing.resizer import Growth
@@ -39,12 +39,12 @@ class Obstacles:
 
     config: Config
     supervisor: Supervisor
+    scheduler: Scheduler
     saver: Saver
     rewriter: Rewriter
     refusals: Refusals
     moves: Moves
     growth: Growth
-    restarts: Restarts
     shutdown: Shutdown
     replication: Replication
     resync: Resync
@@ -54,9 +54,9 @@ class Obstacles:
     def emergency(self) -> str | None:
         """What also interrupts a resize in flight."""
         replication = self.replication
-        if self.shutdown.begun.is_set() or self.saver.is_ending or replication.is_leaving:
+        if self.shutdown.begun.is_set() or self.scheduler.is_ending or replication.is_leaving:
             return "the server is shutting down"
-        if self.restarts.turn.locked():
+        if self.scheduler.in_use(Resource.PROCESSES):
             return "a restart or an upgrade is in progress"
         if self.failover.is_running or not replication.is_settled or replication.is_asking:
             return "a failover is in progress"
@@ -84,7 +84,7 @@ class Obstacles:
             return "slots are being moved"
         if self.rewriter.in_background or not self.rewriter.is_whole.is_set():
             return "the AOF is being rewritten"
-        if self.saver.is_busy:
+        if self.scheduler.in_use(Resource.DATASET):
             return "a save is in progress"
         if self.saver.barrier.client_pause.is_held:
             return "writes are paused"

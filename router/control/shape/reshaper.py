@@ -18,6 +18,7 @@ from persistence.files.mode_file import Mode, ModeRecord
 from router.common.log import logger
 from router.config import Config
 from router.config.sizing import AUTO, default_shards, has_explicit_shards
+from router.control.scheduler import Operation, Scheduler
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
 from router.control.supervisor.supervisor import Supervisor
@@ -43,20 +44,19 @@ class Reshaper:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         moves: Moves,
         growth: Growth,
         mode: ShardMode,
         obstacles: Obstacles,
-        configuring: asyncio.Lock,
     ) -> None:
-        """`configuring` excludes CONFIG SET."""
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._moves = moves
         self._growth = growth
         self._mode = mode
         self._obstacles = obstacles
-        self._configuring = configuring
         self._is_resizing = False
         self._setback = ""  # why the last resize did not start or finish
         self._retry_at = self._forced_until = 0.0
@@ -132,7 +132,7 @@ class Reshaper:
     async def _resize(self, count: int, reason: str) -> str:
         """Return what kept it from finishing, or ""."""
         before, began, growth = self.shards, time.monotonic(), self._growth
-        async with self._configuring:
+        async with self._scheduler.run(Operation.CONFIGURE):
             if not self.active:
                 return "shards auto was turned off"
             verb = "merging" if count < before else "splitting"
@@ -251,7 +251,7 @@ class Reshaper:
                 self._config.commit({"shards": self.shards})
             await self._mode.change(ModeRecord(Mode.MANUAL, overrides=overrides))
         if self._is_resizing or shard >= self.shards:
-            async with self._configuring:
+            async with self._scheduler.run(Operation.CONFIGURE):
                 await self._growth.stop()
                 if shard >= self.shards:
                     await self._announce(shard + 1)

@@ -23,6 +23,7 @@ from persistence.files.mode_file import remember_mode
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import (
@@ -47,15 +48,20 @@ class Ownership:
     """Which shard owns each slot. Changes are made one at a time."""
 
     def __init__(
-        self, config: Config, supervisor: Supervisor, place: LogPlace, holds: Holds
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        scheduler: Scheduler,
+        place: LogPlace,
+        holds: Holds,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._place = place
         self._holds = holds
         self.is_open: Callable[[int], bool] = lambda slot: False  # set by OpenSlots
         self.on_owners: Callable[[], Awaitable[None]] | None = None  # called after each change
-        self.lock = asyncio.Lock()  # held to change the map, or to keep it from changing
         self.map_is_kept = False
 
     @property
@@ -68,7 +74,7 @@ class Ownership:
 
         Raises MoveError.
         """
-        async with self.lock:
+        async with self._scheduler.run(Operation.CHANGE_SLOTS):
             change = self.change_of((), 0)
             await change.prepare()
             await change.commit()
@@ -119,7 +125,7 @@ class Ownership:
         Raises MoveError if that times out.
         """
         mask = bytes(SHARD_AWAY * (owner == shard.index) for owner in self.owners)
-        async with self.lock:
+        async with self._scheduler.run(Operation.PAUSE_SHARD):
             try:
                 await insist(partial(self._holds.drain_shard, shard, mask))
                 yield
@@ -157,10 +163,10 @@ class Ownership:
             await self.on_owners()
 
     async def _change(self, attempt: Callable[[], Awaitable[None]]) -> None:
-        """Run a change of the map under the lock, with retries. Raises MoveError."""
+        """Run a change of the map, with retries. Raises MoveError."""
 
         async def attempt_alone() -> None:
-            async with self.lock:
+            async with self._scheduler.run(Operation.CHANGE_SLOTS):
                 await attempt()
 
         await insist(attempt_alone)

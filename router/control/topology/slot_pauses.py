@@ -54,7 +54,7 @@ class PauseBudget:
 
 
 class Holds:
-    """The paused slots. Callers take `Ownership.lock`, so there is one pause at a time."""
+    """The paused slots. Callers hold the scheduler's SLOT_MAP, so there is one pause at a time."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor

@@ -61,6 +61,7 @@ from router.control.durability.aof.respawns import Respawns
 from router.control.durability.errors import SaveError
 from router.control.durability.requesters import Requesters
 from router.control.durability.snapshots.saving import Saver
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 
 LOOK_SECONDS: Final = 1.0
@@ -89,12 +90,14 @@ class Rewriter:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         saver: Saver,
         recovery: Recovery,
         place: LogPlace,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._saver = saver
         self._barrier = saver.barrier
         self._recovery = recovery
@@ -115,8 +118,6 @@ class Rewriter:
         self.is_whole.set()
         self._has_stale_aof = False  # whose slot map has yet to be set aside
         self._switched = 0  # incremented to invalidate a running rewrite
-        self.map_stays = asyncio.Lock()  # hold this to keep slots from changing shards
-        self.committing = asyncio.Lock()  # `appendonly` and `dir` must not change meanwhile
         self._wait_until = 0.0
 
     def settle(self) -> bool:
@@ -154,14 +155,11 @@ class Rewriter:
 
     async def start(self) -> None:
         """Start a background rewrite, and return after the cut. Raises SaveError."""
-        await self._saver.busy.acquire()
+        await self._scheduler.begin(Operation.REWRITE)
         await self._begin()
 
     async def _begin(self) -> None:
-        """Like `start`, for a caller that holds `busy`.
-
-        The lock is released when the rewrite ends.
-        """
+        """Like `start`, for a caller that has begun the operation. `_end` ends it."""
         self.scheduled = False
         self.started = time.monotonic()
         self.rewrites += 1
@@ -236,13 +234,13 @@ class Rewriter:
             raise SaveError("appendonly was changed during the rewrite")
 
     async def nest(self, *, is_required: bool) -> None:
-        """Before several shards write an AOF (persistence/aof/nesting). Needs `busy`.
+        """Before several shards write an AOF (persistence/aof/nesting). Needs DATASET.
 
         Raises SaveError if it `is_required`.
         """
         if not self.place.awaits_nesting:
             return
-        async with self.map_stays, self.committing:
+        async with self._scheduler.run(Operation.MOVE_AOF):
             before = self._directory
             try:
                 # One that is loading would miss its files. One that dies now waits for the job.
@@ -260,7 +258,7 @@ class Rewriter:
     async def prepare_era(self) -> Callable[[], Awaitable[None]]:
         """Create the files of a new AOF generation, if the AOF is on, and return what starts it.
 
-        Both steps need `busy`, and raise SaveError. Only the second pauses clients.
+        Both steps need DATASET, and raise SaveError. Only the second pauses clients.
         """
         switch = await self._prepare_cut(self._directory, base=False) if self.is_on else None
 
@@ -274,10 +272,10 @@ class Rewriter:
         return begin
 
     @contextlib.asynccontextmanager
-    async def when_complete(self) -> AsyncIterator[None]:
-        """Exclude saves and rewrites, once the AOF is complete or off. Raises SaveError."""
+    async def when_complete(self, operation: Operation) -> AsyncIterator[None]:
+        """Run an operation once the AOF is complete or off. Raises SaveError."""
         while True:
-            async with self._saver.busy:
+            async with self._scheduler.run(operation):
                 if self.is_whole.is_set():
                     yield
                     return
@@ -291,7 +289,7 @@ class Rewriter:
 
     async def back_up(self) -> Path:
         """Back up the current AOFs into a new directory, and return its path. Raises SaveError."""
-        async with self.when_complete(), self.map_stays:
+        async with self.when_complete(Operation.BACK_UP), self._scheduler.run(Operation.LINK_AOF):
             if not self.is_on:
                 raise SaveError("AOF is disabled")
             directory = _new_backup(self.place.base)
@@ -374,7 +372,7 @@ class Rewriter:
         began = plan.shards if shards != plan.shards else 0
         # The stored map will not do: it stays behind after CONFIG SET dir.
         slots = slot_map(ranges_of(plan.slots, shards), began) if began or shards > 1 else ""
-        async with self.committing:
+        async with self._scheduler.run(Operation.COMMIT_AOF):
             await _on_disk(log_layout.commit_detached, directory, self._manifests(directory), slots)
 
     async def _give_up(self) -> None:
@@ -388,7 +386,7 @@ class Rewriter:
 
         Raises SaveError.
         """
-        async with self.committing:
+        async with self._scheduler.run(Operation.COMMIT_AOF):
             self._require_unswitched(switched)
             await _on_disk(log_layout.let_begin, self._directory)
 
@@ -405,7 +403,7 @@ class Rewriter:
             remember_mode(directory)
             self.place.move(directory)
 
-        async with self.map_stays, self.committing:
+        async with self._scheduler.run(Operation.MOVE_AOF):
             self._require_unswitched(switched)
             if epochs != self._barrier.epochs:
                 raise SaveError("a shard restarted during the operation")
@@ -429,7 +427,7 @@ class Rewriter:
         self.scheduled = self.scheduled or not self.is_whole.is_set()
         if not seconds:
             self._gather()
-        self._saver.busy.release()
+        self._scheduler.end(Operation.REWRITE)
 
     def _gather(self) -> None:
         """Schedule another rewrite if the last one left AOF files in two directories."""
@@ -511,7 +509,7 @@ class Rewriter:
                 log_layout.forget_place(directory)
 
         try:
-            async with self.committing:
+            async with self._scheduler.run(Operation.COMMIT_AOF):
                 await DATA_DISK.run(note, self._manifests(directory), self._has_stale_aof)
                 self._has_stale_aof = False
         except OSError as error:
@@ -552,7 +550,7 @@ class Rewriter:
         Inside an EXEC the rewrite is only scheduled, because the cut waits for all locks, including
         the EXEC's own. Raises SaveError.
         """
-        if in_exec or self._saver.is_busy:
+        if in_exec or self._scheduler.in_use(Resource.DATASET):
             await self._note_beginning(self._directory)
             self.scheduled = True
             _log.info(
@@ -566,7 +564,7 @@ class Rewriter:
 
     async def reload(self) -> None:
         """Run DEBUG LOADAOF: flush the dataset, and load it from the AOF. Raises SaveError."""
-        async with self._saver.busy:
+        async with self._scheduler.run(Operation.RELOAD):
             await self._barrier.at_one_moment({"op": "reload-log"}, alone=True)
         _log.info("Append Only File loaded by DEBUG LOADAOF")
 
@@ -586,10 +584,14 @@ class Rewriter:
             before = self._switched, self.rewrites
             if not ((self.scheduled and not waits) or await self._has_grown()):
                 continue
-            await self._saver.busy.acquire()  # queue up: a slot migration keeps retaking it
+            await self._scheduler.begin(Operation.REWRITE)  # queue up between batches of slots
             is_ready = all(shard.ready for shard in self._supervisor.shards)
-            if self._saver.is_ending or not is_ready or before != (self._switched, self.rewrites):
-                self._saver.busy.release()
+            if (
+                self._scheduler.is_ending
+                or not is_ready
+                or before != (self._switched, self.rewrites)
+            ):
+                self._scheduler.end(Operation.REWRITE)
                 continue
             with contextlib.suppress(SaveError):
                 await self._begin()

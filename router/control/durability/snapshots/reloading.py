@@ -11,16 +11,23 @@ from persistence.files import layout, snapshot_set
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.restoring import begin_restore, finish_restore
 from router.control.durability.snapshots.saving import Saver, file_failure
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 
 _log = logging.getLogger("shardis")
 
 
 async def reload(
-    saver: Saver, supervisor: Supervisor, *, save: bool, flush: bool, replace: bool
+    saver: Saver,
+    supervisor: Supervisor,
+    scheduler: Scheduler,
+    *,
+    save: bool,
+    flush: bool,
+    replace: bool,
 ) -> None:
     """Run DEBUG RELOAD: save, flush and load with clients paused. Raises SaveError."""
-    async with saver.busy:
+    async with scheduler.run(Operation.RELOAD):
         try:
             if save:
                 await saver.save_exclusively()

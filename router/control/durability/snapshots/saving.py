@@ -37,6 +37,7 @@ from router.control.durability.snapshots import restoring
 from router.control.durability.snapshots.copy_keeper import CopyKeeper
 from router.control.durability.snapshots.merge_job import delete_files
 from router.control.durability.snapshots.unsaved import UnsavedChanges
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
@@ -60,11 +61,13 @@ async def _nothing() -> None:
 class Saver:
     """Coordinates snapshots across the shards, and tracks their status for INFO."""
 
-    def __init__(self, config: Config, supervisor: Supervisor, refusals: Refusals) -> None:
+    def __init__(
+        self, config: Config, supervisor: Supervisor, scheduler: Scheduler, refusals: Refusals
+    ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._refusals = refusals
-        self._busy = asyncio.Lock()
         self._finishing_restore = asyncio.Lock()
         self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, change counter at last cut
         self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at the last cut
@@ -86,12 +89,10 @@ class Saver:
         self.saves = 0
         self.has_saved = False  # until then, last_save is the start time
         self.copied_bytes = 0  # copy-on-write bytes of the last save
-        # Stops long-running holders of `busy`.
+        # Stops long-running operations.
         self.before_end: Callable[[], Awaitable[None]] = _nothing
-        self.is_ending = False  # the final save is due, so start nothing else
         self.is_flushed_for_sync = False
         self._given_up = False  # the background save was aborted
-        self._saves_flushed = False  # the holder of `busy` is saving after FLUSHALL
         self._unfinished: list[Path] = []  # the last save's files, until committed
         self._target = Path(), ""  # `dir` and `dbfilename` at the last cut
         # Where the last committed snapshot is. CONFIG SET may have changed both since.
@@ -154,20 +155,10 @@ class Saver:
     async def begin(self) -> None:
         """Stop refusing commands, now that the dataset is loaded."""
         self._last_save, self._saved_at = time.time(), time.monotonic()
-        self.is_ending = False  # reset after a rolled-back upgrade
+        self._scheduler.is_ending = False  # reset after a rolled-back upgrade
         await self._refusals.tell()
 
     # Saving
-
-    @property
-    def busy(self) -> asyncio.Lock:
-        """The lock that serializes operations which read or write the whole dataset."""
-        return self._busy
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether an operation holds `busy`."""
-        return self._busy.locked()
 
     @property
     def in_background(self) -> bool:
@@ -184,11 +175,11 @@ class Saver:
         With `keep`, the shards stay paused until `let_go`. Return why the merged copy is out of
         date, or "" if it is current.
         """
-        async with self._busy:
+        async with self._scheduler.run(Operation.SAVE):
             return await self._save(keep=keep)
 
     async def _save(self, *, keep: bool = False) -> str:
-        """Like `save`, for a caller that holds `busy`."""
+        """Like `save`, for a caller that holds DATASET."""
         number = await self._cut(keep=keep, pid=os.getpid())
         self.saves += 1
         try:
@@ -201,12 +192,12 @@ class Saver:
         return not_merged
 
     async def save_exclusively(self) -> None:
-        """Save with reads blocked too, and keep the shards paused. The caller holds `busy`."""
+        """Save with reads blocked too, and keep the shards paused. Needs DATASET."""
         await self._finish(await self._cut(keep=True, alone=True))
 
     async def save_at_the_end(self) -> None:
         """Take the final snapshot, and leave writes paused. On SaveError, the server continues."""
-        self.is_ending = True
+        self._scheduler.is_ending = True
         try:
             self.abandon()
             await self.before_end()
@@ -214,7 +205,7 @@ class Saver:
             if not self._supervisor.is_loading and not self.is_flushed_for_sync:
                 await self.save(keep=True)
         except BaseException:
-            self.is_ending = False
+            self._scheduler.is_ending = False
             raise
 
     def abandon(self) -> None:
@@ -232,7 +223,7 @@ class Saver:
 
     async def save_in_background(self) -> None:
         """Start a background save, and return after the cut. Raises SaveError."""
-        await self._busy.acquire()
+        await self._scheduler.begin(Operation.SAVE)
         await self._begin_background()
 
     async def covers(self, index: int) -> bool:
@@ -242,12 +233,12 @@ class Saver:
         return self._cuts.get(index) == (shard.epoch, changes)
 
     async def _begin_background(self) -> None:
-        """Like `save_in_background`, for a caller that holds `busy`. The save releases it."""
+        """Like `save_in_background`, for a caller that has begun the operation."""
         scheduled, self.scheduled = self.scheduled, False
         try:
             number = await self._cut(keep=False)
         except BaseException as error:
-            self._busy.release()
+            self._scheduler.end(Operation.SAVE)
             self.requesters.clear()
             self.scheduled |= scheduled  # keep the request: save points may never trigger
             if isinstance(error, SaveError):
@@ -255,10 +246,10 @@ class Saver:
             raise
         _log.info("Background saving started by pid %d", self._supervisor.shards[0].pid)
         self.saves += 1
-        self.run_in_background(self._end_background(number, scheduled))
+        self.run_in_background(Operation.SAVE, self._end_background(number, scheduled))
 
-    def run_in_background(self, work: Awaitable[None]) -> None:
-        """Count `work` as the background save. The caller holds `busy`, which ends with it."""
+    def run_in_background(self, operation: Operation, work: Awaitable[None]) -> None:
+        """Count `work` as the background save. The caller has begun `operation`; this ends it."""
 
         async def run() -> None:
             try:
@@ -266,7 +257,7 @@ class Saver:
             finally:
                 self.started = None
                 self.requesters.clear()
-                self._busy.release()
+                self._scheduler.end(operation)
 
         self._given_up = False
         self.started = time.monotonic()
@@ -328,7 +319,7 @@ class Saver:
         """Save the empty dataset, so that a restart cannot bring back what FLUSHALL deleted.
 
         With the AOF on, that is already guaranteed, and the snapshot is written in the background.
-        It is also left to the background while another operation holds `busy`, since all clients
+        It is also left to the background while another operation holds DATASET, since all clients
         may be waiting for this one, unless `patiently` is set. A failed save is retried later.
         """
         if not self._config["save"] or self._config["appendonly"]:
@@ -342,21 +333,17 @@ class Saver:
                 await asyncio.wait(self._tasks)
             # The save point timer may have begun the empty file already.
             is_begun = self._flushes_saved < self._flushes_cut == self._flushes
-            if self._busy.locked() and not (self._saves_flushed or is_begun):
+            is_begun |= Operation.SAVE_FLUSHED in self._scheduler.running
+            if self._scheduler.in_use(Resource.DATASET) and not is_begun:
                 return
         # Finish even if the requester dies, or the half-done save would block the next one.
         await self._supervisor.to_its_end(self._save_empty(self._flushes))
 
     async def _save_empty(self, flushes: int) -> None:
-        async with self._busy:
-            if self._flushes_saved < flushes and not self.is_ending:
-                self._saves_flushed = True
-                try:
+        async with self._scheduler.run(Operation.SAVE_FLUSHED):
+            if self._flushes_saved < flushes and not self._scheduler.is_ending:
+                with contextlib.suppress(SaveError):  # `run` retries it
                     await self._save()
-                except SaveError:
-                    pass  # `run` retries it
-                finally:
-                    self._saves_flushed = False
 
     async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
         """Make all shards start their snapshots at one point in time. Return the save's number.
@@ -457,7 +444,7 @@ class Saver:
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
 
     async def adopt(self, path: Path) -> None:
-        """Make an fsynced RDB file of the whole dataset the snapshot. The caller holds `busy`."""
+        """Make an fsynced RDB file of the whole dataset the snapshot. Needs DATASET."""
         directory, name = path.parent, self._config["dbfilename"]
         self.copy.forget()
         try:
@@ -468,7 +455,7 @@ class Saver:
             self.saved_in = directory, name
 
     def _commit(self, temporary: str, number: int, directory: Path) -> None:
-        """A disk job. `busy` keeps the state that it reads from changing."""
+        """A disk job. The running save keeps the state that it reads from changing."""
         _, name = self._target
         shards = len(self._supervisor.shards)
         if shards == 1:
@@ -487,13 +474,14 @@ class Saver:
         while True:
             await asyncio.sleep(SAVE_POINT_SECONDS)
             await self.barrier.client_pause.after_block()  # which may schedule a save
-            await self.copy.tick(may_merge=not self.is_busy and not self.is_ending)
+            is_busy = self._scheduler.in_use(Resource.DATASET) or self._scheduler.is_ending
+            await self.copy.tick(may_merge=not is_busy)
             if not self._why_now():
                 continue
-            await self._busy.acquire()  # queue up: a slot migration keeps retaking it
+            await self._scheduler.begin(Operation.SAVE)  # queue up between batches of slots
             reason = self._why_now()  # another save may have run meanwhile
             if not reason:
-                self._busy.release()
+                self._scheduler.end(Operation.SAVE)
                 continue
             _log.info("%s. Saving...", reason)
             with contextlib.suppress(SaveError):
@@ -501,7 +489,7 @@ class Saver:
 
     def _why_now(self) -> str:
         """Return the reason to save now, or "" if there is none."""
-        if self.in_background or self.is_ending or time.monotonic() < self._next_try:
+        if self.in_background or self._scheduler.is_ending or time.monotonic() < self._next_try:
             return ""
         if self._refusals.restrictions.saving:
             return ""

@@ -27,6 +27,7 @@ from protocol.slots import active_groups
 from router.config import Config
 from router.config.key_groups import DIRECTIVE, IN_CLUSTER_MODE
 from router.control.durability.aof.location import LogPlace
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import Lost, MoveError, ask, insist
 
@@ -50,18 +51,15 @@ class Regrouping:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         place: LogPlace,
-        adding: asyncio.Lock,
-        busy: asyncio.Lock,
-        is_restarting: Callable[[], bool],
+        shutdown_begun: asyncio.Event,
     ) -> None:
-        """`adding` excludes new shards, and `busy` saves and rewrites."""
         self._config = config
         self._supervisor = supervisor
-        self._busy = busy
+        self._scheduler = scheduler
         self._place = place
-        self._adding = adding
-        self._is_restarting = is_restarting
+        self._shutdown_begun = shutdown_begun
         self._task: asyncio.Task[None] | None = None
         self.error = ""  # of the last change
         self.has_pending = False  # the operator has stored other rules for the next start
@@ -87,7 +85,9 @@ class Regrouping:
             return "key groups can only change at run time while there is one shard"
         if self._supervisor.is_loading:
             return "the dataset is still loading"
-        return "a restart, upgrade or shutdown is in progress" if self._is_restarting() else ""
+        is_ending = self._shutdown_begun.is_set() or self._scheduler.is_ending
+        is_stopping = is_ending or self._scheduler.in_use(Resource.PROCESSES)
+        return "a restart, upgrade or shutdown is in progress" if is_stopping else ""
 
     async def regroup(self, groups: KeyGroups) -> None:
         """Apply rules that the server has learned, and wait until every key is in its new slot.
@@ -120,8 +120,8 @@ class Regrouping:
             _log.warning("Cannot change the key groups: %s", self.error)
 
     async def _run(self, groups: KeyGroups, store: Store | None) -> None:
-        async with self._adding:
-            async with self._busy:
+        async with self._scheduler.run(Operation.REGROUP):
+            async with self._scheduler.run(Operation.SWITCH_GROUPS):
                 if conflict := self._conflict():
                     raise RegroupError(conflict)
                 if store is None:

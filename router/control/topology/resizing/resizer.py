@@ -39,6 +39,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.script_cache import pass_on_scripts
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
@@ -74,6 +75,7 @@ class Growth:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         saver: Saver,
         rewriter: Rewriter,
         recovery: Recovery,
@@ -82,6 +84,7 @@ class Growth:
     ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._saver = saver
         self._rewriter = rewriter
         self._recovery = recovery
@@ -89,7 +92,6 @@ class Growth:
         self._members = members
         self._task: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()  # asks the task to stop
-        self.adding = asyncio.Lock()  # hold it to keep shards from being added; before `busy`
         self._jobs: list[Job] = []
         self._chosen: list[int] = []  # shards chosen for removal, instead of the last
         self._wanted = 0
@@ -125,7 +127,8 @@ class Growth:
     def has_to_wait(self, changes: dict[str, Any]) -> bool:
         """Whether adding a shard would first have to wait for a save, which may take long."""
         count = changes.get("shards", AUTO)
-        return self._saver.is_busy and count != AUTO and count > len(self._supervisor.shards)
+        adds = count != AUTO and count > len(self._supervisor.shards)
+        return adds and self._scheduler.in_use(Resource.DATASET)
 
     def choose(self, number: int) -> int:
         """Choose the next shard to remove, and return the resulting count. Raises GrowthError."""
@@ -238,7 +241,7 @@ class Growth:
         Raises ListenError, MoveError, OSError, SaveError, StartError.
         """
         supervisor = self._supervisor
-        async with self.adding, self._saver.busy:
+        async with self._scheduler.run(Operation.ADD_SHARD):
             if self._config["appendonly"]:
                 await self._rewriter.nest(is_required=self._budget is not None)
             number = len(supervisor.shards)
@@ -372,7 +375,7 @@ class Growth:
     async def _remove(self) -> None:
         """Remove the last shard, which has no slots. Raises MoveError, OSError."""
         supervisor = self._supervisor
-        async with self._saver.busy:
+        async with self._scheduler.run(Operation.REMOVE_SHARD):
             shard = supervisor.shards[-1]
             number = shard.index
             chosen = self._chosen[0] if self._chosen else number

@@ -9,6 +9,7 @@ from typing import Final
 
 from protocol.knobs import knob
 from router.config import Config
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Change, Ownership
@@ -50,12 +51,14 @@ class Cutover:
         self,
         config: Config,
         supervisor: Supervisor,
+        scheduler: Scheduler,
         holds: Holds,
         copier: Copier,
         ownership: Ownership,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
+        self._scheduler = scheduler
         self._holds = holds
         self._copier = copier
         self._ownership = ownership
@@ -71,7 +74,7 @@ class Cutover:
             await self._ownership.sync(self._supervisor.shards)
         for shard in (giver, taker):
             await ask(shard, {"op": "heartbeat"})  # wait for a busy shard before pausing any client
-        async with self._ownership.lock:
+        async with self._scheduler.run(Operation.CHANGE_SLOTS):
             change = self._ownership.change_of(slots, taker.index)
             began = time.monotonic()
             await change.prepare()

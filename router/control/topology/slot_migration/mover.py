@@ -14,7 +14,7 @@ the cutover is retried later. A shard ignores a request that it reaches after it
 passage shows whether it acted, so the router never waits for a busy shard to undo nothing. No save
 or AOF rewrite runs during a move, because it would have the keys twice or not at all.
 
-This module queues the jobs and splits them into batches. The steps are in `copier`, `holds`,
+This module queues the jobs and splits them into batches. The steps are in `copier`, `slot_pauses`,
 `cutover` and `ownership`; the shards' side is shards/migration/moving.
 """
 
@@ -36,7 +36,7 @@ from protocol.slots import SLOTS
 from protocol.transit import transit_budget
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
-from router.control.durability.snapshots.saving import Saver
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Ownership
@@ -83,18 +83,20 @@ class Moves:
     """Queues the server's slot moves, and runs them one batch at a time."""
 
     def __init__(
-        self, config: Config, supervisor: Supervisor, saver: Saver, place: LogPlace
+        self, config: Config, supervisor: Supervisor, scheduler: Scheduler, place: LogPlace
     ) -> None:
         self._config = config
         self._supervisor = supervisor
-        self._saver = saver
+        self._scheduler = scheduler
         self._waiting: deque[Job] = deque()
         self._task: asyncio.Task[None] | None = None
         self.jobs: list[Job] = []  # in the order of their ids
         self.holds = Holds(supervisor)
-        self.ownership = Ownership(config, supervisor, place, self.holds)
+        self.ownership = Ownership(config, supervisor, scheduler, place, self.holds)
         self._copier = Copier(self.holds)
-        self._cutover = Cutover(config, supervisor, self.holds, self._copier, self.ownership)
+        self._cutover = Cutover(
+            config, supervisor, scheduler, self.holds, self._copier, self.ownership
+        )
         self._count = 0
 
     @property
@@ -274,7 +276,7 @@ class Moves:
                 return
             if job.is_optional:
                 await self.holds.require_short_handover(batch, giver)
-            async with self._saver.busy:
+            async with self._scheduler.run(Operation.MOVE_SLOTS):
                 await self._try(job, source, batch)
             if self._room():  # the next batch needs the memory of the source's old keys
                 with contextlib.suppress(Lost):

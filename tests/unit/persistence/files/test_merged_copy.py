@@ -24,6 +24,7 @@ from persistence.rdb.interleaving import interleave
 from router.control.clients.refusals import Refusals
 from router.control.durability.snapshots import copy_keeper, merge_job, restoring
 from router.control.durability.snapshots.saving import Saver
+from router.control.scheduler import Scheduler
 from tests.support.rdb_writer import sealed
 
 NAME = "dump.rdb"
@@ -45,7 +46,7 @@ def value_in(*paths: Path) -> str:
 
 def saver_of(directory: Path, name: str = NAME, *, copy: bool = True, shards: int = 2) -> Saver:
     config: Any = {"dir": directory, "dbfilename": name, "rdb-merged-copy": copy}
-    return Saver(config, Mock(shards=[Mock()] * shards), Refusals())
+    return Saver(config, Mock(shards=[Mock()] * shards), Scheduler(), Refusals())
 
 
 def write_shards(directory: Path, value: str, shards: int = 2) -> int:

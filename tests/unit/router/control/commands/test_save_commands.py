@@ -11,6 +11,7 @@ from protocol.errors import CommandError
 from protocol.reply import Reply
 from router.control.admin import Call
 from router.control.commands import persistence
+from router.control.scheduler import Operation, Scheduler
 
 SCHEDULED = b"+Background saving scheduled\r\n"
 STARTED = b"+Background saving started\r\n"
@@ -18,11 +19,13 @@ ERROR = b"ERR Another child process is active (AOF?)"
 
 
 def bgsave(*words: bytes, busy: bool, rewrites: bool, in_exec: bool = False) -> bytes:
-    saver = Mock(in_background=False, is_busy=busy or rewrites, save_in_background=AsyncMock())
+    saver = Mock(in_background=False, save_in_background=AsyncMock())
     rewriter = Mock(in_background=rewrites)
-    reply = Reply(2)
+    scheduler, reply = Scheduler(), Reply(2)
+    if busy or rewrites:
+        asyncio.run(scheduler.begin(Operation.REWRITE if rewrites else Operation.MOVE_SLOTS))
     call = persistence.save_in_background(
-        Call({"exec": in_exec}, [b"BGSAVE", *words], reply), saver, rewriter
+        Call({"exec": in_exec}, [b"BGSAVE", *words], reply), scheduler, saver, rewriter
     )
     try:
         asyncio.run(call)  # type: ignore[arg-type]

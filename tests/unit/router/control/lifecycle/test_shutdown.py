@@ -15,6 +15,7 @@ from router.control.durability.errors import ShardDown
 from router.control.lifecycle.shutdown import Shutdown, ShutdownRefused
 from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.lifecycle.upgrade_old import Upgrade
+from router.control.scheduler import Scheduler
 from router.control.supervisor.child import Child, Role
 
 CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}
@@ -33,7 +34,7 @@ def server(settle: Callable[[Rewriter], None]) -> tuple[Rewriter, Mock]:
     saver = Mock(barrier=Mock(ask_all=ask))
     supervisor = Mock(shards=[Mock(link=Mock(start_request=start_request))])
     supervisor.hand_listeners = AsyncMock()
-    rewriter = Rewriter(CONFIG, supervisor, saver, Mock(), Mock())
+    rewriter = Rewriter(CONFIG, supervisor, Scheduler(), saver, Mock(), Mock())
     return rewriter, Mock(config=CONFIG, supervisor=supervisor, saver=saver, rewriter=rewriter)
 
 
@@ -86,7 +87,7 @@ def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
     async def save() -> None:
         _, admin = server(cannot_sync)
         upgrade = Upgrade(
-            admin.config, admin.supervisor, admin.saver, admin.rewriter, *[Mock()] * 8
+            admin.config, admin.supervisor, Scheduler(), admin.saver, admin.rewriter, *[Mock()] * 8
         )
         await upgrade._save()
 

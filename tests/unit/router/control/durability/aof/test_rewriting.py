@@ -23,6 +23,7 @@ from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child, Role
 
 
@@ -46,21 +47,22 @@ def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) ->
                 begun.set()
                 await linked.wait()
 
-        saver = Mock(busy=asyncio.Lock(), barrier=Mock(ask_all=ask_all, at_one_moment=AsyncMock()))
+        scheduler = Scheduler()
+        saver = Mock(barrier=Mock(ask_all=ask_all, at_one_moment=AsyncMock()))
         supervisor = Mock(shards=[Mock()])
         supervisor.plan.slots = [(0, 16383, 0)]
         config = {"appendonly": True, "dir": str(tmp_path)}
         place = LogPlace(config)  # type: ignore[arg-type]
-        rewriter = Rewriter(config, supervisor, saver, Mock(), place)  # type: ignore[arg-type]
-        async with rewriter.map_stays:
+        rewriter = Rewriter(config, supervisor, scheduler, saver, Mock(), place)  # type: ignore[arg-type]
+        async with scheduler.run(Operation.CHANGE_SLOTS):
             backup = asyncio.create_task(rewriter.back_up())
             await asyncio.sleep(0)
             saver.barrier.at_one_moment.assert_not_called()
         await begun.wait()
-        assert rewriter.map_stays.locked()
+        assert scheduler.in_use(Resource.SLOT_MAP)
         linked.set()
         await backup
-        assert not rewriter.map_stays.locked()
+        assert not scheduler.in_use(Resource.SLOT_MAP)
 
     asyncio.run(scenario())
 
@@ -88,9 +90,12 @@ class Shards:
         }
         self.config = config
         self.recovery = Recovery(2)
-        self.saver = Saver(config, supervisor, Refusals())
+        self.scheduler = Scheduler()
+        self.saver = Saver(config, supervisor, self.scheduler, Refusals())
         place = LogPlace(config)
-        self.rewriter = Rewriter(config, supervisor, self.saver, self.recovery, place)
+        self.rewriter = Rewriter(
+            config, supervisor, self.scheduler, self.saver, self.recovery, place
+        )
 
     async def ask(self, shard: Child, message: dict[str, Any]) -> Any:
         self.told.append((shard.index, message["op"]))
@@ -138,7 +143,7 @@ def test_a_scheduled_rewrite_runs_between_back_to_back_saves(monkeypatch) -> Non
     async def scenario() -> None:
         upkeep = asyncio.create_task(shards.rewriter.run())
         for _ in range(2):
-            async with shards.saver.busy:
+            async with shards.scheduler.run(Operation.SAVE):
                 shards.saver.started = 1.0
                 for _ in range(10):
                     await asyncio.sleep(0)
@@ -162,7 +167,7 @@ def test_a_cut_begins_an_era() -> None:
 async def rewrite(shards: Shards) -> None:
     """From the beginning to the end."""
     await shards.rewriter.start()
-    async with shards.saver.busy:
+    async with shards.scheduler.run(Operation.SAVE):
         pass
 
 
@@ -229,7 +234,7 @@ def test_a_backup_waits_for_the_first_rewrite(tmp_path: Path, error: str) -> Non
         rewriter = shards.rewriter
         rewriter._link_logs = AsyncMock()
         rewriter.switched(True)
-        async with shards.saver.busy:  # as the rewrite is
+        async with shards.scheduler.run(Operation.SAVE):  # after the rewrite
             backup = asyncio.create_task(rewriter.back_up())
             await asyncio.sleep(0)
             assert not backup.done()

@@ -21,6 +21,7 @@ from router.control.durability.errors import NotNow, SaveError
 from router.control.durability.snapshots import saving
 from router.control.durability.snapshots.reloading import reload
 from router.control.durability.snapshots.saving import Saver
+from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 
@@ -35,7 +36,7 @@ def test_writes_are_refused_if_the_disk_fails_not_if_a_command_is_slow(
 ) -> None:
     config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
     refusals = Refusals()
-    saver = Saver(config, Mock(), refusals)  # type: ignore[arg-type]
+    saver = Saver(config, Mock(), Scheduler(), refusals)  # type: ignore[arg-type]
     monkeypatch.setattr(saver, "_cut", AsyncMock(side_effect=error))
     saver.scheduled = True
 
@@ -45,13 +46,13 @@ def test_writes_are_refused_if_the_disk_fails_not_if_a_command_is_slow(
     assert bool(refusals.state["writes"]) is refuses
     assert saver.failed is refuses
     assert saver.scheduled, "what could not begin is still to be done"
-    assert not saver.is_busy
+    assert not saver._scheduler.in_use(Resource.DATASET)
 
 
 def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """After FLUSHALL nothing counts as changed: writes were refused for good."""
     config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
-    saver = Saver(config, Mock(shards=[Mock(pid=1)]), Refusals())  # type: ignore[arg-type]
+    saver = Saver(config, Mock(shards=[Mock(pid=1)]), Scheduler(), Refusals())  # type: ignore[arg-type]
     monkeypatch.setattr(saver, "_cut", AsyncMock(return_value=1))
     monkeypatch.setattr(saver, "_finish", AsyncMock(side_effect=SaveError("No space left")))
     saver.scheduled = True
@@ -59,8 +60,7 @@ def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPa
     async def save() -> None:
         await saver.save_in_background()
         assert not saver.scheduled
-        async with saver.busy:  # it has ended
-            pass
+        await saver._scheduler.wait_for(Resource.DATASET)
 
     asyncio.run(save())
     assert saver.failed
@@ -105,8 +105,10 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
             "appenddirname": "appendonlydir",
             "appendfilename": "appendonly.aof",
         }
-        saver = Saver(config, supervisor, Refusals())
-        rewriter = Rewriter(config, supervisor, saver, Mock(era=1), LogPlace(config))
+        saver = Saver(config, supervisor, Scheduler(), Refusals())
+        rewriter = Rewriter(
+            config, supervisor, saver._scheduler, saver, Mock(era=1), LogPlace(config)
+        )
         begin = {
             "save": saver.save,
             "save in background": saver.save_in_background,
@@ -118,7 +120,7 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
         with pytest.raises(asyncio.CancelledError):
             await task
         assert told[-1] == "release"
-        assert not saver.is_busy
+        assert not saver._scheduler.in_use(Resource.DATASET)
         assert not rewriter.in_background
 
     asyncio.run(scenario())
@@ -147,7 +149,7 @@ class OneIsDown:
             "save": "60 1",
             "stop-writes-on-bgsave-error": True,
         }
-        self.saver = Saver(config, supervisor, self.refusals)
+        self.saver = Saver(config, supervisor, Scheduler(), self.refusals)
         self.saver._saved_at -= 61
 
     async def answer(self, shard: Child, message: dict[str, Any]) -> Any:
@@ -164,8 +166,7 @@ def test_writes_are_not_refused_since_a_shard_is_down(tmp_path: Path, dies_at: s
     async def save() -> None:
         with contextlib.suppress(SaveError):
             await server.saver.save_in_background()
-        async with server.saver.busy:  # it has ended
-            pass
+        await server.saver._scheduler.wait_for(Resource.DATASET)
 
     asyncio.run(save())
     assert server.saver.saved_in == (Path(), ""), "nothing was saved"
@@ -177,7 +178,7 @@ def test_a_reload_that_fails_lets_all_shards_go(tmp_path: Path) -> None:
     """DEBUG RELOAD on a full disk: nobody could read or write any more."""
     server = OneIsDown(tmp_path, dies_at="saved")
     with pytest.raises(SaveError):
-        asyncio.run(reload(server.saver, Mock(), save=True, flush=True, replace=False))
+        asyncio.run(reload(server.saver, Mock(), Scheduler(), save=True, flush=True, replace=False))
     for shard in server.shards:
         shard.link.notify.assert_called_with({"op": "release", "abandon": False})  # type: ignore
 
@@ -209,7 +210,7 @@ async def pass_on() -> None:
 
 
 class Moving:
-    """A server of which slots move all the time: each batch is `busy`, and the next one at once."""
+    """A server of which slots move all the time: one batch follows another at once."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(saving, "SAVE_POINT_SECONDS", 0)
@@ -220,9 +221,11 @@ class Moving:
         }
         supervisor = Mock(replicator=None, shards=[Mock(pid=1)], is_loading=False)
         supervisor.plan.shards = 1
-        self.saver = Saver(config, supervisor, Refusals())
+        self.saver = Saver(config, supervisor, Scheduler(), Refusals())
         place = LogPlace(config)
-        self.rewriter = Rewriter(config, supervisor, self.saver, Mock(), place)
+        self.rewriter = Rewriter(
+            config, supervisor, self.saver._scheduler, self.saver, Mock(), place
+        )
         self.cuts = AsyncMock(return_value=1)
         monkeypatch.setattr(self.saver, "_cut", self.cuts)
         monkeypatch.setattr(self.saver, "_finish", AsyncMock())
@@ -230,12 +233,12 @@ class Moving:
         monkeypatch.setattr(self.rewriter, "_finish", self.finish)
 
     async def finish(self, *_: int) -> None:
-        self.saver.busy.release()
+        self.saver._scheduler.end(Operation.REWRITE)
 
     async def move(self, batches: int) -> int:
         """How often something was written meanwhile."""
         for _ in range(batches):
-            async with self.saver.busy:
+            async with self.saver._scheduler.run(Operation.MOVE_SLOTS):
                 await asyncio.sleep(0)
         return self.cuts.await_count
 
@@ -264,7 +267,7 @@ def test_the_last_save_does_not_wait_for_one_that_was_due(
     async def scenario() -> None:
         moving = Moving(monkeypatch)
         writer = getattr(moving, what)
-        async with moving.saver.busy:
+        async with moving.saver._scheduler.run(Operation.MOVE_SLOTS):
             writer.scheduled = True
             running = asyncio.create_task(writer.run())
             await pass_on()  # it waits for its turn
@@ -288,7 +291,7 @@ class Flushed:
         self.shard.ready = True
         self.shard.link = Mock()
         config: Any = {"save": "86400 1", "appendonly": False, "stop-writes-on-bgsave-error": True}
-        self.saver = Saver(config, supervisor, Refusals())
+        self.saver = Saver(config, supervisor, Scheduler(), Refusals())
         self.written = asyncio.Event()
         self.cuts = 0
         monkeypatch.setattr(self.saver, "_cut", self.cut)
@@ -369,7 +372,7 @@ def test_not_all_clients_wait_for_what_others_do_after_flushall(
         saver = server.saver
         if saves:
             await saver.save_in_background()
-        other = asyncio.create_task(saver.busy.acquire())
+        other = asyncio.create_task(saver._scheduler.begin(Operation.REWRITE))
         await pass_on()
         flush, patient = server.flush(), server.flush(patiently=True)
         server.written.set()
@@ -379,7 +382,7 @@ def test_not_all_clients_wait_for_what_others_do_after_flushall(
         assert other.done()
         assert server.cuts == saves
         running = asyncio.create_task(saver.run())
-        saver.busy.release()
+        saver._scheduler.end(Operation.REWRITE)
         await patient
         await pass_on()
         assert server.cuts == saves + 1, "the file is written as soon as it can be"
@@ -400,10 +403,10 @@ def test_the_empty_file_is_written_though_the_worker_dies_that_asked_for_it(
         flush.cancel()
         await pass_on()
         assert flush.cancelled()
-        assert server.saver.is_busy
+        assert server.saver._scheduler.in_use(Resource.DATASET)
         server.written.set()
         await pass_on()
-        assert not server.saver.is_busy
+        assert not server.saver._scheduler.in_use(Resource.DATASET)
         assert server.saver._flushes_saved == 1
 
     asyncio.run(scenario())

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
-from unittest.mock import AsyncMock, Mock, PropertyMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from router.config import Config
 from router.control.configurator import Configurator
+from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import Growth, GrowthError
@@ -47,7 +48,8 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
     growth = Growth(
         Config(values={"sched-batch": "no"}),
         supervisor,
-        Mock(busy=asyncio.Lock()),
+        Scheduler(),
+        Mock(),
         AsyncMock(prepare_era=AsyncMock(return_value=begin_era)),
         Mock(),
         Mock(ownership=Mock(resize=resize)),
@@ -82,12 +84,9 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
     """Whatever CONFIG SET was to change waited until all was saved."""
 
     async def scenario() -> None:
-        busy = asyncio.Lock()
-        saver = Mock(busy=busy)
-        type(saver).is_busy = PropertyMock(side_effect=busy.locked)
         configurator: Any = Configurator.__new__(Configurator)
-        configurator.configuring, configurator.saver = asyncio.Lock(), saver
-        configurator.growth = Growth(Mock(), Mock(shards=[1, 2]), saver, *[Mock()] * 4)
+        scheduler = configurator.scheduler = Scheduler()
+        configurator.growth = Growth(Mock(), Mock(shards=[1, 2]), scheduler, *[Mock()] * 5)
         configurator._check = lambda pairs, local, in_exec: dict(pairs)
         done: list[dict[str, int]] = []
 
@@ -95,7 +94,7 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
             done.append(changes)
 
         configurator._change = change
-        async with busy:
+        async with scheduler.run(Operation.SAVE):
             more = asyncio.create_task(configurator.change([("shards", 3)]))
             await asyncio.sleep(0)
             await configurator.change([("shards", 1)])

@@ -1,0 +1,100 @@
+"""Decides which maintenance operations may overlap: those that need no common resource.
+
+Each resource is granted in FIFO order, so an operation that keeps coming back, such as the batches
+of a slot migration, starves no other. The scheduler only makes operations wait. A caller that must
+refuse or postpone instead, such as BGSAVE, asks `in_use` first.
+
+An operation may run others as its steps: a restart reloads a shard, and pauses it to do so. To rule
+out deadlocks, a step may only need resources that are declared after all those already held.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from enum import Enum, auto
+
+
+class Resource(Enum):
+    """Something that only one operation may use at a time, in the order of acquisition."""
+
+    PROCESSES = auto()  # which processes run and accept clients
+    CONFIG = auto()
+    NEW_SHARDS = auto()  # the right to add a shard
+    DATASET = auto()  # all keys at once: the barrier, the shards' snapshots, and the data files
+    SLOT_MAP = auto()  # the slots' owners, and the pause of their commands
+    AOF_FILES = auto()  # which files are the AOF; `appendonly` and `dir` must not change meanwhile
+
+
+class Operation(Enum):
+    """The table: each operation's description, and the resources that it holds while it runs."""
+
+    RESTART = "restart some processes", Resource.PROCESSES
+    UPGRADE = "upgrade, until the data is on disk", Resource.PROCESSES
+    SET_PRIMARY_PORT = "open or close primary-port", Resource.PROCESSES
+    CONFIGURE = "CONFIG SET, reload certificates, or start a resize", Resource.CONFIG
+    REGROUP = "change the key groups", Resource.NEW_SHARDS
+    ADD_SHARD = "add an empty shard", Resource.NEW_SHARDS, Resource.DATASET
+    REMOVE_SHARD = "remove an empty shard", Resource.DATASET
+    MOVE_SLOTS = "move one batch of slots", Resource.DATASET
+    SAVE = "save a snapshot", Resource.DATASET
+    SAVE_FLUSHED = "save the empty dataset after FLUSHALL", Resource.DATASET
+    REWRITE = "rewrite the AOF", Resource.DATASET
+    BACK_UP = "back up the AOF", Resource.DATASET
+    RELOAD = "DEBUG RELOAD or LOADAOF", Resource.DATASET
+    SEND_SYNC = "send a snapshot to replicas", Resource.DATASET
+    LOAD_SYNC = "load the primary's snapshot", Resource.DATASET
+    CHANGE_SLOTS = "change or store the slot map, or move an open slot's keys", Resource.SLOT_MAP
+    # These are only steps of the operations above.
+    CHECK_AOF = "wait for a complete AOF before an upgrade", Resource.DATASET
+    SWITCH_GROUPS = "store new key groups, and switch the shard to them", Resource.DATASET
+    RELOAD_SHARD = "replace a shard's process, which reloads its keys", Resource.DATASET
+    PAUSE_SHARD = "pause the commands of a restarting shard", Resource.SLOT_MAP
+    LINK_AOF = "link the AOF and its slot map into a backup", Resource.SLOT_MAP
+    MOVE_AOF = "move the AOF to another directory", Resource.SLOT_MAP, Resource.AOF_FILES
+    COMMIT_AOF = "mark new AOF files as pending or valid", Resource.AOF_FILES
+
+    @property
+    def needs(self) -> tuple[Resource, ...]:
+        return tuple(part for part in self.value if isinstance(part, Resource))
+
+
+class Scheduler:
+    """Runs each operation as soon as its resources are free."""
+
+    def __init__(self) -> None:
+        self._locks = {resource: asyncio.Lock() for resource in Resource}
+        self.running: set[Operation] = set()
+        self.is_ending = False  # the final save is due, so callers should start nothing else
+
+    def in_use(self, resource: Resource) -> bool:
+        return self._locks[resource].locked()
+
+    async def wait_for(self, resource: Resource) -> None:
+        """Wait for those that hold or await a resource. None runs until the next await."""
+        async with self._locks[resource]:
+            pass
+
+    async def begin(self, operation: Operation) -> None:
+        """Wait until the operation may run. Any task may `end` it. If cancelled, hold nothing."""
+        with contextlib.ExitStack() as acquired:
+            for resource in operation.needs:
+                await self._locks[resource].acquire()
+                acquired.callback(self._locks[resource].release)
+            acquired.pop_all()
+        self.running.add(operation)
+
+    def end(self, operation: Operation) -> None:
+        """Raises KeyError if it is not running, rather than release another's resources."""
+        self.running.remove(operation)
+        for resource in reversed(operation.needs):
+            self._locks[resource].release()
+
+    @contextlib.asynccontextmanager
+    async def run(self, operation: Operation) -> AsyncIterator[None]:
+        await self.begin(operation)
+        try:
+            yield
+        finally:
+            self.end(operation)
