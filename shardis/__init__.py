@@ -1,4 +1,4 @@
-"""A Redis-compatible server that uses every core, and can be started from Python.
+"""A multi-process, Redis-compatible server that can be started from Python.
 
     with shardis.Server() as server:
         client = redis.Redis(port=server.port)

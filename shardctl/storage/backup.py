@@ -84,7 +84,7 @@ def backup(
 
     By default this copies the AOF once, consistently across shards, while clients are served. The
     server must be on this machine, with `appendonly yes`. --follow runs on any machine, needs no
-    AOF, and keeps every second restorable.
+    AOF, and can restore to any second that it recorded; --list shows the gaps.
     """
     from shardctl.archive.follower import Options
     from shardctl.storage import continuous
