@@ -14,8 +14,9 @@ from shards.modules.search.schema.definition import Field
 NO_LIMIT = 1 << 30
 
 
-def create(kind="TEXT", counts_repeats=True):
-    return Vocabulary(Field(b"f", b"f", kind), frozenset([b"the"]), counts_repeats)
+def create(kind="TEXT", counts_repeats=True, suffix_trie=False):
+    field = Field(b"f", b"f", kind, suffix_trie=suffix_trie)
+    return Vocabulary(field, frozenset([b"the"]), counts_repeats)
 
 
 def random_word(rng):
@@ -40,7 +41,7 @@ def edit_distance(word, other):
 @pytest.mark.parametrize("seed", range(2))
 def test_postings_and_stems_match_the_model(seed):
     """Frequent words split their blocks, get a bitmap, and lose both again."""
-    rng, vocabulary, model = random.Random(seed), create(counts_repeats=bool(seed)), {}
+    rng, vocabulary, model = random.Random(seed), create("TEXT", bool(seed), not seed), {}
     common = [b"running", b"runs", b"run", b"the", b"kinder"]
     for chance in (0.95, 0.2, 0.6, 0):
         for doc_id in rng.sample(range(1400), 1400):
@@ -70,10 +71,10 @@ def test_postings_and_stems_match_the_model(seed):
     assert vocabulary.memory() <= 24 * 1400  # only the records of the ids remain
 
 
-@pytest.fixture
-def thinned():
+@pytest.fixture(params=[False, True], ids=["plain", "suffix trie"])
+def thinned(request):
     """A vocabulary with free numbers and merged pages, and its non-empty words."""
-    rng, vocabulary = random.Random(0), create()
+    rng, vocabulary = random.Random(0), create(suffix_trie=request.param)
     words = [random_word(rng) for _ in range(1500)]
     for doc_id, word in enumerate(words):
         vocabulary.add(doc_id, [[word]], "english")
@@ -83,6 +84,7 @@ def thinned():
     return vocabulary, sorted(set(words[:400]) - {b""})
 
 
+@pytest.mark.parametrize("thinned", [False], indirect=True)
 def test_fuzzy_matches_are_those_of_the_textbook_distance(thinned):
     rng, (vocabulary, words) = random.Random(1), thinned
     for word in (random_word(rng) for _ in range(30)):
@@ -107,8 +109,22 @@ def test_pattern_matches_are_those_of_a_regular_expression(thinned):
             assert list(map(vocabulary.text, found)) == expected[:limit], pattern
 
 
-def test_a_large_vocabulary_is_scanned_and_freed_in_steps():
-    vocabulary, checks = create("TAG"), []
+def test_a_suffix_trie_tests_only_the_terms_that_share_a_trigram():
+    rng, vocabulary, checks = random.Random(3), create("TAG", suffix_trie=True), []
+    words = [b"abxbcxcd" * 9 + b"%d" % n for n in range(2000)]  # no signature rules them out
+    words += [b"abcd", b"xabcd", b"abc", b"z" * 1020 + b"abcd", b"z" * 1021 + b"abcd", b"z" * 2000]
+    for doc_id in rng.sample(range(len(words)), len(words)):
+        vocabulary.add(doc_id, [[words[doc_id]]])
+    vocabulary.check()
+    for infix in b"abcd", b"abc", b"za", b"77", b"d1999", b"none":
+        found = vocabulary.matching([[b""], [infix], [b""]], NO_LIMIT, lambda: checks.append(None))
+        assert list(map(vocabulary.text, found)) == sorted(one for one in words if infix in one)
+    assert not checks
+
+
+@pytest.mark.parametrize("suffix_trie", [False, True])
+def test_a_large_vocabulary_is_scanned_and_freed_in_steps(suffix_trie):
+    vocabulary, checks = create("TAG", suffix_trie=suffix_trie), []
     for doc_id in range(700):
         vocabulary.add(doc_id, [[b"%012d" % (100 * doc_id + at) for at in range(100)]])
     vocabulary.remove(699)  # its numbers need three bytes

@@ -5,6 +5,7 @@ The hash table grows by linear hashing, one bucket at a time, so no write rehash
 """
 
 cimport cython
+from cpython.array cimport array
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
@@ -42,7 +43,8 @@ cdef class Dictionary:
     cdef bytes text(self, uint32_t number)
     cdef list ordered(self)
     # Both return at most `limit` numbers, never that of the empty text, and call `check` regularly.
-    cdef list matching(self, list segments, Py_ssize_t limit, check)    # in order
+    # `matching` returns them in order, and tests only the `candidates` unless those are None.
+    cdef list matching(self, list segments, Py_ssize_t limit, check, array candidates)
     cdef list similar(self, bytes word, int distance, Py_ssize_t limit, check)
     cdef size_t memory(self) noexcept               # without the slots of free numbers
     # Free up to so many allocations, and return whether more remain. Nothing else may follow.

@@ -215,20 +215,23 @@ cdef uint64_t required_bits(list segments) except? 0:
     return bits
 
 
-cdef list screened(Dictionary self, array pattern, uint64_t bits, check):
+cdef list screened(Dictionary self, array pattern, uint64_t bits, array candidates, check):
     """All matches in order, or None if they are many. It reads mainly the signatures."""
     cdef const uint64_t *signatures = <uint64_t *>self.signatures.data
-    cdef size_t number, work = 0, size = len(pattern)
+    cdef size_t at, number, work = 0, size = len(pattern)
+    cdef bint tests_all = candidates is None
+    cdef const uint32_t *numbers = NULL if tests_all else candidates.data.as_uints
     cdef const Entry *entry
     cdef list found = []
-    for number in range(self.signatures.used // sizeof(uint64_t)):
+    for at in range(self.signatures.used // sizeof(uint64_t) if tests_all else len(candidates)):
+        number = at if tests_all else numbers[at]
         if signatures[number] & bits == bits:
             entry = entry_of(self, number)
             count_work(&work, entry.length, check)
             if entry.length and matches_pattern(
                     pattern.data.as_ushorts, size, text_of(entry), &work, check):
                 found.append((self.text(number), entry.variant, number))
-                if len(found) > self.count // SORT_COST:
+                if len(found) > 1 + self.count // SORT_COST:
                     return None
     found.sort()
     return [term[2] for term in found]
@@ -327,17 +330,18 @@ cdef class Dictionary:
         return [pages[page].numbers[at]
                 for page in range(page_count(self)) for at in range(pages[page].count)]
 
-    cdef list matching(self, list segments, Py_ssize_t limit, check):
-        cdef list found = []
+    cdef list matching(self, list segments, Py_ssize_t limit, check, array candidates):
+        cdef list few, found = []
         if self.count == 0:
             return found
         cdef array pattern = compiled(segments)
         cdef const uint16_t *elements = pattern.data.as_ushorts
         cdef bytes prefix = segments[0][0]
         cdef uint64_t bits = 0 if prefix else required_bits(segments)
-        cdef list few = screened(self, pattern, bits, check) if bits else None
-        if few is not None:
-            return few[:limit]
+        if bits or candidates is not None:
+            few = screened(self, pattern, bits, candidates, check)
+            if few is not None:
+                return few[:limit]
         cdef Place place = locate(self, as_text(prefix), 0)
         cdef size_t at, work = 0, size = len(pattern), known = len(prefix)
         cdef const Page *page

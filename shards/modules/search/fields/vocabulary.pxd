@@ -47,6 +47,7 @@ cdef class Vocabulary:
     cdef Pool pool
     cdef uint64_t pool_total
     cdef Dictionary dictionary
+    cdef object trigrams        # of the terms, with WITHSUFFIXTRIE; otherwise None
     cdef Buffer terms           # Term, by number
     cdef Dictionary stems
     cdef Buffer first_inflections   # uint32_t, by the number of a stem

@@ -4,6 +4,7 @@ from collections import Counter
 
 from pyroaring import BitMap
 
+from shards.modules.search.fields.trigrams import Trigrams
 from shards.modules.search.fields.words import stem
 
 cimport cython
@@ -56,10 +57,12 @@ cdef uint32_t add_term(Vocabulary self, bytes text, uint8_t variant) except 0:
         term.stem = self.stems.find(root, 0) or self.stems.add(root, 0)
         term.next_inflection = first_inflection(self, term.stem)[0]
         first_inflection(self, term.stem)[0] = number
+    if self.trigrams is not None:
+        self.trigrams.add(number, text)
     return number
 
 
-cdef void remove_term(Vocabulary self, uint32_t number) noexcept:
+cdef int remove_term(Vocabulary self, uint32_t number) except -1:
     cdef Term *term = term_of(self, number)
     cdef uint32_t *reference
     if term.stem:
@@ -69,8 +72,11 @@ cdef void remove_term(Vocabulary self, uint32_t number) noexcept:
         reference[0] = term.next_inflection
         if first_inflection(self, term.stem)[0] == 0:
             self.stems.remove(term.stem)
+    if self.trigrams is not None:
+        self.trigrams.remove(number, self.text(number))
     memset(term, 0, sizeof(Term))
     self.dictionary.remove(number)
+    return 0
 
 
 cdef int link(Vocabulary self, uint32_t number, uint32_t id) except -1:
@@ -171,6 +177,7 @@ cdef int reset_tables(Vocabulary self) except -1:
     """There must be no terms. Otherwise the tables keep their free slots for reuse."""
     self.dictionary = Dictionary(has_patterns=True)
     self.stems = Dictionary(has_patterns=False)
+    self.trigrams = Trigrams() if self.field.suffix_trie else None
     buffer_free(&self.terms)
     buffer_free(&self.first_inflections)
     return 0
@@ -298,7 +305,10 @@ cdef class Vocabulary:
 
     def matching(self, list segments not None, Py_ssize_t limit, check):
         """The first terms that match a pattern. O(log N + M) for M that start as it does"""
-        return self.dictionary.matching(segments, limit, check)
+        candidates = None
+        if self.trigrams is not None and not segments[0][0]:
+            candidates = self.trigrams.candidates(segments, self.dictionary.count // 2, check)
+        return self.dictionary.matching(segments, limit, check, candidates)
 
     def similar(self, bytes word not None, int distance, Py_ssize_t limit, check):
         """Up to `limit` terms within a Levenshtein distance. O(N)"""
@@ -341,7 +351,8 @@ cdef class Vocabulary:
                 + min(self.terms.used, self.dictionary.count * sizeof(Term))
                 + self.stems.count * sizeof(uint32_t) + self.forward.used
                 + bitmaps * BITMAP_BYTES + min(2 * self.bitmap_postings, bitmaps * ids // 8)
-                + len(self.high_frequencies) * HIGH_FREQUENCY_BYTES)
+                + len(self.high_frequencies) * HIGH_FREQUENCY_BYTES
+                + (0 if self.trigrams is None else self.trigrams.memory()))
 
     def dispose_step(self):
         """Free a part, and return whether more remains. No other method may follow. O(1)"""
@@ -351,13 +362,16 @@ cdef class Vocabulary:
                 objects.popitem()
             return True
         return (dispose(self, DISPOSAL_STEPS) or self.dictionary.dispose(DISPOSAL_STEPS)
-                or self.stems.dispose(DISPOSAL_STEPS))
+                or self.stems.dispose(DISPOSAL_STEPS)
+                or (self.trigrams is not None and self.trigrams.dispose(DISPOSAL_STEPS)))
 
     def check(self):
         """Assert the invariants. O(N log N)"""
         self.dictionary.check()
         self.stems.check()
         check_terms(self, check_documents(self))
+        if self.trigrams is not None:
+            self.trigrams.check({one: self.text(one) for one in self.dictionary.ordered()})
 
 
 cdef dict check_documents(Vocabulary self):

@@ -35,6 +35,7 @@ cdef class Evaluator:
     cdef object check           # raises at the deadline
     cdef readonly list text_fields      # the Vocabulary of each
     cdef dict distances
+    cdef dict expanded          # some results of `expansions`, which scoring asks for again
     cdef set scored_filters     # the `id` of each scored clause that is not a full-text term
 
     cpdef declared(self, bytes name, str kind=*)

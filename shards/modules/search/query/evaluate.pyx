@@ -20,6 +20,7 @@ from shards.modules.search.query.positions cimport close_together
 
 cdef enum:
     ESTIMATE_DEPTH_MAX = 4  # every level estimates those below, which would take quadratic time
+    EXPANDED_MAX = 64
     TERM_ESTIMATE = 64      # after a filter with fewer matches, a common word copies no bitmap
 
 cdef bytes NEEDS_INDEX_EMPTY = (
@@ -79,7 +80,7 @@ cdef class Evaluator:
     def __cinit__(self, index, options, deadline):
         self.index, self.definition, self.options = index, index.definition, options
         self.deadline, self.check = deadline, deadline.check
-        self.distances = {}
+        self.distances, self.expanded = {}, {}
         self.scored_filters = set()
         self.text_fields = [<Vocabulary?>index.fields[field.name].vocabulary
                             for field in self.definition.fields if field.type == "TEXT"]
@@ -171,7 +172,10 @@ cdef class Evaluator:
 
     cdef list expansions(self, Vocabulary field, pattern):
         """The words or tags that match a Pattern, in order, or a Fuzzy."""
-        cdef list found, segments
+        key = field, <size_t><void *>pattern
+        cdef list segments, found = self.expanded.get(key)
+        if found is not None:
+            return found
         cdef Py_ssize_t limit = min(SEARCH.max_prefix_expansions, UINT32_MAX)
         self.check()
         if type(pattern) is Fuzzy:
@@ -187,6 +191,8 @@ cdef class Evaluator:
         if len(found) > limit:
             del found[limit:]
             self.deadline.warning = EXPANSIONS_CUT
+        if len(self.expanded) < EXPANDED_MAX:
+            self.expanded[key] = found
         return found
 
     cdef list synonyms(self, Vocabulary field, bytes group):
