@@ -108,6 +108,8 @@ cdef class Search:
                 scorer = Scorer(self.options.scorer, surveys)
             ids = self.candidates(surveys, scorer)
             loads_late &= not (surveys and self.page.by_value)      # those are exactly the page
+            if surveys and len(surveys) == 1:
+                loads_late &= len(ids) > self.page.end - self.page.start
             if scorer is not None and self.options.scorer != "BM25STD.NORM":
                 # Ranks need no statistics, which are large for a pattern.
                 features, statistics = found.relevance.ranks(ids, scorer), (0, [], [], [])
