@@ -5,6 +5,7 @@ import random
 import pytest
 
 from protocol.errors import CommandError
+from protocol.reply import Reply
 from shards.modules.search.aggregate import cursors, rounds, source
 from shards.modules.search.query import limits
 from tests.support.aggregation import Shards, named
@@ -107,6 +108,76 @@ def test_concurrent_readers_get_different_pages(order):
     later = rest(server, cursor)
     assert len(taken) == 10
     assert [row["__key"] for row in named(taken) + later] == KEYS[10:]
+
+
+def reading_ahead(shards, pipeline):
+    """A cursor that has returned six rows, and has the next ones ready."""
+    server = create(shards)
+    _, cursor = start(server, f"LOAD 2 __key z {pipeline}", 2)
+    for _ in range(2):
+        server.call("FT.CURSOR", "READ", "i", cursor)
+    return server, cursor
+
+
+@pytest.mark.parametrize("order", ["", SORTED])
+@pytest.mark.parametrize("shards", [1, 3])
+def test_an_export_reads_many_pages_at_once(shards, order, monkeypatch):
+    (server, cursor), batch, counts = reading_ahead(shards, order), rounds._batch, []
+    monkeypatch.setattr(rounds, "_batch", lambda *args: counts.append(args[2]) or batch(*args))
+    assert [row["__key"] for row in rest(server, cursor)] == KEYS[6:]
+    assert counts == [40, 200]
+
+
+@pytest.mark.parametrize("order", ["", SORTED])
+@pytest.mark.parametrize("shards", [1, 3])
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ("HSET z new", (KEYS[7], b"new")),
+        ("DEL", (KEYS[8], b"z")),
+        ("PEXPIRE 100000", (KEYS[8], b"z")),
+        ("HPEXPIRE 100000 FIELDS 1 z", (KEYS[7], None)),
+    ],
+)
+def test_rows_that_were_read_ahead_follow_changes(shards, order, change, expected):
+    server, (name, *words) = create(shards), change.split()
+    if is_ttl := "EXPIRE" in name:
+        server.write(name, KEYS[7], *words)
+    _, cursor = start(server, f"LOAD 2 __key z {order}", 2)
+    for _ in range(2):
+        server.call("FT.CURSOR", "READ", "i", cursor)
+    if is_ttl:
+        for shard in server.shards:
+            shard.executor.runner.freeze_time(shard.context.now_ms + 200_000)
+    else:
+        server.write(name, KEYS[7], *words)
+    row = rest(server, cursor)[1]
+    assert (row["__key"], row.get("z")) == expected
+
+
+@pytest.mark.parametrize("order", ["", SORTED])
+@pytest.mark.parametrize("shards", [1, 3])
+def test_large_rows_beyond_a_page_neither_fail_it_nor_stay_in_memory(shards, order, monkeypatch):
+    monkeypatch.setattr(limits, "RESULT_BYTES_MAX", 400_000)
+    monkeypatch.setattr(cursors, "AHEAD_BYTES_MAX", 50_000)
+    server, keys = create(shards), []
+    for key in KEYS[20:]:
+        server.write("HSET", key, "z", bytes(40_000))
+    _, cursor = start(server, f"LOAD 2 __key z {order}", 2)
+    while cursor:
+        (_, *page), cursor = server.call("FT.CURSOR", "READ", "i", cursor)
+        keys += [row["__key"] for row in named(page)]
+        assert server.shards[0].context.search.find(b"i").cursors.memory() < 55_000
+    assert keys == KEYS[2:]
+
+
+def test_a_page_that_was_read_ahead_follows_the_protocol_of_its_reader():
+    server, cursor = reading_ahead(1, "")
+    for resp, maps in (3, 2), (3, 2), (2, 0):
+        read, reply = [b"FT.CURSOR", b"READ", b"i", b"%d" % cursor], Reply(resp)
+        server.shards[0].context.runner.run_arguments(read, reply)
+        assert reply.take().count(b"+extra_attributes") == maps
+    assert [row["__key"] for row in rest(server, cursor)] == KEYS[12:]
 
 
 def test_a_read_skips_a_limited_number_of_deleted_pages():

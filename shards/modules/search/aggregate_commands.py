@@ -168,7 +168,11 @@ def merge_deletions(args: list[bytes], replies: list[bytes]) -> bytes:
 def cursor(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Read the next rows of a cursor, or delete it. O(COUNT), plus the query of an unsorted one."""
     if is_read(args):
-        reply.raw(on_this_shard(ctx, read_steps(args, reply.resp)))
+        read = *cursor_arguments(args), reply.resp
+        if find_index(ctx, read[0]).cursors is None:
+            raise CommandError(NO_CURSOR)
+        ready = lazy.operations.take(ctx, *read)
+        reply.raw(ready or on_this_shard(ctx, lazy.rounds.read(*read)))
     elif delete_cursor(ctx, args):
         reply.ok()
     else:

@@ -1,76 +1,164 @@
 """The state of open cursors. The first shard has it, because clients may read through any worker.
 
 A cursor holds no document ids, which are reused and do not survive slot moves.
+
+While its index does not change, a cursor reads ahead: it keeps the encoded rows of further pages.
+They are valid as long as every shard reports the stamp that it had before they were read.
 """
 
 from __future__ import annotations
 
 import secrets
 import time
+from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from protocol.search_settings import SEARCH
+from shards.modules.search.aggregate.merge import frame
+from shards.modules.search.arrays.columns import size
+from shards.modules.search.index.acl import KeyPatterns
 from shards.modules.search.query import limits
 
 BLOCK_ROWS = 256
 ID_LIMIT = 2**53  # exact in JavaScript
+AHEAD_ROWS_MAX = 2048
+AHEAD_BYTES_MAX = 512 << 10
+AHEAD_FACTOR = 4
+"""A cursor reads up to this many rows at once for each that it has returned since a change."""
+
+Mark: TypeAlias = bytes | int
+"""Where a cursor continues: after a key, or at a position in the rows that it holds."""
+Stamps: TypeAlias = tuple[Any, ...]
 
 
 class Reader(NamedTuple):
     """The user of a command, and the keys that they may read now."""
 
     user: int
-    permissions: object
+    permissions: KeyPatterns
 
 
 class Page(NamedTuple):
     """The input from which the merge produces a cursor's next rows."""
 
     query: bytes
-    position: int
+    mark: Mark
     rows: int
-    after: bytes | None
+    stamps: Stamps | None
+    """None if the rows cannot change."""
+    is_ready: bool
+    """Whether it has been read ahead."""
+    window: int
+    """How many rows to read if the stamps still hold."""
     length: int
     blocks: Sequence[bytes]
-    """The blocks that overlap the page."""
+    """The blocks that overlap the window."""
+
+
+@dataclass(slots=True)
+class Batch:
+    """Encoded rows, of which the first `taken` have been returned."""
+
+    resp: int
+    total: int
+    text: bytes
+    offsets: Sequence[int]
+    """The bounds of the rows, of which the first is the start of `text`."""
+    marks: Sequence[Mark]
+    """The mark after each row."""
+    end: Mark | None
+    """The mark after the batch. None if no rows follow."""
+    taken: int = 0
+
+    def has_page(self, count: int, resp: int) -> bool:
+        return resp == self.resp and (self.end is None or self.taken + count <= len(self.marks))
+
+    def take(self, count: int, cursor_id: int) -> tuple[bytes, Mark | None]:
+        """The reply with the next page, and the mark after it. O(its size)"""
+        start = self.taken
+        stop = self.taken = min(start + count, len(self.marks))
+        mark = self.end if stop == len(self.marks) else self.marks[stop - 1]
+        head, tail = frame(self.resp, stop - start, self.total)
+        cursor_id = 0 if mark is None else cursor_id
+        return b"*2\r\n%b%b%b:%d\r\n" % (head, self._text(start, stop), tail, cursor_id), mark
+
+    def rest(self) -> tuple[Any, ...] | None:
+        """The fields of a batch with as many of the remaining rows as a cursor may keep."""
+        start, offsets = self.taken, self.offsets
+        stop = bisect_right(offsets, offsets[start] + AHEAD_BYTES_MAX) - 1
+        while size(self.marks[start:stop]) > AHEAD_BYTES_MAX:  # long keys
+            stop = (start + stop) // 2
+        if stop == start:
+            return None
+        end = self.end if stop == len(self.marks) else self.marks[stop - 1]
+        text, marks = self._text(start, stop), self.marks[start:stop]
+        return self.resp, self.total, text, offsets[start : stop + 1], marks, end
+
+    def _text(self, start: int, stop: int) -> bytes:
+        offsets = self.offsets
+        return self.text[offsets[start] - offsets[0] : offsets[stop] - offsets[0]]
 
 
 @dataclass(slots=True)
 class Cursor:
-    """A cursor either resumes its query `after` a key, or holds `length` rows in packed blocks."""
+    """A cursor either resumes its query after a key, or holds `length` rows in packed blocks."""
 
     owner: Reader
     query: bytes
     count: int
     idle_ms: int
     is_grouped: bool
-    after: bytes | None
+    mark: Mark
     length: int
     blocks: list[bytes]
-    position: int = 0
-    size: int = 0
+    size: int = 0  # without `ahead`
     used_ms: int = 0
+    stamps: Stamps = ()
+    streak: int = 0  # rows returned under these stamps
+    row_bytes: int = 1  # on the last page
+    ahead: Batch | None = None
+    ahead_bytes: int = 0
 
     def __post_init__(self) -> None:
         self.blocks = list(self.blocks)
         self.size = len(self.query) + sum(map(len, self.blocks))
         self.used_ms = _now_ms()
 
-    def page(self, count: int) -> Page:
-        """The next page. A `count` of 0 keeps the cursor's. O(count)"""
+    def begin_read(self, count: int) -> None:
+        """A `count` of 0 keeps the cursor's."""
         self.count, self.used_ms = min(count or self.count, limits.RESULTS_MAX), _now_ms()
-        last = (self.position + self.count - 1) // BLOCK_ROWS
-        blocks = self.blocks[self.position // BLOCK_ROWS : last + 1]
-        return Page(self.query, self.position, self.count, self.after, self.length, blocks)
 
-    def advance(self, count: int, after: bytes | None) -> None:
-        """Move past a page, and free its blocks. O(count)"""
-        done = slice(self.position // BLOCK_ROWS, (self.position + count) // BLOCK_ROWS)
-        self.size -= sum(map(len, self.blocks[done]))
-        self.blocks[done] = [b""] * len(self.blocks[done])
-        self.position, self.after, self.used_ms = self.position + count, after, _now_ms()
+    def page(self, resp: int) -> Page:
+        """The next page. O(its window)"""
+        count, mark, blocks = self.count, self.mark, []
+        is_ready = self.ahead is not None and self.ahead.has_page(count, resp)
+        rows = min(AHEAD_FACTOR * self.streak, AHEAD_ROWS_MAX, AHEAD_BYTES_MAX // self.row_bytes)
+        window = count if is_ready else max(rows // count, 1) * count
+        if isinstance(mark, int):
+            blocks = self.blocks[mark // BLOCK_ROWS : (mark + window - 1) // BLOCK_ROWS + 1]
+        stamps = None if self.is_grouped else self.stamps
+        return Page(self.query, mark, count, stamps, is_ready, window, self.length, blocks)
+
+    def valid_ahead(self, resp: int, stamps: Stamps) -> Batch | None:
+        """The rows that were read ahead, if they are current and include the next page."""
+        if self.ahead is None or not self.ahead.has_page(self.count, resp):
+            return None
+        return self.ahead if self.is_grouped or stamps == self.stamps else None
+
+    def keep_ahead(self, batch: Batch | None) -> None:
+        self.ahead = batch
+        self.ahead_bytes = len(batch.text) + size(batch.marks) if batch else 0
+
+    def advance(self, mark: Mark, rows: int) -> None:
+        """Move past a page, and free its blocks. O(its size)"""
+        if isinstance(mark, int) and isinstance(self.mark, int):
+            done = slice(self.mark // BLOCK_ROWS, mark // BLOCK_ROWS)
+            self.size -= sum(map(len, self.blocks[done]))
+            self.blocks[done] = [b""] * len(self.blocks[done])
+        self.mark = mark
+        self.streak += rows
 
 
 class Cursors:
@@ -81,7 +169,7 @@ class Cursors:
 
     def memory(self) -> int:
         """Bytes in use. O(cursors)"""
-        return sum(cursor.size for cursor in self._open.values())
+        return sum(cursor.size + cursor.ahead_bytes for cursor in self._open.values())
 
     def expire(self) -> None:
         """Delete the cursors that have been idle for too long. O(cursors)"""
@@ -93,7 +181,7 @@ class Cursors:
         self.expire()
         if len(self._open) >= SEARCH.index_cursor_limit:
             raise limits.exceeded("open cursors of an index", SEARCH.index_cursor_limit)
-        if self.memory() + cursor.size > limits.RESULT_BYTES_MAX:
+        if sum(one.size for one in self._open.values()) + cursor.size > limits.RESULT_BYTES_MAX:
             raise limits.exceeded("bytes in the cursors of an index", limits.RESULT_BYTES_MAX)
         cursor_id = 1 + secrets.randbelow(ID_LIMIT - 1)
         self._open[cursor_id] = cursor
@@ -105,7 +193,9 @@ class Cursors:
         Its owner keeps it when their permissions change, unless its rows cannot be checked again.
         """
         cursor = self._open.get(cursor_id)
-        if cursor is None or reader.permissions == cursor.owner.permissions:
+        if cursor is None or _now_ms() - cursor.used_ms > cursor.idle_ms:
+            return None
+        if reader.permissions == cursor.owner.permissions:
             return cursor
         return cursor if reader.user == cursor.owner.user and not cursor.is_grouped else None
 

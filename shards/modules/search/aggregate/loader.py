@@ -140,5 +140,5 @@ def load_keys(
         if doc_id is not None and doc_id in view.visible
     }
     deadline = limits.Deadline(0 if plan.may_be_partial() else plan.options.timeout_ms)
-    loader = Loader(view, plan, {}, budget_until(deadline))
+    loader = Loader(view, plan, {}, budget_until(deadline, plan.bytes_max))
     return array("I", found), loader.table(array("I", found.values())).export(names)

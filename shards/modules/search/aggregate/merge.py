@@ -127,24 +127,37 @@ def run_steps(start: Result, steps: Iterable[Step]) -> Result:
     return Result(total, table if RANK in table.columns else Arrange().run(table), outputs)
 
 
-def write_maps(reply: Reply, result: Result, before: bytes = b"", after: bytes = b"") -> None:
-    """Write a map for each row, between two pieces of RESP. Raises CommandError."""
-    columns = result.table.export(result.outputs.values())
+def write_maps(
+    reply: Reply, result: Result, before: bytes = b"", after: bytes = b""
+) -> Sequence[int]:
+    """Write a map for each row, between two pieces of RESP. Returns their bounds in the reply."""
+    table = result.table
+    columns = table.export(result.outputs.values())
     named = {name: columns[source] for name, source in result.outputs.items()}
     others = named.pop(ALL_FIELDS, None)
-    write_rows(reply, result.table.length, named, others, before, after, result.table.budget.check)
+    return write_rows(reply, table.length, named, others, before, after, table.budget.check)
+
+
+def write_results(reply: Reply, result: Result) -> Sequence[int]:
+    """Write the rows as FT.AGGREGATE shows them. Raises CommandError."""
+    if reply.resp == 2:
+        return write_maps(reply, result)
+    return write_maps(reply, result, b"%2\r\n+extra_attributes\r\n", b"+values\r\n*0\r\n")
+
+
+def frame(resp: int, rows: int, total: int, warnings: Sequence[bytes] = ()) -> tuple[bytes, bytes]:
+    """What precedes and what follows the rows in the reply of FT.AGGREGATE."""
+    if resp == 2:
+        return b"*%d\r\n:%d\r\n" % (1 + rows, total), b""
+    head = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n" % rows
+    return head, closing_entries(total, warnings)
 
 
 def encode(result: Result, resp: int) -> bytes:
     """The reply of FT.AGGREGATE. Raises CommandError."""
+    head, tail = frame(resp, result.table.length, result.total, result.warnings)
     reply = Reply(resp)
-    if resp == 2:
-        reply.array(1 + result.table.length)
-        reply.integer(result.total)
-        write_maps(reply, result)
-    else:
-        reply.raw(b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n")
-        reply.array(result.table.length)
-        write_maps(reply, result, b"%2\r\n+extra_attributes\r\n", b"+values\r\n*0\r\n")
-        reply.raw(closing_entries(result.total, result.warnings))
+    reply.raw(head)
+    write_results(reply, result)
+    reply.raw(tail)
     return reply.take()

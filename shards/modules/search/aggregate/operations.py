@@ -6,8 +6,16 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from protocol.errors import CommandError
-from protocol.modules import NO_CURSOR
-from shards.modules.search.aggregate.cursors import Cursor, Cursors, Page, Reader
+from protocol.search_settings import SEARCH
+from shards.modules.search.aggregate.cursors import (
+    Batch,
+    Cursor,
+    Cursors,
+    Mark,
+    Page,
+    Reader,
+    Stamps,
+)
 from shards.modules.search.aggregate.hybrid_plan import HybridPlan
 from shards.modules.search.aggregate.loader import load_keys
 from shards.modules.search.aggregate.merge import Part
@@ -20,12 +28,14 @@ from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
+    from shards.modules.search.index.index import Index
 
 NO_ROOM = b"OOM not enough memory below 'maxmemory' for a sorted or grouped cursor"
 SMALL_CURSOR_BYTES = 4096
 """No cursor of this size is refused for lack of memory."""
 RESERVE_DIVISOR = 100
 """Cursors may take this fraction of maxmemory even in a full cache."""
+AHEAD_LOAD_BYTES_MAX = 4 << 20
 
 
 def survey_in_time(view: View, plan: Plan) -> Any:
@@ -64,62 +74,118 @@ def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ..
     return text, vector, field.vector.metric, layout
 
 
-def _cursors(ctx: Context, name: bytes) -> tuple[Cursors, Reader]:
-    index = find_index(ctx, name)
-    if index.cursors is None:
-        index.cursors = Cursors()
-    return index.cursors, Reader(ctx.runner.user, readable_keys(ctx, name))
+def read_ahead(view: View, plan: Plan, name: str, *arguments: Any) -> Any:
+    """Run an operation for rows that the client has not asked for yet. None if it fails."""
+    plan.bytes_max = AHEAD_LOAD_BYTES_MAX
+    try:
+        return ON_QUERIES[name](view, plan, *arguments)
+    except CommandError:
+        return None
+
+
+def _find(ctx: Context, name: bytes, cursor_id: int) -> tuple[Index, Reader, Cursor | None]:
+    index, reader = find_index(ctx, name), Reader(ctx.runner.user, readable_keys(ctx, name))
+    return index, reader, index.cursors and index.cursors.find(cursor_id, reader)
+
+
+def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
+    """It changes whenever this shard's rows may. Expiry has no event, but hides documents."""
+    if not ctx.search.follower.catch_up(index, 0):
+        index.version += 1
+    now_ms = ctx.keyspace.now_ms
+    field_time = now_ms if index.has_field_ttls else 0
+    visible = len(index.visible(now_ms))
+    return index.version, visible, field_time, SEARCH.version, reader.permissions.patterns
+
+
+def _fits(ctx: Context, size: int) -> bool:
+    """Cursors do not count towards maxmemory, so they evict nothing, but they must fit."""
+    limit = ctx.runner.memory_limit
+    if not limit.maximum or size <= SMALL_CURSOR_BYTES:
+        return True
+    held = sum(one.cursors.memory() for one in ctx.search.indexes.values() if one.cursors)
+    return bool(held + size <= max(limit.room(), limit.maximum // RESERVE_DIVISOR))
 
 
 def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
-    """Open a cursor. It does not count towards maxmemory, so it evicts nothing, but it must fit."""
-    cursors, reader = _cursors(ctx, name)
-    cursor, limit = Cursor(reader, *state), ctx.runner.memory_limit
-    if limit.maximum and cursor.size > SMALL_CURSOR_BYTES:
-        held = sum(one.cursors.memory() for one in ctx.search.indexes.values() if one.cursors)
-        if held + cursor.size > max(limit.room(), limit.maximum // RESERVE_DIVISOR):
-            raise CommandError(NO_ROOM)
+    """Open a cursor."""
+    index, reader, _ = _find(ctx, name, 0)
+    cursor = Cursor(reader, *state)
+    if not _fits(ctx, cursor.size):
+        raise CommandError(NO_ROOM)
+    cursors: Cursors = index.cursors or Cursors()
+    index.cursors = cursors
     ctx.search.watch_cursors()
     return cursors.open(cursor)
 
 
-def fetch(ctx: Context, name: bytes, cursor_id: int, count: int) -> Page:
-    """A cursor's next page, without advancing it."""
-    cursors, reader = _cursors(ctx, name)
-    cursors.expire()
-    if (cursor := cursors.find(cursor_id, reader)) is None:
-        raise CommandError(NO_CURSOR)
-    return cursor.page(count)
+def fetch(
+    ctx: Context, name: bytes, cursor_id: int, count: int, resp: int
+) -> tuple[Any, Page | None]:
+    """This shard's stamp and, if it has the cursor, the next page. The cursor does not advance."""
+    index, reader, cursor = _find(ctx, name, cursor_id)
+    if cursor is not None:
+        cursor.begin_read(count)
+    return _stamp(ctx, index, reader), None if cursor is None else cursor.page(resp)
 
 
-def advance(ctx: Context, name: bytes, cursor_id: int, *page: Any) -> bool:
-    """Move a cursor past a fetched page, unless another reader has done so."""
-    cursors, reader = _cursors(ctx, name)
-    position, count, after, is_last = page
-    if (cursor := cursors.find(cursor_id, reader)) is None or cursor.position != position:
-        return False
-    if is_last:
-        cursors.delete(cursor_id)
+def take(
+    ctx: Context, name: bytes, cursor_id: int, count: int, resp: int, stamps: Stamps = ()
+) -> bytes | None:
+    """Reply with a page that was read ahead, if there is one. The only shard needs no `stamps`."""
+    index, reader, cursor = _find(ctx, name, cursor_id)
+    if cursor is None or cursor.ahead is None:
+        return None
+    cursor.begin_read(count)
+    if (batch := cursor.valid_ahead(resp, stamps or (_stamp(ctx, index, reader),))) is None:
+        return None
+    reply, mark = batch.take(cursor.count, cursor_id)
+    if mark is None:
+        index.cursors.delete(cursor_id)
     else:
-        cursor.advance(count, after)
+        cursor.advance(mark, cursor.count)
+    return reply
+
+
+def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: Any) -> bool:
+    """Move a cursor past a fetched page, unless another reader has done so."""
+    index, _, cursor = _find(ctx, name, cursor_id)
+    if cursor is None or cursor.mark != start:
+        return False
+    end, rows, stamps, is_steady, cursor.row_bytes, ahead = outcome
+    if end is None:
+        index.cursors.delete(cursor_id)
+        return True
+    cursor.begin_read(0)
+    cursor.keep_ahead(ahead and Batch(*ahead))
+    if not _fits(ctx, cursor.ahead_bytes):
+        cursor.keep_ahead(None)
+        is_steady = False
+    cursor.stamps, cursor.streak = stamps, cursor.streak if is_steady else 0
+    cursor.advance(end, rows)
     return True
 
 
 def delete(ctx: Context, name: bytes, cursor_id: int) -> bool:
     """Delete a cursor, if this shard has it."""
-    cursors, reader = _cursors(ctx, name)
-    cursors.expire()
-    if is_here := cursors.find(cursor_id, reader) is not None:
-        cursors.delete(cursor_id)
-    return is_here
+    index, _, cursor = _find(ctx, name, cursor_id)
+    if cursor is not None:
+        index.cursors.delete(cursor_id)
+    return cursor is not None
 
 
 ON_QUERIES: dict[str, Callable[..., Any]] = {
     "survey": survey_in_time,
     "part": part_in_time,
     "load": load_keys,
+    "ahead": read_ahead,
     "hybrid survey": lambda view, plan: survey(view, plan.text_plan()),
     "hybrid": hybrid_parts,
 }
 """Their first argument is a command, which they receive as its View and its Plan."""
-ON_CURSORS: dict[str, Callable[..., Any]] = {"keep": keep, "fetch": fetch, "advance": advance}
+ON_CURSORS: dict[str, Callable[..., Any]] = {
+    "keep": keep,
+    "fetch": fetch,
+    "take": take,
+    "advance": advance,
+}

@@ -55,6 +55,8 @@ class Plan:
     COMMAND: ClassVar[bytes] = b"FT.AGGREGATE"
     IMPLICIT: ClassVar[tuple[bytes, ...]] = (KEY,)
     """The properties outside the schema that need no LOAD."""
+    bytes_max: int | None = None
+    """A lower limit on the rows in a shard than RESULT_BYTES_MAX."""
 
     def __init__(self, args: list[bytes]) -> None:
         self.args = args

@@ -12,13 +12,24 @@ from collections.abc import Generator, Iterable
 from math import isqrt
 from typing import Any, TypeAlias, TypeVar
 
-from shards.modules.search.aggregate.cursors import BLOCK_ROWS, Page
-from shards.modules.search.aggregate.merge import Part, Request, Result, encode, finish
+from protocol.errors import CommandError
+from protocol.modules import NO_CURSOR
+from protocol.reply import Reply
+from shards.modules.search.aggregate.cursors import BLOCK_ROWS, Batch, Mark, Page
+from shards.modules.search.aggregate.merge import (
+    Part,
+    Request,
+    Result,
+    encode,
+    finish,
+    write_results,
+)
 from shards.modules.search.aggregate.plan import CursorOptions, Plan
 from shards.modules.search.aggregate.plan_cache import parse_plan
 from shards.modules.search.aggregate.steps import Arrange, Group
 from shards.modules.search.aggregate.table import (
     KEYS,
+    RANK,
     Name,
     Table,
     budget_until,
@@ -27,13 +38,13 @@ from shards.modules.search.aggregate.table import (
     pack,
     unpack,
 )
-from shards.modules.search.arrays.columns import concatenate, row_range, take, to_list
+from shards.modules.search.arrays.columns import as_numbers, concatenate, row_range, take, to_list
 from shards.modules.search.query import limits
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[tuple[Any, ...], list[Any], T]
 
-CURSOR_OPERATIONS = ("keep", "fetch", "advance")
+CURSOR_OPERATIONS = ("keep", "take", "advance")
 """Only the first shard runs these."""
 DEEP_PAGE_ROWS = 256
 SHARE_DEVIATIONS = 3
@@ -97,7 +108,8 @@ def keep(
             block = {name: column[at : at + BLOCK_ROWS] for name, column in columns.items()}
             blocks.append(pack((min(BLOCK_ROWS, table.length - at), block)))
     query, is_grouped = pack((args, total, outputs, shards)), KEYS not in names
-    state = query, options.count, options.idle_ms, is_grouped, after, length, blocks
+    mark = 0 if after is None else after
+    state = query, options.count, options.idle_ms, is_grouped, mark, length, blocks
     (cursor_id,) = yield "keep", args[1], state
     return int(cursor_id)
 
@@ -107,26 +119,66 @@ def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
     attempts = 0
     while True:
         attempts += 1
-        (fetched,) = yield "fetch", index, cursor_id, count
-        page = Page(*fetched)
-        (command, _, *rest), total, outputs, shards = unpack(page.query)
-        args, after = [command, index, *rest], None
-        if page.after is None:
-            budget = budget_until(limits.Deadline(0))
-            blocks = [imported(rows, block, budget) for rows, block in map(unpack, page.blocks)]
-            table = _slice(joined(blocks), page.position % BLOCK_ROWS, page.rows)
-            is_last = page.position + page.rows >= page.length
-            if KEYS in table.columns:
-                table = yield from load(args, table, outputs.values())
-        else:
-            rows = yield from _rows_after(parse_plan(args), page.after, page.rows + 1, shards)
-            table, is_last = _slice(rows, 0, page.rows), rows.length <= page.rows
-            after = None if is_last else _last_key(table)
-        reply = yield from _reply(args, Result(total, table, outputs), resp)
-        (is_ours,) = yield "advance", index, cursor_id, page.position, page.rows, after, is_last
+        stamps, fetched = zip(*(yield "fetch", index, cursor_id, count, resp), strict=True)
+        if fetched[0] is None:
+            raise CommandError(NO_CURSOR)
+        page, batch = Page(*fetched[0]), None
+        is_steady = page.stamps in (None, stamps)
+        if is_steady and page.is_ready:
+            (ready,) = yield "take", index, cursor_id, page.rows, resp, stamps
+            if ready is None:
+                continue
+            return bytes(ready)
+        if is_steady and page.window > page.rows:
+            batch = yield from _ahead(_batch(index, page, page.window, resp))
+            is_steady = batch is not None
+        batch = batch or (yield from _batch(index, page, page.rows, resp))
+        reply, end = batch.take(page.rows, cursor_id)
+        row_bytes = 1 + len(batch.text) // max(len(batch.marks), 1)
+        outcome = end, batch.taken, stamps, is_steady, row_bytes, batch.rest()
+        (is_ours,) = yield "advance", index, cursor_id, page.mark, *outcome
         # Retry if another reader took this page, or if all its documents are gone.
-        if is_ours and (table.length or is_last or attempts > SKIPPED_PAGES_MAX):
-            return _with_cursor(reply, 0 if is_last else cursor_id)
+        if is_ours and (batch.marks or end is None or attempts > SKIPPED_PAGES_MAX):
+            return reply
+
+
+def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
+    """A cursor's next `count` rows, without those whose documents are gone."""
+    (command, _, *rest), total, outputs, shards = unpack(page.query)
+    args, start = [command, index, *rest], page.mark
+    end: Mark | None
+    if isinstance(start, int):
+        budget = budget_until(limits.Deadline(0))
+        blocks = [imported(rows, block, budget) for rows, block in map(unpack, page.blocks)]
+        table = _slice(joined(blocks), start % BLOCK_ROWS, count)
+        table[RANK] = as_numbers(row_range(start + 1, start + 1 + table.length))
+        end = start + count if start + count < page.length else None
+    else:
+        rows = yield from _rows_after(parse_plan(args), start, count + 1, shards)
+        table = _slice(rows, 0, count)
+        end = _last_key(table) if rows.length > count else None
+    is_held = isinstance(start, int) and KEYS in table.columns
+    if is_held or any(name not in table.columns for name in outputs.values()):
+        table = yield from load(args, table, outputs.values())
+    marks = [*map(int, to_list(table[RANK]))] if isinstance(start, int) else to_list(table[KEYS])
+    offsets = write_results(reply := Reply(resp), Result(total, table, outputs))
+    return Batch(resp, total, reply.take(), offsets, marks, end)
+
+
+def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
+    """Read ahead. None after an error, which may be due to a row beyond the page."""
+    try:
+        name, args, *rest = next(steps)
+        while True:
+            results = yield "ahead", args, name, *rest
+            if any(result is None for result in results):
+                return None
+            name, args, *rest = steps.send(results)
+    except StopIteration as stop:
+        batch: Batch = stop.value
+        return batch
+    except CommandError:
+        return None
 
 
 def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Table]:

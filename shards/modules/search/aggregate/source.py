@@ -74,7 +74,7 @@ class _Source:
         self.index, self.plan, self.request = view.index, plan, request
         self.found = found = _matches(view, plan, request)
         self.layout = plan.resolve(found.distances, view.index.definition)
-        self.budget = budget_until(found.deadline)
+        self.budget = budget_until(found.deadline, plan.bytes_max)
         self.loader = Loader(view, plan, found.distances, self.budget)
         self.sends_features = plan.adds_scores and request.statistics is None
         # Which rows are the nearest, and their scores, may depend on the other shards.

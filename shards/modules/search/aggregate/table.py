@@ -143,9 +143,11 @@ def require_rows(count: int) -> None:
         raise limits.exceeded("rows", maximum)
 
 
-def budget_until(deadline: limits.Deadline) -> Budget:
+def budget_until(deadline: limits.Deadline, bytes_max: int | None = None) -> Budget:
     """The budget of one query in one process."""
-    return Budget(limits.RESULT_BYTES_MAX, deadline.check)
+    return Budget(
+        min(bytes_max or limits.RESULT_BYTES_MAX, limits.RESULT_BYTES_MAX), deadline.check
+    )
 
 
 def _encode(value: Any) -> Any:

@@ -1,3 +1,4 @@
+from array import array
 from collections.abc import Callable
 from typing import Any
 
@@ -11,4 +12,4 @@ def write_rows(
     before: bytes,
     after: bytes,
     check: Callable[[], None],
-) -> None: ...
+) -> array[int]: ...

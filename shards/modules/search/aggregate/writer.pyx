@@ -1,5 +1,6 @@
 """Writes a table's rows as RESP maps."""
 
+from cpython.array cimport array, clone
 from libc.math cimport fabs, floor
 from libc.stdint cimport int64_t
 from libc.string cimport memmove, memset
@@ -14,6 +15,7 @@ cdef enum:
     DIGITS = 12
 
 cdef double INTEGER_LIMIT = 2.0 ** 63
+cdef array NO_OFFSETS = array("Q")
 
 
 cdef int format_fraction(char *text, double number) noexcept:
@@ -99,7 +101,11 @@ cdef int write_row(Reply reply, list names, const Reader *columns, Py_ssize_t ro
 
 def write_rows(Reply reply not None, Py_ssize_t length, dict named not None, list others,
                bytes before not None, bytes after not None, check):
-    """Each row has its values in the `named` columns, then the rest of its dict in `others`."""
+    """Each row has its values in the `named` columns, then the rest of its dict in `others`.
+
+    Returns the offsets in the reply at which the rows start, and that of the end.
+    """
+    cdef array offsets = clone(NO_OFFSETS, length + 1, False)
     cdef list pairs = [], names = list(named)
     cdef Py_ssize_t row
     cdef Reader reader
@@ -114,6 +120,7 @@ def write_rows(Reply reply not None, Py_ssize_t length, dict named not None, lis
         for row in range(length):
             if row % ROWS_PER_CHECK == 0:
                 check()
+            offsets.data.as_ulonglongs[row] = reply.out.used
             if others is not None:
                 pairs = [pair for pair in (<dict?>others[row]).items() if pair[0] not in named]
             if before:
@@ -123,3 +130,5 @@ def write_rows(Reply reply not None, Py_ssize_t length, dict named not None, lis
                 buffer_append(reply.out, <char *>after, len(after))
     finally:
         buffer_free(&readers)
+    offsets.data.as_ulonglongs[length] = reply.out.used
+    return offsets

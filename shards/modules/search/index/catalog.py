@@ -236,6 +236,7 @@ class Catalog:
         for index in indexes:
             self.idle_times.add(index)
             index.match_cache.queries.clear()  # its synonyms may have changed
+            index.version += 1
         self._count_memory(indexes)
         self.on_work()
 

@@ -220,6 +220,7 @@ class Follower:
         for index in self._indexes:
             if index.live:
                 index.foreign = index.outside(served or ALL_SLOTS)
+                index.version += 1
                 self.touched.add(index)
             if index.foreign:
                 index.masked |= index.outside(kept)
@@ -476,6 +477,8 @@ class Follower:
         for length in self._prefix_lengths:
             covering.update(self._by_prefix.get(key[:length], ()))
         if expiry:
+            for index in covering:
+                index.has_field_ttls = True
             times = (self._field_expiry(index, key, expiry) for index in covering)
             expiry = min((time_ms for time_ms in times if 0 < time_ms < deadline_ms), default=0)
         if key in self._hidden_at:
@@ -490,6 +493,7 @@ class Follower:
         is_document = False
         for index in covering if only is None else covering & only:
             self.touched.add(index)
+            index.version += 1
             if expiry is None:
                 has_backlog = len(self._changed.keys) > BACKLOG_KEYS_MAX
                 index.discard(key, keyspace.now_ms, is_one_of_many=has_backlog)

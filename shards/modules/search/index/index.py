@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import marshal
 import sys
+import time
 from array import array
 from typing import TYPE_CHECKING, Any, Final
 
@@ -52,6 +53,10 @@ class Index:
 
     def clear(self) -> None:
         """Forget all documents."""
+        self.version = time.time_ns()
+        """Incremented when a document, the schema or the synonyms may have changed."""
+        self.has_field_ttls = False
+        """Whether any document has had a field with a TTL, indexed or not."""
         self.deadlines = Deadlines()
         self.masked = BitMap()
         """Live ids that queries must not see, and that are removed in the background."""
