@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.shutdown import Shutdown
     from router.control.lifecycle.upgrade_old import Upgrade
+    from router.control.replication.data_loss import DataLoss
     from router.control.replication.failover import Failover
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import Resync
@@ -67,6 +68,7 @@ class Components(TypedDict):
     restarts: Restarts
     upgrade: Upgrade
     replication: Replication
+    losses: DataLoss
     resync: Resync
     failover: Failover
     elections: Elections | None  # with sentinel-group

@@ -28,7 +28,7 @@ def follow_rename(parts: Components) -> None:
     config.values["dir"] = directory
     if config.file:
         config.file = str(rename(Path(config.file)))
-    for owner in (parts["saver"], parts["rewriter"], parts["replication"].damage):
+    for owner in (parts["saver"].files, parts["rewriter"], parts["replication"].damage):
         owner.follow_rename(rename)
     for index, path in supervisor.plan.snapshots.items():
         supervisor.plan.snapshots[index] = str(rename(Path(path)))

@@ -42,6 +42,7 @@ from router.control.durability.aof.audit import AofAudit
 from router.control.durability.aof.location import LogPlace
 from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.save_points import SavePoints
 from router.control.durability.snapshots.saving import Saver
 from router.control.group.applier import Applier
 from router.control.group.sharing import Sharing
@@ -58,6 +59,7 @@ from router.control.process.titles import child_title
 from router.control.program import Program
 from router.control.publisher import Publisher
 from router.control.replication.continuity import Continuity
+from router.control.replication.data_loss import DataLoss
 from router.control.replication.failover import Failover
 from router.control.replication.port_gate import PortGate
 from router.control.replication.role import Replication
@@ -164,8 +166,8 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 "appendonly": config["appendonly"] and rewriter.has_base,
                 "log-place": str(place.path),
                 "pinned-logs": {at: str(path) for at, path in rewriter.respawns.pinned.items()},
-                "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
-                "restored": saver.is_restoring,
+                "saved-in": [str(saver.files.saved_in[0]), saver.files.saved_in[1]],
+                "restored": saver.files.is_restoring,
                 "client-pause": pause.state,
                 "monitored": feed.on,
                 "held-slots": moves.holds.held,
@@ -206,16 +208,24 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         await moves.stop()
 
     saver.before_end = end_others
+    dashboard = Dashboard(config)
+    dashboard.open()
+    router = RouterSettings(config, supervisor, dashboard)
     replication: Replication = Replication(
         config,
         supervisor,
         refusals,
         saver.barrier.client_pause,
+        router.set_role,
+    )
+    losses = DataLoss(
+        config,
+        supervisor,
+        refusals,
+        replication,
         lambda: rewriter.is_on and rewriter.is_whole.is_set(),
     )
-    audit = AofAudit(
-        config, supervisor.plan, rewriter, replication.data_lost, replication.aof_reloaded
-    )
+    audit = AofAudit(config, supervisor.plan, rewriter, losses.data_lost, losses.aof_reloaded)
 
     def process_ready(child: Child) -> None:
         audit.process_ready(child)
@@ -226,17 +236,14 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     def process_exited(child: Child, planned: bool) -> None:
         audit.process_exited(child)
         replication.process_exited(child, planned)
-        set_aside_unloadable(child, config, supervisor.plan, saver, rewriter, replication)
+        losses.process_exited(child, planned)
+        set_aside_unloadable(child, config, supervisor.plan, saver, rewriter, replication, losses)
 
     supervisor.plan.on_ready = process_ready
     supervisor.plan.on_exit = process_exited
     saver.position = replication.position
     continuity = Continuity(config, supervisor, replication, saver, rewriter)
     shutdown = Shutdown(config, saver, rewriter, continuity)
-    dashboard = Dashboard(config)
-    dashboard.open()
-    router = RouterSettings(config, supervisor, dashboard)
-    replication.on_role = router.set_role
     endpoint = Endpoint(listeners, members, supervisor, config, startup.certificates)
     pause, feed = saver.barrier.client_pause, MonitorFeed(supervisor)
     fanout, users = Fanout(supervisor), UserChanges(supervisor, sharing)
@@ -269,8 +276,8 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         saver,
         rewriter,
         refusals,
-        replication.data_lost,
-        replication.data_replaced,
+        losses.data_lost,
+        losses.data_replaced,
     )
     failover = Failover(replication)
     obstacles = Obstacles(
@@ -408,6 +415,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         restarts=restarts,
         upgrade=upgrade,
         replication=replication,
+        losses=losses,
         resync=resync,
         failover=failover,
         elections=member.elections if member else None,
@@ -470,7 +478,7 @@ async def _run_until(
     try:
         logged = parts["rewriter"].settle()
         shutdown.continuity.read_marker()
-        parts["saver"].settle(parts["rewriter"].place.path, logged=logged)
+        parts["saver"].files.settle(parts["rewriter"].place.path, logged=logged)
         if len(supervisor.shards) == 1:
             parts["rewriter"].place.unnest()
         shutdown.continuity.restore(from_aof=logged)
@@ -532,7 +540,7 @@ async def _run_until(
         upkeep = (
             parts["stats"].sample(),
             watchdog.run(),
-            parts["saver"].run(),
+            SavePoints(config, supervisor, parts["scheduler"], refusals, parts["saver"]).run(),
             parts["replication"].run(),
             fence.run(),
             *(one.run() for one in (member, gate, parts["sharing"]) if one is not None),
@@ -553,7 +561,7 @@ async def _run_until(
         await stopping
         for task in tasks:
             task.cancel()
-        parts["saver"].copy.cancel()
+        parts["saver"].files.copy.cancel()
     else:
         showing.cancel()
         starting.cancel()
@@ -573,7 +581,7 @@ async def _run_until(
 
 
 async def _begin_serving(parts: Components) -> None:
-    await parts["saver"].loaded(skipped=parts["rewriter"].place.unloaded == RDB)
+    await parts["saver"].files.loaded(skipped=parts["rewriter"].place.unloaded == RDB)
     await parts["replication"].begin_serving()
     if parts["bus"] is not None:
         await parts["bus"].loaded()

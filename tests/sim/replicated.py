@@ -36,6 +36,7 @@ from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals
 from router.control.components import Components
 from router.control.replication.continuity import Continuity
+from router.control.replication.data_loss import DataLoss
 from router.control.replication.failover import Failover
 from router.control.replication.role import Replication
 from router.control.supervisor.child import Role
@@ -140,13 +141,16 @@ class Server(World):
         self.refusals.supervisor = self.supervisor
         pause = self.pause = ClientPause(clock=self.loop.time)
         self.replication = Replication(
-            self.config, self.supervisor, self.refusals, pause, lambda: self.has_aof
+            self.config, self.supervisor, self.refusals, pause, lambda is_replica: None
+        )
+        self.losses = DataLoss(
+            self.config, self.supervisor, self.refusals, self.replication, lambda: self.has_aof
         )
         self.failover, self.elections = Failover(self.replication), None
         self.blocks = AdminBlocks(self.supervisor, pause, self.replication.status, int, bool)
         self._start_processes()
         files: Any = SimpleNamespace(
-            loaded_position=position, place=SimpleNamespace(path=directory)
+            files=SimpleNamespace(loaded_position=position), place=SimpleNamespace(path=directory)
         )
         Continuity(self.config, self.supervisor, self.replication, files, files).restore(
             from_aof=False
@@ -243,6 +247,7 @@ class Server(World):
         asyncio._set_running_loop(self.loop)  # it may start a task
         try:
             self.replication.process_exited(self.supervisor.shards[index], planned=False)
+            self.losses.process_exited(self.supervisor.shards[index], planned=False)
         finally:
             asyncio._set_running_loop(None)
         self.revive(index)

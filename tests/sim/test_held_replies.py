@@ -233,8 +233,8 @@ def test_a_planned_failover_answers_the_writes_in_flight(server, replica):
 
 def test_reads_continue_during_a_long_pause_of_writes(server, replica):
     replica.acknowledge_often()
-    server.replication.hold_writes("test")
-    offset = server.result_of(server.replication.final_status()).offset
+    server.replication.writes.hold("test")
+    offset = server.result_of(server.replication.writes.final_status()).offset
     server.sleep(2 * TIMEOUT_US)
     assert server.call(("EXISTS", A)) == [b":0\r\n"]
     assert server.replicator.history.offset == offset

@@ -50,7 +50,7 @@ def test_a_replica_that_waits_for_its_snapshot_keeps_it(idle: Server) -> None:
 
 
 def test_held_writes_keep_it(idle: Server) -> None:
-    idle.replication.hold_writes("shutdown")
+    idle.replication.writes.hold("shutdown")
     assert not is_retired(idle)
 
 

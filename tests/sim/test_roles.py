@@ -264,7 +264,7 @@ def test_a_shard_that_returns_empty_never_reaches_the_replica(seed: int, tmp_pat
         assert server.call(("PING",))[0].startswith(b"-DAMAGED")
         assert replica.attach(server).startswith(b"-DAMAGED")
         assert replica.data == dict.fromkeys(KEYS, 1)
-        server.result_of(server.replication.accept_loss())
+        server.result_of(server.losses.accept_loss())
         assert replica.follow(server).data == {}
 
 

@@ -21,6 +21,7 @@ POLL_SECONDS: Final = 0.4
 It is below the election delay, so replicas rank by final offsets.
 """
 HURRIED_POLL_SECONDS: Final = 0.01
+FAILOVER: Final = "cluster failover"
 
 
 class NodeRole:
@@ -136,12 +137,13 @@ class NodeRole:
             seconds = (until_ms - now_ms()) / 1000
             self._draining = asyncio.create_task(self._hand_over(seconds))
         else:
-            await self._replication.resume_writes()
+            self._replication.writes.release(FAILOVER)
 
     async def _hand_over(self, seconds: float) -> None:
         """Report the final offset and the replicas that share its history, until cancelled."""
         replication = self._replication
-        status = await replication.pause_writes(seconds)
+        replication.writes.hold(FAILOVER, seconds)
+        status = await replication.writes.final_status()
         while True:
             replicas = status.replicas if replication.position_of(status) else []
             final = status.offset, [(one.ip, one.port) for one in replicas if one.is_synced]

@@ -212,7 +212,7 @@ async def failover(
     else:
         await _begin_failover(replication, failover, elections, *_failover_options(call.args[1:]))
     if not call.in_exec:  # the end of the block announces the pause
-        await replication.confirm_pause()
+        await replication.writes.confirm()
     call.reply.ok()
 
 

@@ -21,6 +21,7 @@ from router.control.admin import Call, Caller, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.upgrade_new import UpgradeError
+from router.control.replication.data_loss import DataLoss
 from router.control.sentinels.elections import Refused
 from router.control.topology.resizing.resizer import GrowthError
 from router.control.topology.retry import MoveError
@@ -191,6 +192,7 @@ async def shardis_accept_loss(
     supervisor: Supervisor,
     rewriter: Rewriter,
     replication: Replication,
+    losses: DataLoss,
     elections: Elections | None,
     **_: object,
 ) -> None:
@@ -199,7 +201,7 @@ async def shardis_accept_loss(
     was_unsynced = replication.accept_unsynced()
     was_unsynced |= elections is not None and elections.accept_loss()
     if replication.damaged:
-        await replication.accept_loss()
+        await losses.accept_loss()
         await DATA_DISK.drain()  # a restart must not find the marker
     elif not (has_unloadable or was_unsynced):
         raise CommandError(b"ERR The dataset is not damaged")

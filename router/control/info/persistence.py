@@ -66,7 +66,7 @@ def persistence(
         ("module_fork_in_progress", 0),
         ("module_fork_last_cow_size", 0),
         *append_only_sizes(rewriter, logs),
-        *([("shardis_merged_copy_status", "err")] if saver.copy.error else ()),
+        *([("shardis_merged_copy_status", "err")] if saver.files.copy.error else ()),
         *([("shardis_unloaded_data", unloaded)] if unloaded else ()),
         *(loading_progress(figures, resync) if loading else ()),
     ]

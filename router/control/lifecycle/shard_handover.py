@@ -16,7 +16,7 @@ async def save_for_successor(saver: Saver, shard: Child) -> tuple[Path, int]:
     Return the file and the shard's unsaved changes. No command may need the shard meanwhile, and it
     stays paused afterwards.
     """
-    path = saver.folder_of(shard) / layout.FOR_SUCCESSOR
+    path = saver.files.folder_of(shard) / layout.FOR_SUCCESSOR
     try:
         await saver.barrier.ask(shard, {"op": "hold", "alone": False})
         cut = await saver.barrier.ask(shard, {"op": "save", "path": str(path), "keep": True})

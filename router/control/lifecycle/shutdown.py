@@ -77,7 +77,7 @@ class Shutdown:
         insists = self.begun.is_set() or self._requested is not None or self._signalled
         if insists and number is signal.SIGINT:
             logger.warning("You insist... exiting now.")
-            self._saver.forget_unfinished()
+            self._saver.files.forget_unfinished()
             # The kernel kills the children when this process exits.
             self._exiting = asyncio.ensure_future(DATA_DISK.drain(NOW_SECONDS))
             self._exiting.add_done_callback(lambda _: os._exit(1))

@@ -65,11 +65,11 @@ class Continuity:
         self._final = None
         position, self._marked = self._marked, None
         if not from_aof:
-            stored = self._saver.loaded_position
+            stored = self._saver.files.loaded_position
             position = None if stored is None else Position(*stored)
         replication.damage.load()
         if replication.damaged:
-            replication.log_damage()
+            replication.damage.log()
             position = None
         if position is not None and replication.primary is None:
             record_from_boot(self._supervisor.plan.directory.path)
@@ -81,13 +81,13 @@ class Continuity:
         if not replication.replicator.ready.is_set() or self._supervisor.is_loading:
             return
         deadline = time.monotonic() + seconds
-        replication.hold_writes(SHUTDOWN)
+        replication.writes.hold(SHUTDOWN)
         self._final = None
         is_busy = any(map(self._supervisor.is_deaf, self._supervisor.shards))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(0 if is_busy else seconds, SETTLE_SECONDS_MIN)):
                 await replication.settled()
-                self._final = await replication.final_status()
+                self._final = await replication.writes.final_status()
         if self._final is None:
             return
         status, offset = self._final, self._final.offset
@@ -108,7 +108,7 @@ class Continuity:
     def cancel(self) -> None:
         """Resume writes after an aborted shutdown."""
         self._final = self.deadline = None
-        self._replication.release_writes(SHUTDOWN)
+        self._replication.writes.release(SHUTDOWN)
 
     async def stop_processes(self, timeout_seconds: float, *, at_once: bool = False) -> None:
         """Stop the workers and shards, then record the position at which their AOF ends."""

@@ -52,7 +52,7 @@ class Failover:
     def begin(self, target: Address | None, timeout_ms: int, *, force: bool) -> None:
         self._target, self.state = target, "waiting-for-sync"
         logger.info("FAILOVER requested to %s.", self._target_name)
-        self._replication.hold_writes(REASON)
+        self._replication.writes.hold(REASON)
         self._task = asyncio.ensure_future(self._run(timeout_ms, force))
 
     def abort(self, reason: str) -> None:
@@ -64,7 +64,7 @@ class Failover:
 
     def _end(self) -> None:
         self.state, self._task = "no-failover", None
-        self._replication.release_writes(REASON)
+        self._replication.writes.release(REASON)
 
     async def _run(self, timeout_ms: int, force: bool) -> None:
         replication = self._replication
@@ -109,7 +109,7 @@ class Failover:
 
         Return None if the history ends, because no replica can sync while a failover runs.
         """
-        status = await self._replication.final_status()
+        status = await self._replication.writes.final_status()
         while self._replication.position_of(status) or _awaits_snapshot(status):
             for replica in replicas_at(status, self._target):
                 if replica.has_reached(status.offset):

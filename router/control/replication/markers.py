@@ -53,6 +53,13 @@ class Damage:
         for path in self._paths:
             DATA_DISK.post(_write_damage, path, reason)
 
+    def log(self) -> None:
+        logger.warning(
+            "The dataset is damaged: %s. Refusing data commands and replicas until a full sync "
+            "from another server or 'shardctl accept-loss'",
+            self.reason,
+        )
+
     def clear(self) -> None:
         self.reason = ""
         self.awaited.clear()

@@ -1,4 +1,4 @@
-"""The server's role, and what follows from it: which commands are refused, and what a crash means.
+"""The server's role, and what follows from it: which commands are refused.
 
 `follow` and `promote` only record the role, so they are safe inside EXEC. One task then puts the
 latest role in force, with writes paused:
@@ -30,6 +30,7 @@ from router.control.clients.refusals import Refusals, Restrictions
 from router.control.replication.handle import ReplicatorHandle
 from router.control.replication.lost_replicas import LostReplicas
 from router.control.replication.markers import Damage, Replicated
+from router.control.replication.write_pause import WritePause
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 
@@ -59,10 +60,7 @@ def _as_directive(primary: Address | None) -> str:
 
 
 class Replication:
-    """Manages the server's replication role.
-
-    `has_complete_aof` says whether a crashed shard will get all its data back.
-    """
+    """Manages the server's replication role. `on_role` is told whether it is a replica."""
 
     def __init__(
         self,
@@ -70,19 +68,19 @@ class Replication:
         supervisor: Supervisor,
         refusals: Refusals,
         pause: ClientPause,
-        has_complete_aof: Callable[[], bool],
+        on_role: Callable[[bool], None],
     ) -> None:
         self._config = config
         self._supervisor = supervisor
         self._refusals = refusals
         self._pause = pause
-        self._has_complete_aof = has_complete_aof
+        self._on_role = on_role
         self.replicator = ReplicatorHandle(supervisor, self._status_changed)
+        self.writes = WritePause(supervisor, pause, self.replicator)
         self.damage = Damage(config)
         self.lost_replicas = LostReplicas()
         host, _, port = config["replicaof"].rpartition(" ")
         self.primary: Address | None = (host, int(port)) if port else None
-        self.on_role: Callable[[bool], None] = lambda is_replica: None
         self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
         # For the elections of min-sync-replicas.
         self.on_demotion: Callable[[], None] = lambda: None
@@ -114,7 +112,6 @@ class Replication:
         self._is_stale = False  # the role has to be put in force again
         self._settled = asyncio.Event()
         self._settled.set()
-        self._is_frozen = False
         self._changing: asyncio.Task[None] | None = None
 
     @property
@@ -231,7 +228,7 @@ class Replication:
 
     def prepare(self, position: Position | None) -> None:
         """Prepare to load the dataset as it was at `position`. Call before the first fork."""
-        self._is_serving = self._is_frozen = False
+        self._is_serving = self.writes.is_frozen = False
         self._pause.holds.clear()
         self._in_force, self._resume_at, self.loaded_at = self.primary, position, position
         if self.primary is not None or position is not None:
@@ -254,8 +251,8 @@ class Replication:
             await asyncio.sleep(TICK_SECONDS)
             self.update_refusals()
             if self._pause.holds and self._pause.is_outdated:
-                self._announce_pause()
-            self._update_freeze()
+                self.writes.announce()
+            self.writes.update_freeze()
             if self.replicator.status.is_unused:
                 await self.replicator.stop_if_unused(self._needs_replicator)
 
@@ -303,12 +300,12 @@ class Replication:
         if not is_cluster_node(self._config.values):  # a node's role is in nodes.conf
             self._config.commit({"replicaof": _as_directive(primary)})
         self._pause.hold(ROLE_CHANGE)
-        self._announce_pause()
+        self.writes.announce()
         self._change_role()
         self.update_refusals()
 
     def _change_role(self) -> None:
-        self.on_role(self.primary is not None)
+        self._on_role(self.primary is not None)
         self._is_stale = True
         self._settled.clear()
         if self._is_serving and self._changing is None:
@@ -328,7 +325,7 @@ class Replication:
         self._changing = None
         self._settled.set()
         self._status_changed()
-        self.release_writes(ROLE_CHANGE)
+        self.writes.release(ROLE_CHANGE)
 
     async def _apply(self, primary: Address | None) -> None:
         position, self._resume_at = self._resume_at, None
@@ -340,7 +337,7 @@ class Replication:
             return
         was_primary = self._in_force is None
         if was_primary:
-            await self._finish_writes()
+            await self.writes.finish_in_flight()
         if self._in_force != primary:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
         await self._announce_role(primary)
@@ -377,60 +374,6 @@ class Replication:
             self._in_force = primary
             message = {"op": "config", "changes": {"replicaof": _as_directive(primary)}}
             await self._supervisor.ask(self._supervisor.everyone, message)
-
-    # Pausing writes
-
-    def hold_writes(self, reason: str, seconds: float | None = None) -> None:
-        """Postpone new writes, expiry and the stream's PINGs."""
-        self._pause.hold(reason, seconds)
-        self._announce_pause()
-        self._update_freeze()
-
-    def release_writes(self, reason: str) -> None:
-        if self._pause.holds.pop(reason, None) is not None:
-            self._announce_pause()
-            self._update_freeze()
-
-    async def confirm_pause(self) -> None:
-        """Wait until the processes with clients apply the current pause and refusals.
-
-        Unlike `_finish_writes`, this skips unresponsive processes and commands in flight.
-        """
-        holders, message = self._supervisor.client_holders, self._pause_message(at_once=True)
-        await self._supervisor.ask(holders, message, SETTLE_SECONDS_MAX, patient=False)
-
-    async def final_status(self) -> Status:
-        """Return the status once the offset covers every write. Call after `hold_writes`."""
-        await self._finish_writes()
-        with contextlib.suppress(ControlClosed, ControlFailure):
-            return await self.replicator.order(orders.Settle())
-        return Status(offset=self.replicator.status.offset)
-
-    async def pause_writes(self, seconds: float) -> Status:
-        """Pause writes for a manual cluster failover. The status has the offset to catch up to."""
-        self.hold_writes("cluster failover", seconds)
-        return await self.final_status()
-
-    async def resume_writes(self) -> None:
-        self.release_writes("cluster failover")
-
-    async def _finish_writes(self) -> None:
-        """Wait for writes in flight, even in a stuck process, which may still send one."""
-        message, everyone = self._pause_message(at_once=False), self._supervisor.everyone
-        asked = [one.link.start_request(message) for one in everyone if one.link is not None]
-        await asyncio.gather(*asked, return_exceptions=True)
-        await self._supervisor.settlement.over()
-
-    def _announce_pause(self) -> None:
-        self._supervisor.notify(self._supervisor.everyone, self._pause_message(at_once=True))
-
-    def _pause_message(self, *, at_once: bool) -> dict[str, Any]:
-        return {**self._pause.announcement(), "at_once": at_once}
-
-    def _update_freeze(self) -> None:
-        if self._is_frozen != self._pause.is_held:
-            self._is_frozen = not self._is_frozen
-            self.replicator.tell(orders.Freeze(self._is_frozen))
 
     async def position(self) -> Position | None:
         """Return the dataset's position in its history. All shards must be paused."""
@@ -502,13 +445,6 @@ class Replication:
 
     # Crashes
 
-    def accept_loss(self) -> Awaitable[None]:
-        """Serve the dataset as it is. Replicas that sync from here lose the same keys."""
-        logger.warning("Data loss accepted (%s)", self.damage.reason)
-        self.damage.clear()
-        self.update_refusals()
-        return self._refusals.tell()
-
     def accept_unsynced(self) -> bool:
         """Let the sentinels elect a replica that has not synced. Returns whether it was barred."""
         was_barred = self._has_sentinels and self._awaits_sync and self.primary is not None
@@ -532,62 +468,23 @@ class Replication:
     def process_exited(self, child: Child, planned: bool) -> None:
         """Handle a child's exit. Called before its replacement is forked."""
         if child.role is Role.REPLICATOR:
-            self._is_frozen = False
+            self.writes.is_frozen = False
             self.replicator.died(self.crashes)
             if self.primary is not None and not self._supervisor.stopping:
                 self._change_role()
         elif child.role is Role.SHARD and child.joined and not planned:
-            self._shard_crashed(child)
+            self._end_history()
 
-    def _shard_crashed(self, shard: Child) -> None:
+    def _end_history(self) -> None:
         self.crashes += 1
         self._resume_at = None
         self.on_loss()
         if self.replicator.child is None or self.replicator.child.link is None:
             self.replicator.status.crashes = self.crashes
         self.replicator.end_history(self.crashes)
-        supervisor = self._supervisor
-        if supervisor.stopping or supervisor.is_loading:
-            return
-        if self._has_complete_aof() or shard.index in supervisor.plan.snapshots:
-            return
-        if self.damage.awaited or not self.damaged:
-            self.data_lost(f"{shard.name} crashed without a complete AOF")
 
-    def data_lost(self, reason: str, awaited: int | None = None) -> None:
-        """Handle a loss of data.
-
-        `awaited` is a shard whose AOF files may yet be put back; see `aof_reloaded`.
-        """
+    def note_loss(self) -> None:
+        """Keys may be gone, so a replica may have become blank."""
         self.on_loss()
         if self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())
-        if self.is_replicated and self._config["shard-loss-policy"] == "stop":
-            self.damage.set(reason, awaited)
-            self.log_damage()
-            self.update_refusals()
-
-    def aof_reloaded(self, shard: int, is_complete: bool) -> None:
-        """Settle an awaited shard. A replica needs its full sync in any case."""
-        awaited = self.damage.awaited
-        if not is_complete or self.primary is not None:
-            awaited.clear()
-        elif awaited == {shard}:
-            logger.warning("The AOF is complete again: the dataset is no longer damaged")
-            self.damage.clear()
-            self.update_refusals()
-        awaited.discard(shard)
-
-    def data_replaced(self) -> None:
-        self.is_blank = False
-        if self.damaged:
-            logger.warning("The full sync has replaced the damaged dataset")
-            self.damage.clear()
-            self.update_refusals()
-
-    def log_damage(self) -> None:
-        logger.warning(
-            "The dataset is damaged: %s. Refusing data commands and replicas until a full sync "
-            "from another server or 'shardctl accept-loss'",
-            self.damage.reason,
-        )

@@ -134,7 +134,7 @@ class Resync:
                 )
                 self._dropped_keys = False
                 if request["path"]:
-                    await self._saver.adopt(Path(request["path"]))
+                    await self._saver.files.adopt(Path(request["path"]))
                 if self._barrier.epochs == self._epochs:
                     self._on_replaced()
                     await DATA_DISK.drain()  # the damage marker

@@ -22,6 +22,7 @@ from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.snapshots.saving import Saver
+from router.control.replication.data_loss import DataLoss
 from router.control.replication.role import Replication
 from router.control.supervisor.child import Child
 from router.control.supervisor.plan import Plan
@@ -36,6 +37,7 @@ def set_aside_unloadable(
     saver: Saver,
     rewriter: Rewriter,
     replication: Replication,
+    losses: DataLoss,
 ) -> None:
     """Call when a process has exited. Its successor then starts empty, and a full sync follows.
 
@@ -52,17 +54,17 @@ def set_aside_unloadable(
         owner = owner_of(child.index, plan.shards, active_groups())
         empty = Manifest(config["appendfilename"], owner=owner)
         if gives_up and replication.primary is not None:
-            replication.data_lost(f"{child.name} cannot load its AOF")
+            losses.data_lost(f"{child.name} cannot load its AOF")
         # A damaged server already reports the loss, and a deleted AOF leaves nothing to repair.
         if gives_up or (replication.damaged and not os.path.exists(directory)):
             replication.damage.awaited.clear()  # an empty AOF must not pass for the missing one
             DATA_DISK.post(_replace_aof, child, directory, empty, only_deleted=not gives_up)
     elif gives_up and child.index not in plan.snapshots:  # a planned restart loads another file
         if replication.primary is not None:
-            replication.data_lost(f"{child.name} cannot load its snapshot")
+            losses.data_lost(f"{child.name} cannot load its snapshot")
         else:
             saver.scheduled = True
-        DATA_DISK.post(_rename_snapshot, *saver.saved_in)
+        DATA_DISK.post(_rename_snapshot, *saver.files.saved_in)
 
 
 def _rename_snapshot(directory: Path, name: str) -> None:

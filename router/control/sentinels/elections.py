@@ -347,11 +347,11 @@ class Elections:
 
     async def _flush_and_stop(self) -> None:
         replication, started = self._replication, time.monotonic()
-        replication.hold_writes(REASON)
+        replication.writes.hold(REASON)
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(FLUSH_SECONDS_MAX):
-                    await replication.final_status()
+                    await replication.writes.final_status()
                     replication.replicator.tell(orders.RequestAcks())
                     while replication.primary is None:
                         status = await replication.status(drain=False)
@@ -364,7 +364,7 @@ class Elections:
             if replication.primary is None:
                 replication.follow(*UNKNOWN_PRIMARY)
         finally:
-            replication.release_writes(REASON)
+            replication.writes.release(REASON)
 
     async def lead(self, epoch: int, *, should_yield: bool) -> None:
         """Become the primary of this epoch. Raises Refused."""

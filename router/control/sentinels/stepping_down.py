@@ -47,7 +47,7 @@ class StepDown:
         if self._task is None:
             if self._supervisor.stopping or not could_be_deposed(self._config, self._replication):
                 return False
-            self._replication.hold_writes(REASON)
+            self._replication.writes.hold(REASON)
             self._task = asyncio.ensure_future(self._run())
         return True
 
@@ -66,12 +66,12 @@ class StepDown:
             replication.replicator.tell(orders.EndHistory(replication.crashes))
             await replication.replicator.refresh()  # so that the fence is closed by now
             if self._task is None:
-                replication.release_writes(REASON)
+                replication.writes.release(REASON)
 
     async def _flush(self) -> bool:
         """Whether the replicas have every write that was acknowledged, or ever will be."""
-        await self._replication.confirm_pause()
+        await self._replication.writes.confirm()
         self._supervisor.plan.health.abandon_writes()
-        await self._replication.confirm_pause()
+        await self._replication.writes.confirm()
         status = await self._replication.replicator.order(orders.Flush(FLUSH_SECONDS_MAX))
         return status.is_flushed

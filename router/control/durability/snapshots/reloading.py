@@ -9,8 +9,9 @@ from functools import partial
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, snapshot_set
 from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.files import file_failure
 from router.control.durability.snapshots.restoring import begin_restore, finish_restore
-from router.control.durability.snapshots.saving import Saver, file_failure
+from router.control.durability.snapshots.saving import Saver
 from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 
@@ -37,7 +38,7 @@ async def reload(
                 finally:
                     await saver.barrier.pause(False)
             shards = supervisor.shards
-            directory, name = saver.saved_in if save else saver.place()
+            directory, name = saver.files.saved_in if save else saver.files.place()
             slots = layout.ranges_of(supervisor.plan.slots, len(shards))
             restored = await DATA_DISK.run(begin_restore, directory, name)
             find = partial(snapshot_set.sources, directory, name, slots, restored=restored)
@@ -59,9 +60,9 @@ async def reload(
                 )
             )
             if restored and not any(outcome["error"] for outcome in outcomes):
-                saver.copy.forget()
+                saver.files.copy.forget()
                 await DATA_DISK.run(finish_restore, directory, name)
-                saver.saved_in = directory, name
+                saver.files.saved_in = directory, name
         except (OSError, layout.LayoutError) as error:
             raise file_failure(str(error)) from None
         finally:

@@ -1,4 +1,4 @@
-"""Snapshots of all shards: on request, at save points and at shutdown.
+"""Snapshots of all shards: on request, after FLUSHALL and at shutdown.
 
     pause all shards -> each takes its snapshot point (the "cut") -> resume -> all files on disk
     -> commit them together (persistence/files/snapshot_set) -> the merged copy (copy_keeper.py)
@@ -15,26 +15,18 @@ import os
 import signal
 import time
 from collections.abc import Awaitable, Callable
-from functools import partial
-from pathlib import Path
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
-from persistence.files import layout, merged_copy, snapshot_set
-from persistence.files.mode_file import remember_mode
+from persistence.files import layout
 from persistence.files.rdb_header import Position
-from persistence.files.renaming import Rename
 from persistence.files.save_stamp import new_save_id
-from protocol.slots import active_groups
 from router.config import Config
 from router.control.clients.refusals import NOT_SAVED, Refusals
-from router.control.durability import startup
 from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
 from router.control.durability.errors import NotNow, SaveError
-from router.control.durability.pinned_directory import run_pinned
 from router.control.durability.requesters import Requesters
-from router.control.durability.snapshots import restoring
-from router.control.durability.snapshots.copy_keeper import CopyKeeper
+from router.control.durability.snapshots.files import SnapshotFiles
 from router.control.durability.snapshots.merge_job import delete_files
 from router.control.durability.snapshots.unsaved import UnsavedChanges
 from router.control.scheduler import Operation, Resource, Scheduler
@@ -43,15 +35,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 RETRY_SECONDS: Final = 5
 """Save points wait this long after a save fails or cannot start."""
-SAVE_POINT_SECONDS: Final = 0.25
-"""Interval between checks of the save points."""
 _log = logging.getLogger("shardis")
-
-
-def file_failure(text: str) -> SaveError:
-    """Log a problem with the snapshot files, and return the error to raise."""
-    _log.warning("Error moving temp DB file on the final destination: %s", text)
-    return SaveError(text)
 
 
 async def _nothing() -> None:
@@ -68,18 +52,16 @@ class Saver:
         self._supervisor = supervisor
         self._scheduler = scheduler
         self._refusals = refusals
-        self._finishing_restore = asyncio.Lock()
         self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, change counter at last cut
         self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at the last cut
         self._tasks: set[asyncio.Task[None]] = set()
         self.barrier = Barrier(supervisor)
+        self.files = SnapshotFiles(config, supervisor)
         self.unsaved = UnsavedChanges(supervisor)
-        self.copy = CopyKeeper(config, supervisor)
-        self.is_restoring = False  # an operator's file is loaded instead of the shards' files
-        self._last_save, self._saved_at = time.time(), time.monotonic()
+        self._last_save, self.saved_at = time.time(), time.monotonic()
         self._failed = False  # the last background save failed
         self._refuses = False  # it failed on disk, so writes may be refused
-        self._next_try = 0.0  # monotonic time until which save points wait
+        self.next_try = 0.0  # monotonic time until which save points wait
         self.last_seconds = -1
         self.started: float | None = None  # start of the background save; monotonic
         self.scheduled = False
@@ -93,68 +75,21 @@ class Saver:
         self.before_end: Callable[[], Awaitable[None]] = _nothing
         self.is_flushed_for_sync = False
         self._given_up = False  # the background save was aborted
-        self._unfinished: list[Path] = []  # the last save's files, until committed
-        self._target = Path(), ""  # `dir` and `dbfilename` at the last cut
-        # Where the last committed snapshot is. CONFIG SET may have changed both since.
-        self.saved_in = self._target
         # Yields the replication position for a snapshot, while the shards are held.
         self.position: Callable[[], Awaitable[Position | None]] = _nothing
-        self.loaded_position: Position | None = None  # from the snapshot loaded at startup
-
-    def settle(self, logs: Path, *, logged: bool) -> None:
-        """Finish file operations that a previous run left incomplete. Raises LayoutError, OSError.
-
-        `logs` is the AOF's directory. `logged` means that the AOF is loaded instead of a snapshot.
-        """
-        self.saved_in = self.place()
-        startup.settle(self._config, logs, logged=logged)
-        if not logged:
-            self.is_restoring = restoring.begin_restore(*self.saved_in)
-            self.loaded_position = startup.saved_position(*self.saved_in)
-
-    async def loaded(self, *, skipped: bool = False) -> None:
-        """Finish up after the shards have loaded.
-
-        `skipped`: leave the unloaded snapshot as it is.
-        """
-        if not skipped:
-            self.copy.found(*self.saved_in)
-        with contextlib.suppress(SaveError):  # the next save tries again
-            await self._finish_restore()
-        await self.copy.tick(may_merge=False)
-
-    async def _finish_restore(self) -> None:
-        async with self._finishing_restore:
-            if self.is_restoring:
-                try:
-                    await DATA_DISK.run(restoring.finish_restore, *self.saved_in)
-                except OSError as error:
-                    _log.warning("Cannot move the previous snapshot aside: %s", error)
-                    raise SaveError(str(error)) from None
-                self.is_restoring = False
 
     @property
     def last_save(self) -> float:
         """LASTSAVE: it advances only once dir/dbfilename can be copied."""
-        return self._last_save if self.copy.held_at is None else self.copy.held_at
+        return self._last_save if self.files.copy.held_at is None else self.files.copy.held_at
 
     @property
     def failed(self) -> bool:
-        return self._failed or bool(self.copy.error)
-
-    def place(self) -> tuple[Path, str]:
-        """Return the configured snapshot directory and file name."""
-        return Path(self._config["dir"]), str(self._config["dbfilename"])
-
-    def follow_rename(self, rename: Rename) -> None:
-        self.saved_in = rename(self.saved_in[0]), self.saved_in[1]
-        self._target = rename(self._target[0]), self._target[1]
-        self._unfinished[:] = map(rename, self._unfinished)
-        self.copy.follow_rename(rename)
+        return self._failed or bool(self.files.copy.error)
 
     async def begin(self) -> None:
         """Stop refusing commands, now that the dataset is loaded."""
-        self._last_save, self._saved_at = time.time(), time.monotonic()
+        self._last_save, self.saved_at = time.time(), time.monotonic()
         self._scheduler.is_ending = False  # reset after a rolled-back upgrade
         await self._refusals.tell()
 
@@ -163,6 +98,11 @@ class Saver:
     @property
     def in_background(self) -> bool:
         return self.started is not None
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a save was scheduled, or FLUSHALL still needs one."""
+        return self.scheduled or self._flushes_saved < self._flushes
 
     def require_intact(self) -> None:
         """A damaged dataset must reach neither the files nor a replica. Raises SaveError."""
@@ -213,18 +153,13 @@ class Saver:
         if self.in_background:
             _log.warning("There is a child saving an .rdb. Killing it!")
             self._given_up = True
-            self.copy.cancel()
+            self.files.copy.cancel()
             self.barrier.let_go(abandon=True)
-
-    def forget_unfinished(self) -> None:
-        """Delete the files of an unfinished save, before an immediate exit."""
-        self.copy.cancel()
-        DATA_DISK.post(delete_files, self._unfinished)  # after a commit in flight
 
     async def save_in_background(self) -> None:
         """Start a background save, and return after the cut. Raises SaveError."""
         await self._scheduler.begin(Operation.SAVE)
-        await self._begin_background()
+        await self.begin_background()
 
     async def covers(self, index: int) -> bool:
         """Whether the running snapshot has all of this shard's writes so far."""
@@ -232,7 +167,7 @@ class Saver:
         (changes,) = await self._supervisor.ask([shard], {"op": "changes"}, HOLD_SECONDS_MAX)
         return self._cuts.get(index) == (shard.epoch, changes)
 
-    async def _begin_background(self) -> None:
+    async def begin_background(self) -> None:
         """Like `save_in_background`, for a caller that has begun the operation."""
         scheduled, self.scheduled = self.scheduled, False
         try:
@@ -288,7 +223,7 @@ class Saver:
 
     async def _note_failure(self, error: SaveError) -> None:
         """Schedule a retry. With stop-writes-on-bgsave-error, refuse writes until it succeeds."""
-        self._next_try = time.monotonic() + RETRY_SECONDS
+        self.next_try = time.monotonic() + RETRY_SECONDS
         if not isinstance(error, NotNow):
             self._failed = self._refuses = True
             await self.apply()
@@ -302,7 +237,7 @@ class Saver:
 
     async def reconfigure(self) -> None:
         """Apply a CONFIG SET."""
-        await self.copy.tick(may_merge=False)
+        await self.files.copy.tick(may_merge=False)
         await self.apply()
 
     def flushed(self, shard: Child, changes: int) -> None:
@@ -342,7 +277,7 @@ class Saver:
     async def _save_empty(self, flushes: int) -> None:
         async with self._scheduler.run(Operation.SAVE_FLUSHED):
             if self._flushes_saved < flushes and not self._scheduler.is_ending:
-                with contextlib.suppress(SaveError):  # `run` retries it
+                with contextlib.suppress(SaveError):  # SavePoints retries it
                     await self._save()
 
     async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
@@ -354,26 +289,23 @@ class Saver:
         shards = self._supervisor.shards
         self._supervisor.plan.locate_files()
         self._flushes_cut = self._flushes
-        await self._finish_restore()
-        self._target = directory, _ = self.place()
-        try:
-            manifest = await DATA_DISK.run(layout.read_manifest, directory)
-        except (OSError, layout.LayoutError) as error:
-            raise file_failure(str(error)) from None
-        number = manifest.saving + 1 if manifest is not None else 1
-        self._unfinished = [self._path(shard, number, pid) for shard in shards]
+        number = await self.files.prepare(pid)
         try:
             await self.barrier.hold(alone)
             self.require_intact()
             epochs = self.barrier.epochs
             save = {"op": "save", "keep": keep, "position": await self.position()}
-            save |= {"id": new_save_id(), "shards": len(shards), "directory": str(self._target[0])}
+            save |= {
+                "id": new_save_id(),
+                "shards": len(shards),
+                "directory": str(self.files.target[0]),
+            }
             if self.barrier.epochs != epochs:
                 raise NotNow("a shard restarted during the operation")
             cuts = await asyncio.gather(
                 *(
                     self.barrier.ask(shard, {**save, "path": str(path), "index": shard.index})
-                    for shard, path in zip(shards, self._unfinished, strict=True)
+                    for shard, path in zip(shards, self.files.unfinished, strict=True)
                 )
             )
         except BaseException:
@@ -388,28 +320,18 @@ class Saver:
         self._slots = tuple(tuple((a, b) for a, b in cut["slots"]) for cut in cuts)
         return number
 
-    def folder_of(self, shard: Child) -> Path:
-        """Return the directory in which a shard writes its snapshots."""
-        shards = len(self._supervisor.shards)
-        return layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
-
-    def _path(self, shard: Child, number: int, pid: int) -> Path:
-        shards = len(self._supervisor.shards)
-        name = f"temp-{pid or shard.pid}.rdb" if shards == 1 else layout.unfinished(number)
-        return layout.shard_directory(self._target[0], shard.index, shards) / name
-
     async def _finish(self, number: int) -> str:
         """Commit the snapshot and merge its copy; the result is as for `save`. Raises SaveError."""
-        self.copy.follow(*self._target, self._unfinished)
+        self.files.copy.follow(*self.files.target, self.files.unfinished)
         try:
             await self._finish_files(number)
             not_merged = ""
-            if len(self._unfinished) > 1:
-                not_merged = await self.copy.publish(*self._target, self.last_save)
+            if len(self.files.unfinished) > 1:
+                not_merged = await self.files.copy.publish(*self.files.target, self.last_save)
             else:
-                self.copy.forget()
+                self.files.copy.forget()
         finally:
-            self.copy.cancel()
+            self.files.copy.cancel()
         self._last_save = time.time()
         return not_merged
 
@@ -417,7 +339,7 @@ class Saver:
         """Wait for the shards' files, and commit them. Raises SaveError."""
         shards = self._supervisor.shards
         cuts = self._cuts
-        paths = self._unfinished
+        paths = self.files.unfinished
         outcomes = await asyncio.gather(
             *(self.barrier.ask(shard, {"op": "saved"}) for shard in shards), return_exceptions=True
         )
@@ -430,76 +352,9 @@ class Saver:
         if errors:
             await DATA_DISK.run(delete_files, paths)
             raise min(errors, key=lambda error: isinstance(error, NotNow))
-        try:
-            await run_pinned(self._target[0], partial(self._commit, paths[0].name, number))
-        except OSError as error:
-            raise file_failure(error.strerror or str(error)) from None
-        self._supervisor.plan.locate_files()
-        _log.info("DB saved on disk")
-        self.saved_in = self._target
+        await self.files.commit(number, self._slots)
         self.unsaved.reset(cuts)
         self.has_saved = True
         self._flushes_saved = self._flushes_cut
-        self._saved_at = time.monotonic()
+        self.saved_at = time.monotonic()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
-
-    async def adopt(self, path: Path) -> None:
-        """Make an fsynced RDB file of the whole dataset the snapshot. Needs DATASET."""
-        directory, name = path.parent, self._config["dbfilename"]
-        self.copy.forget()
-        try:
-            await DATA_DISK.run(snapshot_set.replace_with_plain, path, directory / name)
-        except OSError as error:
-            _log.warning("Cannot keep the RDB file of the full sync: %s", error)
-        else:
-            self.saved_in = directory, name
-
-    def _commit(self, temporary: str, number: int, directory: Path) -> None:
-        """A disk job. The running save keeps the state that it reads from changing."""
-        _, name = self._target
-        shards = len(self._supervisor.shards)
-        if shards == 1:
-            snapshot_set.replace_with_plain(directory / temporary, directory / name)
-            return
-        remember_mode(directory)
-        before = layout.read_manifest(directory)
-        others = merged_copy.lines_for_commit(directory, name, before, number)
-        manifest = layout.Manifest(self._slots, number, others, active_groups())
-        snapshot_set.commit(directory, name, manifest)
-
-    # Save points
-
-    async def run(self) -> None:
-        """Start a save whenever a save point is reached, for the lifetime of the server."""
-        while True:
-            await asyncio.sleep(SAVE_POINT_SECONDS)
-            await self.barrier.client_pause.after_block()  # which may schedule a save
-            is_busy = self._scheduler.in_use(Resource.DATASET) or self._scheduler.is_ending
-            await self.copy.tick(may_merge=not is_busy)
-            if not self._why_now():
-                continue
-            await self._scheduler.begin(Operation.SAVE)  # queue up between batches of slots
-            reason = self._why_now()  # another save may have run meanwhile
-            if not reason:
-                self._scheduler.end(Operation.SAVE)
-                continue
-            _log.info("%s. Saving...", reason)
-            with contextlib.suppress(SaveError):
-                await self._begin_background()
-
-    def _why_now(self) -> str:
-        """Return the reason to save now, or "" if there is none."""
-        if self.in_background or self._scheduler.is_ending or time.monotonic() < self._next_try:
-            return ""
-        if self._refusals.restrictions.saving:
-            return ""
-        if not all(shard.ready for shard in self._supervisor.shards):
-            return ""
-        if self.scheduled or self._flushes_saved < self._flushes:
-            return "A save was scheduled"
-        numbers = [int(word) for word in str(self._config["save"]).split()]
-        elapsed = time.monotonic() - self._saved_at
-        for seconds, changes in zip(numbers[::2], numbers[1::2], strict=True):
-            if elapsed > seconds and self.unsaved.now() >= changes:
-                return f"{changes} changes in {seconds} seconds"
-        return ""

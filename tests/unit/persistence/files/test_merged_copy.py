@@ -21,10 +21,8 @@ import pytest
 from actors.system.disk_queue import DiskQueue
 from persistence.files import layout, snapshot_set
 from persistence.rdb.interleaving import interleave
-from router.control.clients.refusals import Refusals
 from router.control.durability.snapshots import copy_keeper, merge_job, restoring
-from router.control.durability.snapshots.saving import Saver
-from router.control.scheduler import Scheduler
+from router.control.durability.snapshots.files import SnapshotFiles
 from tests.support.rdb_writer import sealed
 
 NAME = "dump.rdb"
@@ -44,9 +42,11 @@ def value_in(*paths: Path) -> str:
     return value
 
 
-def saver_of(directory: Path, name: str = NAME, *, copy: bool = True, shards: int = 2) -> Saver:
+def files_of(
+    directory: Path, name: str = NAME, *, copy: bool = True, shards: int = 2
+) -> SnapshotFiles:
     config: Any = {"dir": directory, "dbfilename": name, "rdb-merged-copy": copy}
-    return Saver(config, Mock(shards=[Mock()] * shards), Scheduler(), Refusals())
+    return SnapshotFiles(config, Mock(shards=[Mock()] * shards))
 
 
 def write_shards(directory: Path, value: str, shards: int = 2) -> int:
@@ -62,10 +62,10 @@ def write_shards(directory: Path, value: str, shards: int = 2) -> int:
 def save(
     directory: Path, value: str, name: str = NAME, *, copy: bool = True, slots: Any = SLOTS
 ) -> str:
-    saver = saver_of(directory, name, copy=copy)
-    saver._target, saver._slots = (directory, name), slots
-    saver._commit("", write_shards(directory, value, len(slots)), directory)
-    return asyncio.run(saver.copy.publish(directory, name, 0))
+    stored = files_of(directory, name, copy=copy)
+    stored.target = directory, name
+    stored._commit("", write_shards(directory, value, len(slots)), slots, directory)
+    return asyncio.run(stored.copy.publish(directory, name, 0))
 
 
 def save_as_released(directory: Path, value: str) -> None:
@@ -78,14 +78,14 @@ def start(directory: Path, name: str = NAME, *, copy: bool = True) -> str:
     restoring.settle_copy(directory, name)
     snapshot_set.settle(directory, name)
     snapshot_set.require_accounted(directory, name)
-    saver = saver_of(directory, name, copy=copy)
-    saver.saved_in = directory, name
-    restored = saver.is_restoring = restoring.begin_restore(directory, name)
+    stored = files_of(directory, name, copy=copy)
+    stored.saved_in = directory, name
+    restored = stored.is_restoring = restoring.begin_restore(directory, name)
     sources = snapshot_set.sources(directory, name, [((0, 16383),)], 0, restored=restored)
     value = value_in(*(source.path for source in sources))
     # No thread: if it is still exiting at the next fork, the child inherits ASan's allocator lock.
     with mock.patch.object(DiskQueue, "_start", DiskQueue._work):
-        asyncio.run(saver.loaded())
+        asyncio.run(stored.loaded())
     return value
 
 
@@ -170,8 +170,8 @@ def test_a_killed_save_of_one_shard_loads_either_snapshot(tmp_path: Path) -> Non
     for step in count(1):
         data = prepare(tmp_path / str(step), "saved")
         (data / "temp-1.rdb").write_bytes(rdb("new"))
-        saver = saver_of(data, shards=1)
-        killed = is_killed(lambda saver=saver, data=data: saver.adopt(data / "temp-1.rdb"), step)
+        stored = files_of(data, shards=1)
+        killed = is_killed(lambda stored=stored, data=data: stored.adopt(data / "temp-1.rdb"), step)
         assert start(data, copy=False) == ("old" if (data / "temp-1.rdb").exists() else "new")
         if not killed:
             break
@@ -209,9 +209,9 @@ def test_shard_files_never_load_with_the_slots_of_another_dbfilename(
     if plain != "older":
         save(tmp_path, "old", copy=plain == "current", slots=slots)
     else:  # the merge never ran
-        saver = saver_of(tmp_path)
-        saver._target, saver._slots = (tmp_path, NAME), slots
-        saver._commit("", write_shards(tmp_path, "old", len(slots)), tmp_path)
+        stored = files_of(tmp_path)
+        stored.target = tmp_path, NAME
+        stored._commit("", write_shards(tmp_path, "old", len(slots)), slots, tmp_path)
     if is_restored:
         (tmp_path / "other.rdb").write_bytes(rdb("backup"))
         assert start(tmp_path, "other.rdb") == "backup"
@@ -260,7 +260,7 @@ def test_a_failed_merge_keeps_the_previous_copy_and_is_retried(
         assert ("progress" if fault == "stalled" else "space") in save(tmp_path, "new")
     assert value_in(tmp_path / NAME) == "old"
     assert not list(tmp_path.glob("temp-*"))
-    keeper = saver_of(tmp_path).copy
+    keeper = files_of(tmp_path).copy
 
     async def retry() -> None:
         await keeper.tick(may_merge=True)
@@ -275,7 +275,7 @@ def test_a_failed_merge_keeps_the_previous_copy_and_is_retried(
 
 def test_a_retry_leaves_a_file_that_an_operator_has_put_there(tmp_path: Path) -> None:
     save(tmp_path, "old", copy=False)
-    keeper = saver_of(tmp_path).copy
+    keeper = files_of(tmp_path).copy
     keeper.found(tmp_path, NAME)
     asyncio.run(keeper.tick(may_merge=False))
     with (tmp_path / "shard-0" / NAME).open("rb") as source, (tmp_path / NAME).open("wb") as file:
@@ -287,7 +287,7 @@ def test_a_retry_leaves_a_file_that_an_operator_has_put_there(tmp_path: Path) ->
 
 def test_config_set_waits_for_a_removal_that_the_timer_has_begun(tmp_path: Path) -> None:
     save(tmp_path, "old")
-    keeper = saver_of(tmp_path, copy=False).copy
+    keeper = files_of(tmp_path, copy=False).copy
     keeper.found(tmp_path, NAME)
 
     async def scenario() -> None:

@@ -18,12 +18,17 @@ from router.control.durability.aof import rewriting
 from router.control.durability.aof.location import LogPlace
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import NotNow, SaveError
-from router.control.durability.snapshots import saving
+from router.control.durability.snapshots import save_points
 from router.control.durability.snapshots.reloading import reload
 from router.control.durability.snapshots.saving import Saver
 from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
+
+
+def timer_of(saver: Saver) -> save_points.SavePoints:
+    parts = saver._config, saver._supervisor, saver._scheduler, saver._refusals
+    return save_points.SavePoints(*parts, saver)
 
 
 @pytest.mark.parametrize(
@@ -150,7 +155,7 @@ class OneIsDown:
             "stop-writes-on-bgsave-error": True,
         }
         self.saver = Saver(config, supervisor, Scheduler(), self.refusals)
-        self.saver._saved_at -= 61
+        self.saver.saved_at -= 61
 
     async def answer(self, shard: Child, message: dict[str, Any]) -> Any:
         if (shard.index, message["op"]) == (1, self.dies_at):
@@ -169,7 +174,7 @@ def test_writes_are_not_refused_since_a_shard_is_down(tmp_path: Path, dies_at: s
         await server.saver._scheduler.wait_for(Resource.DATASET)
 
     asyncio.run(save())
-    assert server.saver.saved_in == (Path(), ""), "nothing was saved"
+    assert server.saver.files.saved_in == (Path(), ""), "nothing was saved"
     assert not server.refusals.state["writes"]
     assert server.saver.failed == (dies_at == "saved"), "INFO says what became of one that began"
 
@@ -186,13 +191,13 @@ def test_a_reload_that_fails_lets_all_shards_go(tmp_path: Path) -> None:
 def test_save_points_wait_for_a_shard_that_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(saving, "SAVE_POINT_SECONDS", 0)
+    monkeypatch.setattr(save_points, "SAVE_POINT_SECONDS", 0)
     server = OneIsDown(tmp_path)
     cut = AsyncMock(side_effect=SaveError)
     monkeypatch.setattr(server.saver, "_cut", cut)
 
     async def scenario() -> None:
-        running = asyncio.create_task(server.saver.run())
+        running = asyncio.create_task(timer_of(server.saver).run())
         await pass_on()
         cut.assert_not_awaited()
         server.shards[1].ready = True
@@ -213,7 +218,7 @@ class Moving:
     """A server of which slots move all the time: one batch follows another at once."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(saving, "SAVE_POINT_SECONDS", 0)
+        monkeypatch.setattr(save_points, "SAVE_POINT_SECONDS", 0)
         monkeypatch.setattr(rewriting, "LOOK_SECONDS", 0)
         config: Any = {
             **{"appendonly": True, "dir": "/nowhere"},
@@ -253,7 +258,7 @@ def test_slots_that_move_do_not_keep_all_from_being_written(
         moving = Moving(monkeypatch)
         writer = getattr(moving, what)
         writer.scheduled = True
-        running = asyncio.create_task(writer.run())
+        running = asyncio.create_task((timer_of(writer) if what == "saver" else writer).run())
         assert await moving.move(100) == 1
         running.cancel()
 
@@ -269,7 +274,7 @@ def test_the_last_save_does_not_wait_for_one_that_was_due(
         writer = getattr(moving, what)
         async with moving.saver._scheduler.run(Operation.MOVE_SLOTS):
             writer.scheduled = True
-            running = asyncio.create_task(writer.run())
+            running = asyncio.create_task((timer_of(writer) if what == "saver" else writer).run())
             await pass_on()  # it waits for its turn
             ending = asyncio.create_task(moving.saver.save_at_the_end())
             await asyncio.sleep(0)
@@ -285,7 +290,7 @@ class Flushed:
     """A server with one shard, whose files are written when the test says so."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(saving, "SAVE_POINT_SECONDS", 0)
+        monkeypatch.setattr(save_points, "SAVE_POINT_SECONDS", 0)
         supervisor = Supervisor(Mock(shards=1, workers=1, slots=[], nodes=[]))
         (self.shard,) = supervisor.shards
         self.shard.ready = True
@@ -346,7 +351,7 @@ def test_flushall_waits_if_the_timer_starts_the_save_first(
         if is_cut:
             held.set()
         server.saver.flushed(server.shard, 1)
-        timer = asyncio.create_task(server.saver.run())
+        timer = asyncio.create_task(timer_of(server.saver).run())
         await pass_on()
         assert server.cuts == 1
         flush = asyncio.create_task(server.saver.save_flushed(patiently=False))
@@ -381,7 +386,7 @@ def test_not_all_clients_wait_for_what_others_do_after_flushall(
         assert not patient.done()
         assert other.done()
         assert server.cuts == saves
-        running = asyncio.create_task(saver.run())
+        running = asyncio.create_task(timer_of(saver).run())
         saver._scheduler.end(Operation.REWRITE)
         await patient
         await pass_on()
@@ -419,4 +424,4 @@ def test_save_points_ignore_the_wall_clock(
     saver = OneIsDown(tmp_path, dies_at="never").saver
     asyncio.run(saver.begin())
     monkeypatch.setattr(f"time.{clock}", lambda: 1e12)
-    assert bool(saver._why_now()) is is_due
+    assert bool(timer_of(saver)._why_now()) is is_due

@@ -1,0 +1,69 @@
+"""Starts background saves: at save points, and when one was scheduled."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from dataclasses import dataclass
+from typing import Final
+
+from router.config import Config
+from router.control.clients.refusals import Refusals
+from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
+from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.supervisor.supervisor import Supervisor
+
+SAVE_POINT_SECONDS: Final = 0.25
+"""Interval between checks of the save points."""
+_log = logging.getLogger("shardis")
+
+
+@dataclass(eq=False)
+class SavePoints:
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _refusals: Refusals
+    _saver: Saver
+
+    async def run(self) -> None:
+        """Start a save whenever a save point is reached, for the lifetime of the server."""
+        while True:
+            await asyncio.sleep(SAVE_POINT_SECONDS)
+            await self._saver.barrier.client_pause.after_block()  # which may schedule a save
+            is_busy = self._scheduler.in_use(Resource.DATASET) or self._scheduler.is_ending
+            await self._saver.files.copy.tick(may_merge=not is_busy)
+            if not self._why_now():
+                continue
+            await self._scheduler.begin(Operation.SAVE)  # queue up between batches of slots
+            reason = self._why_now()  # another save may have run meanwhile
+            if not reason:
+                self._scheduler.end(Operation.SAVE)
+                continue
+            _log.info("%s. Saving...", reason)
+            with contextlib.suppress(SaveError):
+                await self._saver.begin_background()
+
+    def _why_now(self) -> str:
+        """Return the reason to save now, or "" if there is none."""
+        if (
+            self._saver.in_background
+            or self._scheduler.is_ending
+            or time.monotonic() < self._saver.next_try
+        ):
+            return ""
+        if self._refusals.restrictions.saving:
+            return ""
+        if not all(shard.ready for shard in self._supervisor.shards):
+            return ""
+        if self._saver.is_due:
+            return "A save was scheduled"
+        numbers = [int(word) for word in str(self._config["save"]).split()]
+        elapsed = time.monotonic() - self._saver.saved_at
+        for seconds, changes in zip(numbers[::2], numbers[1::2], strict=True):
+            if elapsed > seconds and self._saver.unsaved.now() >= changes:
+                return f"{changes} changes in {seconds} seconds"
+        return ""

@@ -1,0 +1,71 @@
+"""Pauses writes for a role change, failover, shutdown or upgrade."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import dataclass
+from typing import Any, Final
+
+from actors.ipc.control import ControlClosed, ControlFailure
+from replication import orders
+from replication.status import Status
+from router.control.clients.client_pause import ClientPause
+from router.control.replication.handle import ReplicatorHandle
+from router.control.supervisor.supervisor import Supervisor
+
+CONFIRM_SECONDS_MAX: Final = 5.0
+
+
+@dataclass(eq=False)
+class WritePause:
+    """Writes stay paused while any reason holds them."""
+
+    _supervisor: Supervisor
+    _pause: ClientPause
+    _replicator: ReplicatorHandle
+    is_frozen: bool = False  # as the replicator knows it
+
+    def hold(self, reason: str, seconds: float | None = None) -> None:
+        """Postpone new writes, expiry and the stream's PINGs."""
+        self._pause.hold(reason, seconds)
+        self.announce()
+        self.update_freeze()
+
+    def release(self, reason: str) -> None:
+        if self._pause.holds.pop(reason, None) is not None:
+            self.announce()
+            self.update_freeze()
+
+    async def confirm(self) -> None:
+        """Wait until the processes with clients apply the current pause and refusals.
+
+        Unlike `finish_in_flight`, this skips unresponsive processes and commands in flight.
+        """
+        holders, message = self._supervisor.client_holders, self._message(at_once=True)
+        await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)
+
+    async def final_status(self) -> Status:
+        """Return the status once the offset covers every write. Call after `hold`."""
+        await self.finish_in_flight()
+        with contextlib.suppress(ControlClosed, ControlFailure):
+            return await self._replicator.order(orders.Settle())
+        return Status(offset=self._replicator.status.offset)
+
+    async def finish_in_flight(self) -> None:
+        """Wait for writes in flight, even in a stuck process, which may still send one."""
+        message, everyone = self._message(at_once=False), self._supervisor.everyone
+        asked = [one.link.start_request(message) for one in everyone if one.link is not None]
+        await asyncio.gather(*asked, return_exceptions=True)
+        await self._supervisor.settlement.over()
+
+    def announce(self) -> None:
+        self._supervisor.notify(self._supervisor.everyone, self._message(at_once=True))
+
+    def _message(self, *, at_once: bool) -> dict[str, Any]:
+        return {**self._pause.announcement(), "at_once": at_once}
+
+    def update_freeze(self) -> None:
+        if self.is_frozen != self._pause.is_held:
+            self.is_frozen = not self.is_frozen
+            self._replicator.tell(orders.Freeze(self.is_frozen))
