@@ -188,7 +188,8 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     pidfile = write_pidfile(pidfile)
     code = 1
     try:
-        from router.control.server import Startup, serve
+        from router.control.assembly import Startup
+        from router.control.server import serve
 
         try:
             program, acl = inherited or _load(config, load)

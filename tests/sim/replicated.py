@@ -137,8 +137,7 @@ class Server(World):
         self.snapshot_chunks = 0  # of padding
         self.supervisor: Any = SimSupervisor(self.sockets.name)
         self.supervisor.plan.page = SimpleNamespace(shard=self.published)
-        self.refusals = Refusals()
-        self.refusals.supervisor = self.supervisor
+        self.refusals = Refusals(self.supervisor)
         pause = self.pause = ClientPause(clock=self.loop.time)
         self.replication = Replication(
             self.config, self.supervisor, self.refusals, pause, lambda is_replica: None

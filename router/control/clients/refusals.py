@@ -46,10 +46,10 @@ class Restrictions:
 class Refusals:
     """Combines the server's reasons to refuse commands, and sends them to all processes."""
 
-    def __init__(self) -> None:
+    def __init__(self, supervisor: Supervisor | None = None) -> None:
         self._writes: dict[str, bytes] = {}
         self._told: dict[str, Any] = {}
-        self.supervisor: Supervisor | None = None
+        self.supervisor = supervisor
         self.restrictions = Restrictions()
         self.on_recovery: Callable[[], None] = lambda: None  # before the last disk error is lifted
         self._loading = self._loads_async = False  # a snapshot from the primary

@@ -78,6 +78,7 @@ class Restarts:
         saver: Saver,
         rewriter: Rewriter,
         moves: Moves,
+        step_aside: Callable[[], Awaitable[str]] | None,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
@@ -85,8 +86,7 @@ class Restarts:
         self._saver = saver
         self._rewriter = rewriter
         self._moves = moves
-        # In a group: see router/control/replication/stepping_aside.
-        self.step_aside: Callable[[], Awaitable[str]] | None = None
+        self.step_aside = step_aside  # in a group: replication/stepping_aside
         self._tasks: set[asyncio.Task[None]] = set()
         self._count = 0
         self.jobs: deque[Job] = deque(maxlen=JOBS_KEPT)

@@ -48,12 +48,22 @@ class Shutdown:
     """The server's shutdown state. `begun` is set at the point of no return."""
 
     def __init__(
-        self, config: Config, saver: Saver, rewriter: Rewriter, continuity: Continuity
+        self,
+        config: Config,
+        saver: Saver,
+        rewriter: Rewriter,
+        continuity: Continuity,
+        stop_others: Callable[[], Awaitable[None]],
+        on_leaving: Callable[[bool], None],
+        hand_over: Callable[[], Awaitable[None]] | None,
     ) -> None:
         self.continuity = continuity
         self._config = config
         self._saver = saver
         self._rewriter = rewriter
+        self.stop_others = stop_others  # before the final save
+        self._on_leaving = on_leaving
+        self._hand_over = hand_over  # runs first after SIGTERM
         self._tasks: set[asyncio.Task[None]] = set()
         self._ending = asyncio.Lock()
         self.saved = False  # the final save is done, so no more commands may run
@@ -67,8 +77,6 @@ class Shutdown:
         self._catching_up: asyncio.Task[None] | None = None  # waits for the replicas
         self._hurry = asyncio.Event()
         self.blocked_clients = 0
-        self.on_leaving: Callable[[bool], None] = lambda is_leaving: None
-        self.hand_over: Callable[[], Awaitable[None]] | None = None  # runs first after SIGTERM
         self._handing_over: asyncio.Future[None] | None = None
         self.begun = asyncio.Event()
 
@@ -100,7 +108,7 @@ class Shutdown:
         if self._catching_up is not None and self._catching_up.cancel():
             self.continuity.cancel()
         elif self._handing_over is not None and self._handing_over.cancel():
-            self.on_leaving(False)
+            self._on_leaving(False)
         elif self._requested is None:
             return False
         self._requested = None
@@ -110,11 +118,11 @@ class Shutdown:
     async def begin(self, flags: Collection[str]) -> None:
         """Shut down with these lower-case SHUTDOWN flags. Raises ShutdownRefused."""
         logger.info("User requested shutdown...")
-        self.on_leaving(True)
+        self._on_leaving(True)
         try:
             await self._begin_after_replicas(flags)
         except ShutdownRefused:
-            self.on_leaving(False)
+            self._on_leaving(False)
             raise
 
     async def _begin_after_replicas(self, flags: Collection[str]) -> None:
@@ -179,7 +187,7 @@ class Shutdown:
     def resume(self) -> None:
         """Undo `rest`, because the children are being started again."""
         self._resting = self.saved = False
-        self.on_leaving(False)
+        self._on_leaving(False)
         self.begun.clear()
 
     async def _begin_now(self, flags: Collection[str], *, may_retry: bool) -> None:
@@ -204,7 +212,7 @@ class Shutdown:
         elif "save" in flags or (self._config["save"] and "nosave" not in flags):
             logger.info("Saving the final RDB snapshot before exiting.")
             try:
-                await self._saver.save_at_the_end()
+                await self._saver.save_at_the_end(self.stop_others)
                 self.saved = True
             except SaveError as error:
                 if may_retry and isinstance(error, ShardDown):
@@ -236,10 +244,10 @@ class Shutdown:
     async def _begin_for_signal(self, number: signal.Signals, flags: Collection[str]) -> None:
         self._signalled = True
         try:
-            if number is signal.SIGTERM and self.hand_over is not None:
-                self.on_leaving(True)
+            if number is signal.SIGTERM and self._hand_over is not None:
+                self._on_leaving(True)
                 if self._handing_over is None or self._handing_over.done():
-                    self._handing_over = asyncio.ensure_future(self.hand_over())
+                    self._handing_over = asyncio.ensure_future(self._hand_over())
                 await self._handing_over
             await self.begin(flags)
         except ShutdownRefused:

@@ -163,8 +163,8 @@ class Upgrade:
         predecessor: Predecessor,
         go_on: Callable[[], None],
         acl: Acl,
+        close_primary_port: Callable[[], Awaitable[None]],
     ) -> None:
-        """`go_on` reacquires this server's resources if the successor fails."""
         self._config = config
         self._supervisor = supervisor
         self._scheduler = scheduler
@@ -175,10 +175,10 @@ class Upgrade:
         self._listeners = listeners
         self._members = members
         self._supervision = supervision
-        self._go_on = go_on
+        self._go_on = go_on  # reacquires our resources if the successor fails
         self._acl = acl
         self.predecessor = predecessor
-        self.close_primary_port: Callable[[], Awaitable[None]] | None = None
+        self._close_primary_port = close_primary_port
         self._successor: Successor | None = None
         self._task: asyncio.Task[None] | None = None
         self._since = 0.0
@@ -238,8 +238,7 @@ class Upgrade:
                 before = self._settings()
                 successor = await self._prepared(RuntimeState.capture(self._config, self._acl))
                 self.state = "ending"
-                if self.close_primary_port is not None:  # other members can serve its clients
-                    await self.close_primary_port()
+                await self._close_primary_port()  # other members can serve its clients
                 await self._end_clients(grace_seconds)
                 if self._settings() != before:
                     await self._supervisor.hand_listeners(self._supervisor.client_holders)
@@ -332,7 +331,7 @@ class Upgrade:
                     raise SaveError("AOF fsync failed")
                 await self._rewriter.require_loadable()
             else:
-                await self._saver.save_at_the_end()
+                await self._saver.save_at_the_end(self._shutdown.stop_others)
         except SaveError as error:
             await self._supervisor.hand_listeners(self._supervisor.client_holders)
             raise UpgradeError(f"the data can't be saved: {error}") from None

@@ -13,7 +13,7 @@ from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class DataLoss:
     """Applies `shard-loss-policy`, so that a loss does not spread to other servers."""
 

@@ -17,7 +17,7 @@ from router.control.supervisor.supervisor import Supervisor
 CONFIRM_SECONDS_MAX: Final = 5.0
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class WritePause:
     """Writes stay paused while any reason holds them."""
 

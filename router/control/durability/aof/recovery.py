@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.ipc.aof_board import AofBoard
@@ -26,15 +27,16 @@ OPERATIONS: Final = frozenset({"recover", "recovered", "together"})
 LEADER: Final = 0
 
 
+@dataclass(eq=False, repr=False)
 class Recovery:
     """The state of one recovery, at server startup or after all shards have restarted."""
 
-    settlement: Settlement | None = None  # None until a process can have died
+    shards: int  # the shard count
+    settlement: Settlement | None = None  # None if no process can have died
+    board: AofBoard = field(default_factory=AofBoard)
+    skip_serials: Callable[[int], object] = lambda used: None  # see SharedPage
 
-    def __init__(self, shards: int) -> None:
-        self.shards = shards  # the shard count
-        self.board = AofBoard()
-        self.skip_serials: Callable[[int], object] = lambda used: None  # see SharedPage
+    def __post_init__(self) -> None:
         self.generation: Generation | None = None  # None: one shard, or no AOF yet
         self._last_number = 0  # the highest AOF generation number
         self.begin_anew()

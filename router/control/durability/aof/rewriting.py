@@ -149,6 +149,9 @@ class Rewriter:
         """Whether `appendonly` is set. The first rewrite may still be pending."""
         return bool(self._config["appendonly"])
 
+    def has_all_writes(self) -> bool:
+        return self.is_on and self.is_whole.is_set()
+
     @property
     def in_background(self) -> bool:
         return self.started is not None

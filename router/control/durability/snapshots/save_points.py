@@ -21,7 +21,7 @@ SAVE_POINT_SECONDS: Final = 0.25
 _log = logging.getLogger("shardis")
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class SavePoints:
     _config: Config
     _supervisor: Supervisor

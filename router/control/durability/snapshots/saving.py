@@ -46,7 +46,13 @@ class Saver:
     """Coordinates snapshots across the shards, and tracks their status for INFO."""
 
     def __init__(
-        self, config: Config, supervisor: Supervisor, scheduler: Scheduler, refusals: Refusals
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        scheduler: Scheduler,
+        refusals: Refusals,
+        barrier: Barrier,
+        position: Callable[[], Awaitable[Position | None]] = _nothing,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
@@ -55,7 +61,8 @@ class Saver:
         self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, change counter at last cut
         self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at the last cut
         self._tasks: set[asyncio.Task[None]] = set()
-        self.barrier = Barrier(supervisor)
+        self.barrier = barrier
+        self._position = position  # the replication position, asked while the shards are held
         self.files = SnapshotFiles(config, supervisor)
         self.unsaved = UnsavedChanges(supervisor)
         self._last_save, self.saved_at = time.time(), time.monotonic()
@@ -71,12 +78,8 @@ class Saver:
         self.saves = 0
         self.has_saved = False  # until then, last_save is the start time
         self.copied_bytes = 0  # copy-on-write bytes of the last save
-        # Stops long-running operations.
-        self.before_end: Callable[[], Awaitable[None]] = _nothing
         self.is_flushed_for_sync = False
         self._given_up = False  # the background save was aborted
-        # Yields the replication position for a snapshot, while the shards are held.
-        self.position: Callable[[], Awaitable[Position | None]] = _nothing
 
     @property
     def last_save(self) -> float:
@@ -135,12 +138,12 @@ class Saver:
         """Save with reads blocked too, and keep the shards paused. Needs DATASET."""
         await self._finish(await self._cut(keep=True, alone=True))
 
-    async def save_at_the_end(self) -> None:
+    async def save_at_the_end(self, stop_others: Callable[[], Awaitable[None]]) -> None:
         """Take the final snapshot, and leave writes paused. On SaveError, the server continues."""
         self._scheduler.is_ending = True
         try:
             self.abandon()
-            await self.before_end()
+            await stop_others()
             # A half-loaded dataset must not replace the files.
             if not self._supervisor.is_loading and not self.is_flushed_for_sync:
                 await self.save(keep=True)
@@ -294,7 +297,7 @@ class Saver:
             await self.barrier.hold(alone)
             self.require_intact()
             epochs = self.barrier.epochs
-            save = {"op": "save", "keep": keep, "position": await self.position()}
+            save = {"op": "save", "keep": keep, "position": await self._position()}
             save |= {
                 "id": new_save_id(),
                 "shards": len(shards),

@@ -81,6 +81,7 @@ class Growth:
         recovery: Recovery,
         moves: Moves,
         members: Members,
+        before_exit: Callable[[Child], Awaitable[None]],
     ) -> None:
         self._config = config
         self._supervisor = supervisor
@@ -90,6 +91,7 @@ class Growth:
         self._recovery = recovery
         self._moves = moves
         self._members = members
+        self._before_exit = before_exit  # of a removed shard
         self._task: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()  # asks the task to stop
         self._jobs: list[Job] = []
@@ -97,7 +99,6 @@ class Growth:
         self._wanted = 0
         self._error = ""
         self._budget: PauseBudget | None = None  # only an automatic resize has one
-        self.before_exit: Callable[[Child], Awaitable[None]] | None = None  # of a removed shard
 
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Validate a CONFIG SET of `shards`. Raises SetError.
@@ -391,8 +392,7 @@ class Growth:
                 await self._members.let_go(supervisor.plan, None)
                 raise
             self._recovery.shards = number
-            if self.before_exit is not None:
-                await self.before_exit(shard)
+            await self._before_exit(shard)
             self._saver.unsaved.forget(shard)
             await supervisor.end_shard()
             await self._members.remove(supervisor.plan)

@@ -143,7 +143,7 @@ def components(scheduler, monkeypatch):
         {},
     )
     first = config, supervisor, scheduler
-    saver = Saver(*first, Mock())
+    saver = Saver(*first, Mock(), Mock())
     rewriter = Rewriter(*first, saver, Mock(), MagicMock())
     moves = Moves(*first, Mock())
     moves.ownership.map_is_kept = True
@@ -153,7 +153,7 @@ def components(scheduler, monkeypatch):
         name = f"router.control.topology.slot_migration.{module}.ask"
         monkeypatch.setattr(name, AsyncMock(return_value=0))
     shard.link.notify = Mock()
-    restarts = Restarts(*first, saver, rewriter, moves)
+    restarts = Restarts(*first, saver, rewriter, moves, None)
     fields = dict.fromkeys(Configurator.__dataclass_fields__, Mock())
     return SimpleNamespace(
         shard=shard,
@@ -161,11 +161,11 @@ def components(scheduler, monkeypatch):
         rewriter=rewriter,
         moves=moves,
         restarts=restarts,
-        resizer=Growth(*first, saver, rewriter, Mock(), moves, AsyncMock()),
+        resizer=Growth(*first, saver, rewriter, Mock(), moves, AsyncMock(), AsyncMock()),
         regrouping=Regrouping(*first, Mock(), asyncio.Event()),
         source=Exporter(*first, saver, Mock()),
         target=Resync(*first, saver, rewriter, Mock(), Mock(), Mock()),
-        upgrade=Upgrade(*first, saver, rewriter, *[Mock()] * 8),
+        upgrade=Upgrade(*first, saver, rewriter, *[Mock()] * 9),
         reshaper=Reshaper(*first, *[Mock()] * 4),
         configurator=Configurator(**{**fields, "scheduler": scheduler}),
         reload=lambda: reload(saver, supervisor, scheduler, save=True, flush=True, replace=False),

@@ -72,7 +72,7 @@ def test_a_server_ends_when_its_log_has_all(
 
     async def end() -> bool:
         rewriter, admin = server(settle)
-        shutdown = Shutdown(CONFIG, admin.saver, rewriter, no_replicas())
+        shutdown = Shutdown(CONFIG, admin.saver, rewriter, no_replicas(), Mock(), Mock(), None)
         try:
             await shutdown.begin(flags)
         except ShutdownRefused:
@@ -87,7 +87,7 @@ def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
     async def save() -> None:
         _, admin = server(cannot_sync)
         upgrade = Upgrade(
-            admin.config, admin.supervisor, Scheduler(), admin.saver, admin.rewriter, *[Mock()] * 8
+            admin.config, admin.supervisor, Scheduler(), admin.saver, admin.rewriter, *[Mock()] * 9
         )
         await upgrade._save()
 
@@ -99,14 +99,16 @@ def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
 def test_a_shard_that_never_returns_does_not_block_nosave(crashes: bool) -> None:
     shard = Child(Role.SHARD, 0, loading=True)
 
-    async def save() -> None:
+    async def save(stop_others: object) -> None:
         down = ShardDown(shard, shard.epoch, was_ready=False)
         shard.epoch += crashes
         raise down
 
     async def scenario() -> None:
         config = {**CONFIG, "appendonly": False}
-        shutdown = Shutdown(config, Mock(save_at_the_end=save), Mock(), no_replicas())  # type: ignore[arg-type]
+        shutdown = Shutdown(
+            config, Mock(save_at_the_end=save), Mock(), no_replicas(), Mock(), Mock(), None
+        )  # type: ignore[arg-type]
         first, second = await asyncio.gather(
             shutdown.begin(["save"]), shutdown.begin(["nosave"]), return_exceptions=True
         )

@@ -21,6 +21,7 @@ from router.control.commands.shardis import shardis_backup
 from router.control.durability.aof.location import LogPlace
 from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.barrier import Barrier
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.scheduler import Operation, Resource, Scheduler
@@ -91,7 +92,7 @@ class Shards:
         self.config = config
         self.recovery = Recovery(2)
         self.scheduler = Scheduler()
-        self.saver = Saver(config, supervisor, self.scheduler, Refusals())
+        self.saver = Saver(config, supervisor, self.scheduler, Refusals(), Barrier(supervisor))
         place = LogPlace(config)
         self.rewriter = Rewriter(
             config, supervisor, self.scheduler, self.saver, self.recovery, place

@@ -17,6 +17,7 @@ from router.control.clients.refusals import Refusals
 from router.control.durability.aof import rewriting
 from router.control.durability.aof.location import LogPlace
 from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.barrier import Barrier
 from router.control.durability.errors import NotNow, SaveError
 from router.control.durability.snapshots import save_points
 from router.control.durability.snapshots.reloading import reload
@@ -41,7 +42,7 @@ def test_writes_are_refused_if_the_disk_fails_not_if_a_command_is_slow(
 ) -> None:
     config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
     refusals = Refusals()
-    saver = Saver(config, Mock(), Scheduler(), refusals)  # type: ignore[arg-type]
+    saver = Saver(config, Mock(), Scheduler(), refusals, Mock())  # type: ignore[arg-type]
     monkeypatch.setattr(saver, "_cut", AsyncMock(side_effect=error))
     saver.scheduled = True
 
@@ -57,7 +58,7 @@ def test_writes_are_refused_if_the_disk_fails_not_if_a_command_is_slow(
 def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """After FLUSHALL nothing counts as changed: writes were refused for good."""
     config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
-    saver = Saver(config, Mock(shards=[Mock(pid=1)]), Scheduler(), Refusals())  # type: ignore[arg-type]
+    saver = Saver(config, Mock(shards=[Mock(pid=1)]), Scheduler(), Refusals(), Mock())  # type: ignore[arg-type]
     monkeypatch.setattr(saver, "_cut", AsyncMock(return_value=1))
     monkeypatch.setattr(saver, "_finish", AsyncMock(side_effect=SaveError("No space left")))
     saver.scheduled = True
@@ -110,7 +111,7 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
             "appenddirname": "appendonlydir",
             "appendfilename": "appendonly.aof",
         }
-        saver = Saver(config, supervisor, Scheduler(), Refusals())
+        saver = Saver(config, supervisor, Scheduler(), Refusals(), Barrier(supervisor))
         rewriter = Rewriter(
             config, supervisor, saver._scheduler, saver, Mock(era=1), LogPlace(config)
         )
@@ -154,7 +155,7 @@ class OneIsDown:
             "save": "60 1",
             "stop-writes-on-bgsave-error": True,
         }
-        self.saver = Saver(config, supervisor, Scheduler(), self.refusals)
+        self.saver = Saver(config, supervisor, Scheduler(), self.refusals, Barrier(supervisor))
         self.saver.saved_at -= 61
 
     async def answer(self, shard: Child, message: dict[str, Any]) -> Any:
@@ -226,7 +227,7 @@ class Moving:
         }
         supervisor = Mock(replicator=None, shards=[Mock(pid=1)], is_loading=False)
         supervisor.plan.shards = 1
-        self.saver = Saver(config, supervisor, Scheduler(), Refusals())
+        self.saver = Saver(config, supervisor, Scheduler(), Refusals(), Barrier(supervisor))
         place = LogPlace(config)
         self.rewriter = Rewriter(
             config, supervisor, self.saver._scheduler, self.saver, Mock(), place
@@ -276,7 +277,7 @@ def test_the_last_save_does_not_wait_for_one_that_was_due(
             writer.scheduled = True
             running = asyncio.create_task((timer_of(writer) if what == "saver" else writer).run())
             await pass_on()  # it waits for its turn
-            ending = asyncio.create_task(moving.saver.save_at_the_end())
+            ending = asyncio.create_task(moving.saver.save_at_the_end(AsyncMock()))
             await asyncio.sleep(0)
         await ending
         await pass_on()
@@ -296,7 +297,7 @@ class Flushed:
         self.shard.ready = True
         self.shard.link = Mock()
         config: Any = {"save": "86400 1", "appendonly": False, "stop-writes-on-bgsave-error": True}
-        self.saver = Saver(config, supervisor, Scheduler(), Refusals())
+        self.saver = Saver(config, supervisor, Scheduler(), Refusals(), Barrier(supervisor))
         self.written = asyncio.Event()
         self.cuts = 0
         monkeypatch.setattr(self.saver, "_cut", self.cut)

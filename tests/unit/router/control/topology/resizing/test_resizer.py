@@ -54,6 +54,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         Mock(),
         Mock(ownership=Mock(resize=resize)),
         members,
+        AsyncMock(),
     )
     with pytest.raises(GrowthError, match="shard 2 exited"):
         asyncio.run(growth.resize(3))
@@ -86,7 +87,7 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
     async def scenario() -> None:
         configurator: Any = Configurator.__new__(Configurator)
         scheduler = configurator.scheduler = Scheduler()
-        configurator.growth = Growth(Mock(), Mock(shards=[1, 2]), scheduler, *[Mock()] * 5)
+        configurator.growth = Growth(Mock(), Mock(shards=[1, 2]), scheduler, *[Mock()] * 6)
         configurator._check = lambda pairs, local, in_exec: dict(pairs)
         done: list[dict[str, int]] = []
 

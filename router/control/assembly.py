@@ -1,0 +1,431 @@
+"""Builds the components of the control process, each from those built before it.
+
+Events travel the other way, from the supervisor to the components above it. They go through the
+methods at the end of `Assembly`, which are only called once everything is built.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from actors.ipc.control import Message
+from actors.ipc.notes import Notes
+from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
+from cluster.slot_map import Slots, write_anew
+from persistence.aof.annotations import map_checksum
+from persistence.files.layout import LayoutError
+from protocol.cluster_mode import is_cluster_node
+from router.acl.users import Acl
+from router.common.daemon import write_pidfile
+from router.common.directory import PrivateDirectory
+from router.common.listeners import Listeners
+from router.config import Config
+from router.control.admin import Admin
+from router.control.bus.node_data import NodeData
+from router.control.clients.admin_blocks import AdminBlocks
+from router.control.clients.busy_scripts import require_none
+from router.control.clients.monitor_stream import MonitorFeed
+from router.control.clients.refusals import Refusals
+from router.control.components import Components
+from router.control.configurator import Configurator
+from router.control.data_directory import follow_rename
+from router.control.durability.aof.audit import AofAudit
+from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.recovery import Recovery
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.barrier import Barrier
+from router.control.durability.snapshots.saving import Saver
+from router.control.group.applier import Applier
+from router.control.group.sharing import Sharing
+from router.control.lifecycle.endpoint import Endpoint
+from router.control.lifecycle.restarting import Restarts
+from router.control.lifecycle.shutdown import Shutdown
+from router.control.lifecycle.upgrade_new import Predecessor
+from router.control.lifecycle.upgrade_old import Upgrade
+from router.control.lifecycle.workers import Workers
+from router.control.process.dashboard import Dashboard
+from router.control.process.supervision import Supervision
+from router.control.process.titles import child_title
+from router.control.program import Program
+from router.control.publisher import Publisher
+from router.control.replication.continuity import Continuity
+from router.control.replication.data_loss import DataLoss
+from router.control.replication.failover import Failover
+from router.control.replication.port_gate import PortGate
+from router.control.replication.role import Replication
+from router.control.replication.stepping_aside import step_aside
+from router.control.replication.sync_target import Resync
+from router.control.replication.unloadable import set_aside_unloadable
+from router.control.requests import Requests
+from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.sentinels.guarantee import fields_without_group
+from router.control.sentinels.member import Member
+from router.control.settings import RouterSettings
+from router.control.shape.mode import ShardMode
+from router.control.shape.obstacles import Obstacles
+from router.control.shape.reshaper import Reshaper
+from router.control.stats.server_stats import ServerStats
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.fanout import Fanout, command_waits
+from router.control.supervisor.plan import Plan
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.key_groups.regrouping import Regrouping
+from router.control.topology.resizing.resizer import Growth
+from router.control.topology.shard_ports.open_slots import OpenSlots
+from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.shard_ports.slot_assignment import Claims
+from router.control.topology.slot_migration.colocation import Uniting
+from router.control.topology.slot_migration.migrateslots import Migrations
+from router.control.topology.slot_migration.mover import Moves
+from router.control.user_changes import UserChanges
+from sessions.cluster.messages import BOOT_VIEW
+from sessions.net.tls_reload import CertificateWatcher
+
+if TYPE_CHECKING:
+    from router.control.bus.bus import Bus
+
+
+@dataclass(frozen=True, slots=True)
+class Startup:
+    """The resources that router.main acquires before the event loop starts, and later releases."""
+
+    listeners: Listeners
+    members: Members
+    place: LogPlace
+    slots: Slots
+    context: Any
+    certificates: CertificateWatcher
+    directory: PrivateDirectory
+    descriptors: frozenset[int]
+    supervision: Supervision
+    early_signals: list[signal.Signals]
+    predecessor: Predecessor
+    pidfile: str
+    mode: ShardMode
+
+
+@dataclass(eq=False, repr=False)
+class Assembly:
+    config: Config
+    program: Program
+    acl: Acl
+    startup: Startup
+    renames: object  # from rename-command
+    sharing: Sharing | None  # with sentinel-group
+    member: Member | None = None  # likewise
+    gate: PortGate | None = None  # with primary-port as well
+    bus: Bus | None = None  # with cluster-member server
+    node_data: NodeData | None = None  # likewise
+
+    def __post_init__(self) -> None:
+        self._build_processes()
+        self._build_data()
+        self._build_group()
+        self._build_lifecycle()
+        self._build_administration()
+        self._build_requests()
+
+    def _build_processes(self) -> None:
+        config, program, startup = self.config, self.program, self.startup
+        shards, workers = config["shards"], config["io-workers"]
+        plan = Plan(
+            directory=startup.directory,
+            page=SharedPage(workers, shards),
+            notes=Notes(ROOM_FOR_WORKERS + ROOM_FOR_SHARDS),
+            hash_seed=os.urandom(16),
+            run_id=os.urandom(20).hex(),
+            slots=startup.slots,
+            workers=workers,
+            shards=shards,
+            worker_main=program.worker_main,
+            shard_main=program.shard_main,
+            replicator_main=program.replicator_main,
+            listeners=startup.listeners.sockets,
+            tls=startup.context,
+            configuration=self._boot_settings,
+            on_request=self._answer,
+            before_send=self._publish,
+            locate_files=self._locate_files,
+            on_doubt=self._recover_together,
+            on_ready=self._process_ready,
+            on_exit=self._process_exited,
+            keep_descriptors=startup.descriptors,
+            title=partial(child_title, config),
+            shard_listeners={at: one.sockets for at, one in enumerate(startup.members.listeners)},
+            nodes=startup.members.nodes,
+        )
+        plan.aof_board.set_slot_map(map_checksum(startup.slots))
+        plan.aof_board.may_roll_back = startup.predecessor.lives
+        supervisor = self.supervisor = Supervisor(plan)
+        self.scheduler = Scheduler()
+        self.core = config, supervisor, self.scheduler  # what every maintenance operation needs
+        self.refusals, self.feed = Refusals(supervisor), MonitorFeed(supervisor)
+        self.stats = ServerStats(config, program.table, Fanout(supervisor))
+        self.dashboard = Dashboard(config)
+        self.dashboard.open()
+        self.settings = RouterSettings(config, supervisor, self.dashboard)
+        self.endpoint = Endpoint(
+            startup.listeners, startup.members, supervisor, config, startup.certificates
+        )
+
+    def _build_data(self) -> None:
+        """Replication, persistence and the placement of slots."""
+        config, supervisor, _ = core = self.core
+        plan, refusals, place = supervisor.plan, self.refusals, self.startup.place
+        barrier = Barrier(supervisor)
+        self.pause = barrier.client_pause
+        replication = Replication(config, supervisor, refusals, self.pause, self.settings.set_role)
+        saver = Saver(*core, refusals, barrier, replication.position)
+        recovery = Recovery(
+            plan.shards, supervisor.settlement, plan.aof_board, plan.page.skip_serials
+        )
+        rewriter = Rewriter(*core, saver, recovery, place)
+        self.replication, self.failover = replication, Failover(replication)
+        self.saver, self.recovery, self.rewriter = saver, recovery, rewriter
+        losses = self.losses = DataLoss(
+            config, supervisor, refusals, replication, rewriter.has_all_writes
+        )
+        self.audit = AofAudit(config, plan, rewriter, losses.data_lost, losses.aof_reloaded)
+        self.resync = Resync(
+            *core, saver, rewriter, refusals, losses.data_lost, losses.data_replaced
+        )
+        moves = self.moves = Moves(*core, place)
+        members, keep_stats = self.startup.members, self.stats.keep_stats_of
+        self.growth = Growth(*core, saver, rewriter, recovery, moves, members, keep_stats)
+        self.open_slots = OpenSlots(supervisor, moves)
+        self.claims = Claims(supervisor, self.open_slots)
+        moves.ownership.on_owners = self.claims.heed_owners
+
+    def _build_group(self) -> None:
+        """The membership of a cluster or of a sentinel group, if any."""
+        config, supervisor, replication = self.config, self.supervisor, self.replication
+        if is_cluster_node(config.values):
+            from router.control.bus.bus import Bus
+            from router.control.bus.role import NodeRole
+
+            self.node_data = NodeData(supervisor, self.moves)
+            self.bus = Bus(config, supervisor, NodeRole(self.node_data, replication))
+        if self.sharing is None:
+            replication.member_fields = lambda: fields_without_group(config.values)
+            return
+        if config["primary-port"]:
+            self.gate = PortGate(replication, self._set_primary_port, self._publish)
+        set_port = self.gate.allow if self.gate else self._set_primary_port
+        self.member = Member(
+            config, replication, self.rewriter, supervisor, set_port, self._publish
+        )
+        self.member.shared_fields = partial(getattr, self.sharing, "fields")
+
+    def _build_lifecycle(self) -> None:
+        config, startup, replication = self.config, self.startup, self.replication
+        data = self.saver, self.rewriter
+        hand_over = self.member.hand_over if self.member else None
+        self.shutdown = Shutdown(
+            config,
+            *data,
+            Continuity(config, self.supervisor, replication, *data),
+            self._stop_maintenance,
+            self._set_leaving,
+            hand_over if config["handover-on-sigterm"] else None,
+        )
+        before = partial(step_aside, config, replication, hand_over) if hand_over else None
+        self.restarts = Restarts(*self.core, *data, self.moves, before)
+        self.upgrade = Upgrade(
+            *self.core,
+            *data,
+            self.shutdown,
+            self.restarts,
+            startup.listeners,
+            startup.members,
+            startup.supervision,
+            startup.predecessor,
+            self._resume_after_upgrade,
+            self.acl,
+            self._close_primary_port,
+        )
+
+    def _build_administration(self) -> None:
+        """What changes the configuration, and the shard count and key groups."""
+        core, moves, growth = self.core, self.moves, self.growth
+        self.regrouping = Regrouping(*core, self.startup.place, self.shutdown.begun)
+        data, roles = (self.saver, self.rewriter), (self.replication, self.resync)
+        obstacles = Obstacles(
+            *core,
+            *data,
+            self.refusals,
+            moves,
+            growth,
+            self.shutdown,
+            *roles,
+            self.failover,
+            self.regrouping,
+        )
+        self.reshaper = Reshaper(*core, moves, growth, self.startup.mode, obstacles)
+        self.users = UserChanges(self.supervisor, self.sharing)
+        self.configurator = Configurator(
+            *core,
+            self.stats.fanout,
+            self.settings,
+            self.stats,
+            self.acl,
+            self.users,
+            self.endpoint,
+            Workers(self.supervisor),
+            *data,
+            moves,
+            growth,
+            self.reshaper,
+            *roles,
+            self.bus,
+        )
+        if self.sharing is not None and self.member is not None:
+            configure = partial(self.configurator.change, keeps_users=True)
+            self.sharing.attach(
+                Applier(self.sharing.state, self.supervisor, self.users.send_users, configure),
+                self.replication,
+                self.member.new_queries(),
+                self.supervisor.plan.run_id,
+                command_waits,
+                self._publish,
+            )
+            if not self.startup.predecessor.lives:  # an upgrade keeps the role
+                self.replication.forget_role()
+        if self.startup.members.file is not None:
+            self.claims.keep_in(self.startup.members.file)
+        if self.startup.predecessor.lives:
+            self.refusals.hold_during_load(is_replicated=self.replication.is_replicated)
+
+    def _build_requests(self) -> None:
+        """What answers the child processes."""
+        parts = self._parts = Components(
+            config=self.config,
+            table=self.program.table,
+            supervisor=self.supervisor,
+            scheduler=self.scheduler,
+            fanout=self.stats.fanout,
+            stats=self.stats,
+            configurator=self.configurator,
+            acl=self.acl,
+            users=self.users,
+            pause=self.pause,
+            feed=self.feed,
+            saver=self.saver,
+            rewriter=self.rewriter,
+            moves=self.moves,
+            migrations=Migrations(self.moves),
+            open_slots=self.open_slots,
+            claims=self.claims,
+            growth=self.growth,
+            reshaper=self.reshaper,
+            regrouping=self.regrouping,
+            shutdown=self.shutdown,
+            restarts=self.restarts,
+            upgrade=self.upgrade,
+            replication=self.replication,
+            losses=self.losses,
+            resync=self.resync,
+            failover=self.failover,
+            elections=self.member.elections if self.member else None,
+            sharing=self.sharing,
+            bus=self.bus,
+            supervised_by=self.startup.supervision.mode,
+        )
+        blocks = AdminBlocks(
+            self.supervisor,
+            self.pause,
+            self.replication.status,
+            partial(require_none, self.supervisor.plan.page),
+            partial(self.scheduler.in_use, Resource.CONFIG),
+        )
+        others = self.recovery, self.refusals, Uniting(self.config, self.moves), self.node_data
+        requests = Requests(Admin(parts), parts, *others, blocks)
+        self._publisher = Publisher(parts, self.program, requests.answer)
+
+    # Events
+
+    def _boot_settings(self) -> dict[str, Any]:
+        """Return the state that a process inherits when it is forked."""
+        rewriter, files = self.rewriter, self.saver.files
+        return {
+            **self.config.snapshot(),
+            **self.replication.boot_settings,
+            "appendonly": self.config["appendonly"] and rewriter.has_base,
+            "log-place": str(rewriter.place.path),
+            "pinned-logs": {at: str(path) for at, path in rewriter.respawns.pinned.items()},
+            "saved-in": [str(files.saved_in[0]), files.saved_in[1]],
+            "restored": files.is_restoring,
+            "client-pause": self.pause.state,
+            "monitored": self.feed.on,
+            "held-slots": self.moves.holds.held,
+            "users": self.acl.snapshot(),
+            "renames": self.renames,
+            "refusals": self.refusals.state,
+            "open-slots": self.open_slots.state,
+            "closing-slot": self.open_slots.closing,
+            "dropped-slots": self.claims.state,
+            BOOT_VIEW: None if self.node_data is None else self.node_data.shared_view,
+        }
+
+    def _answer(self, child: Child, message: Message) -> Any:
+        return self._publisher.answer(child, message)
+
+    def _publish(self) -> None:
+        self._publisher.refresh()
+
+    def _locate_files(self) -> None:
+        follow_rename(self._parts)
+
+    def _recover_together(self) -> None:
+        self.recovery.begin_anew()
+
+    def _process_ready(self, child: Child) -> None:
+        self.audit.process_ready(child)
+        if child.role is Role.SHARD:
+            self.rewriter.respawns.shard_ready(child.index)
+        self.replication.process_ready(child)
+
+    def _process_exited(self, child: Child, planned: bool) -> None:
+        self.audit.process_exited(child)
+        self.replication.process_exited(child, planned)
+        self.losses.process_exited(child, planned)
+        data = self.saver, self.rewriter, self.replication, self.losses
+        set_aside_unloadable(child, self.config, self.supervisor.plan, *data)
+
+    async def _stop_maintenance(self) -> None:
+        """End the long operations that the final save would wait for."""
+        self.rewriter.abandon()
+        await self.growth.stop()
+        await self.moves.stop()
+
+    def _set_leaving(self, is_leaving: bool) -> None:
+        if self.member is not None:
+            self.replication.is_leaving = is_leaving
+            self._publish()
+
+    async def _set_primary_port(self, is_open: bool) -> bool:
+        async with self.scheduler.run(Operation.SET_PRIMARY_PORT):  # drained workers must stay so
+            is_stopping = self.shutdown.begun.is_set()
+            return not is_stopping and await self.endpoint.set_primary_port(is_open)
+
+    async def _close_primary_port(self) -> None:
+        if self.gate is not None:
+            await self.endpoint.set_primary_port(False)
+            self.gate.is_open = False
+
+    def _resume_after_upgrade(self) -> None:
+        """Reacquire the data directory and ports after a failed upgrade."""
+        plan, shards, place = self.supervisor.plan, len(self.supervisor.shards), self.startup.place
+        with contextlib.suppress(OSError, LayoutError):  # the restart reports it
+            place.find()
+            write_anew(place.path, plan.slots, shards, plan.shards)
+        plan.shards = shards  # the AOFs are now named for this count
+        self.recovery.begin_anew()  # the successor may have written to the AOFs
+        self.startup.members.go_on(self.config, plan.slots)
+        self.dashboard.open()
+        write_pidfile(self.startup.pidfile)
+        self.refusals.hold_during_load(is_replicated=self.replication.is_replicated)
