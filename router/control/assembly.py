@@ -48,6 +48,7 @@ from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrade_new import Predecessor
 from router.control.lifecycle.upgrade_old import Upgrade
 from router.control.lifecycle.workers import Workers
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.process.dashboard import Dashboard
 from router.control.process.supervision import Supervision
 from router.control.process.titles import child_title
@@ -62,7 +63,6 @@ from router.control.replication.stepping_aside import step_aside
 from router.control.replication.sync_target import Resync
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
-from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.sentinels.guarantee import fields_without_group
 from router.control.sentinels.member import Member
 from router.control.settings import RouterSettings

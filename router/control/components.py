@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.shutdown import Shutdown
     from router.control.lifecycle.upgrade_old import Upgrade
+    from router.control.maintenance.scheduler import Scheduler
     from router.control.replication.data_loss import DataLoss
     from router.control.replication.failover import Failover
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import Resync
-    from router.control.scheduler import Scheduler
     from router.control.sentinels.elections import Elections
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats

@@ -20,9 +20,9 @@ from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.workers import Workers
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.role import Replication
 from router.control.replication.sync_target import Resync
-from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.settings import RouterSettings
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats

@@ -17,7 +17,7 @@ from actors.ipc.passage import Passage
 from protocol.slots import mask_of
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
-from router.control.scheduler import Scheduler
+from router.control.maintenance.scheduler import Scheduler
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import Moves
 from shards.migration.moving import Moving

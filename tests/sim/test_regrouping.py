@@ -18,7 +18,7 @@ from protocol.regrouping import change_groups, end_relinking
 from protocol.slots import SLOTS, active_groups, key_slot
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
-from router.control.scheduler import Resource, Scheduler
+from router.control.maintenance.scheduler import Resource, Scheduler
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 from shards.process import regrouping as shard_side
 from tests.sim.router import MovingWorld, SimSupervisor

@@ -17,8 +17,8 @@ from router.control.admin import Call, admin_command
 from router.control.commands.config import rewrite_config
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots import reloading
+from router.control.maintenance.scheduler import Scheduler
 from router.control.replication.stepping_aside import could_be_deposed
-from router.control.scheduler import Scheduler
 from router.control.topology.resizing.resizer import GrowthError
 from shards.arguments.options import word
 

@@ -8,7 +8,7 @@ from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from router.control.admin import Call, admin_command
 from router.control.durability.errors import SaveError
-from router.control.scheduler import Resource, Scheduler
+from router.control.maintenance.scheduler import Resource, Scheduler
 
 if TYPE_CHECKING:
     from router.control.durability.aof.rewriting import Rewriter

@@ -27,7 +27,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.shard_handover import save_for_successor
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import MoveError

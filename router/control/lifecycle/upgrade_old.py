@@ -54,9 +54,9 @@ from router.control.lifecycle.upgrade_new import (
     pack,
     unpack,
 )
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.process.container import waiting_init
 from router.control.process.supervision import Supervision
-from router.control.scheduler import Operation, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.shard_ports.shard_nodes import Members
 

@@ -18,7 +18,7 @@ from router.config import Config
 from router.control.durability.barrier import HOLD_SECONDS_MAX
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 

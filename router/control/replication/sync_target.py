@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import DATA_DISK
 from router.control.durability.errors import SaveError
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 
 if TYPE_CHECKING:
     from actors.ipc.control import Message

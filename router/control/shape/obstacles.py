@@ -16,10 +16,10 @@ from router.control.clients.refusals import Refusals
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.shutdown import Shutdown
+from router.control.maintenance.scheduler import Resource, Scheduler
 from router.control.replication.failover import Failover
 from router.control.replication.role import Replication
 from router.control.replication.sync_target import Resync
-from router.control.scheduler import Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
 from router.control.topology.resizing.resizer import Growth

@@ -18,7 +18,7 @@ from persistence.files.mode_file import Mode, ModeRecord
 from router.common.log import logger
 from router.config import Config
 from router.config.sizing import AUTO, default_shards, has_explicit_shards
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
 from router.control.supervisor.supervisor import Supervisor

@@ -23,7 +23,7 @@ from persistence.files.mode_file import remember_mode
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import (

@@ -61,7 +61,7 @@ from router.control.durability.aof.respawns import Respawns
 from router.control.durability.errors import SaveError
 from router.control.durability.requesters import Requesters
 from router.control.durability.snapshots.saving import Saver
-from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 
 LOOK_SECONDS: Final = 1.0

@@ -12,7 +12,7 @@ from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.files import file_failure
 from router.control.durability.snapshots.restoring import begin_restore, finish_restore
 from router.control.durability.snapshots.saving import Saver
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 
 _log = logging.getLogger("shardis")

@@ -13,7 +13,7 @@ from router.config import Config
 from router.control.clients.refusals import Refusals
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
-from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 
 SAVE_POINT_SECONDS: Final = 0.25

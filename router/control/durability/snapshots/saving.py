@@ -29,7 +29,7 @@ from router.control.durability.requesters import Requesters
 from router.control.durability.snapshots.files import SnapshotFiles
 from router.control.durability.snapshots.merge_job import delete_files
 from router.control.durability.snapshots.unsaved import UnsavedChanges
-from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 

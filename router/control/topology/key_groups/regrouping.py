@@ -27,7 +27,7 @@ from protocol.slots import active_groups
 from router.config import Config
 from router.config.key_groups import DIRECTIVE, IN_CLUSTER_MODE
 from router.control.durability.aof.location import LogPlace
-from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import Lost, MoveError, ask, insist
 

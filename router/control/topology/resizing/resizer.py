@@ -39,7 +39,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.script_cache import pass_on_scripts
-from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor

@@ -9,7 +9,7 @@ from typing import Final
 
 from protocol.knobs import knob
 from router.config import Config
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Change, Ownership

@@ -36,7 +36,7 @@ from protocol.slots import SLOTS
 from protocol.transit import transit_budget
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Ownership

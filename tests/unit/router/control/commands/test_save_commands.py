@@ -11,7 +11,7 @@ from protocol.errors import CommandError
 from protocol.reply import Reply
 from router.control.admin import Call
 from router.control.commands import persistence
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 
 SCHEDULED = b"+Background saving scheduled\r\n"
 STARTED = b"+Background saving started\r\n"

@@ -15,7 +15,7 @@ from router.control.durability.errors import ShardDown
 from router.control.lifecycle.shutdown import Shutdown, ShutdownRefused
 from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.lifecycle.upgrade_old import Upgrade
-from router.control.scheduler import Scheduler
+from router.control.maintenance.scheduler import Scheduler
 from router.control.supervisor.child import Child, Role
 
 CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}

@@ -24,7 +24,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.barrier import Barrier
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
-from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child, Role
 
 

@@ -22,7 +22,7 @@ from router.control.durability.errors import NotNow, SaveError
 from router.control.durability.snapshots import save_points
 from router.control.durability.snapshots.reloading import reload
 from router.control.durability.snapshots.saving import Saver
-from router.control.scheduler import Operation, Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 

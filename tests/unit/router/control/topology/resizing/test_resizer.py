@@ -11,7 +11,7 @@ import pytest
 
 from router.config import Config
 from router.control.configurator import Configurator
-from router.control.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import Growth, GrowthError

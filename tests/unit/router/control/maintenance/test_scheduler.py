@@ -16,9 +16,9 @@ from router.control.durability.snapshots.reloading import reload
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.restarting import Job, Restarts
 from router.control.lifecycle.upgrade_old import Upgrade
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.sync_source import Exporter
 from router.control.replication.sync_target import Resync
-from router.control.scheduler import Operation, Resource, Scheduler
 from router.control.shape.reshaper import Reshaper
 from router.control.supervisor.child import Child, Role
 from router.control.topology.key_groups.regrouping import Regrouping

@@ -1,0 +1,1 @@
+"""Keeps saves, rewrites, slot migrations and other long operations from interfering."""
