@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -95,7 +96,7 @@ def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list
 def _write_incr(
     archive: Archive, snapshot: Snapshot, mark: Mark, base: Path, incr: Path
 ) -> Flush | None:
-    database = max(int((read_fields(base) or {}).get(b"repl-stream-db", b"0")), 0)
+    database = selected_in(base)
     try:
         return write_commands(archive.stream(snapshot, mark), snapshot.offset, database, incr)
     except ProtocolError as error:
@@ -104,31 +105,50 @@ def _write_incr(
 
 def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Path) -> Flush | None:
     """Write the complete transactions of a stream, and return the last flush among them."""
-    scanner, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), False
     last: Flush | None = None
+    with path.open("wb") as file:
+        size = committed = file.write(encode([b"SELECT", b"%d" % database]))
+        for data, is_complete, flush in split_writes(stream, offset, lambda: database):
+            size += file.write(data)
+            if flush is not None:
+                last = flush._replace(size=committed)
+            if is_complete:
+                committed = size
+        file.truncate(committed)
+    return last
+
+
+def split_writes(
+    stream: Iterable[bytes], offset: int, first_database: Callable[[], int]
+) -> Iterator[tuple[bytes, bool, Flush | None]]:
+    """Yield (writes, whether they end outside MULTI, the flush that they complete).
+
+    `first_database` is called only for a FLUSHDB before any SELECT. Raises ProtocolError.
+    """
+    scanner, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), False
+    database: int | None = None
     flushed: set[int | None] = set()  # by the current transaction
     chunks = (
         one[at : at + CHUNK_BYTES] for one in stream for at in range(0, len(one), CHUNK_BYTES)
     )
-    with path.open("wb") as file:
-        size = committed = file.write(encode([b"SELECT", b"%d" % database]))
-        for chunk in chunks:
-            for data, args in scanner.split(chunk, PARSED):
-                name = args[0].upper() if args else b""
-                offset += len(data)
-                if name in NOT_WRITES:
-                    continue
-                size += file.write(data)
-                if name == b"SELECT":
-                    database = int(args[1])
-                elif name in (b"MULTI", b"EXEC"):
-                    in_multi = name == b"MULTI"
-                elif name in FLUSHES:
-                    flushed.add(database if name == b"FLUSHDB" else None)
-                if not in_multi:
-                    if flushed:
-                        only = flushed.pop() if len(flushed) == 1 else None
-                        last, flushed = Flush(only, committed, offset), set()
-                    committed = size
-        file.truncate(committed)
-    return last
+    for data, args in chain.from_iterable(scanner.split(chunk, PARSED) for chunk in chunks):
+        name, flush = args[0].upper() if args else b"", None
+        offset += len(data)
+        if name in NOT_WRITES:
+            continue
+        if name == b"SELECT":
+            database = int(args[1])
+        elif name in (b"MULTI", b"EXEC"):
+            in_multi = name == b"MULTI"
+        elif name in FLUSHES:
+            if name == b"FLUSHDB" and database is None:
+                database = first_database()
+            flushed.add(database if name == b"FLUSHDB" else None)
+        if flushed and not in_multi:
+            flush, flushed = Flush(flushed.pop() if len(flushed) == 1 else None, 0, offset), set()
+        yield data, not in_multi, flush
+
+
+def selected_in(snapshot: Path) -> int:
+    """The database in which the stream after an RDB file begins."""
+    return max(int((read_fields(snapshot) or {}).get(b"repl-stream-db", b"0")), 0)

@@ -8,13 +8,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from persistence.files.rdb_header import read_fields
 from protocol.errors import ProtocolError
-from protocol.resp import Scanner
 from shardctl.archive.objects import Mark, Snapshot, unpack
 from shardctl.archive.reader import Archive
-from shardctl.archive.rebuild import BULK_BYTES_MAX, FLUSHES, PARSED
-from shardctl.archive.stores import CHUNK_BYTES, ArchiveError
+from shardctl.archive.rebuild import selected_in, split_writes
+from shardctl.archive.stores import ArchiveError
 
 
 class Listed(NamedTuple):
@@ -64,28 +62,11 @@ def mark_after(archive: Archive, id: str) -> Mark:
 
 def _scan(archive: Archive, base: Snapshot, end: Mark) -> Iterator[tuple[int, int | None]]:
     """Yield the end offset and the database of each transaction that contains a flush."""
-    scanner, offset, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), base.offset, False
-    database: int | None = None
-    flushed: set[int | None] = set()
     stream = archive.stream(base, end)
-    chunks = (
-        one[at : at + CHUNK_BYTES] for one in stream for at in range(0, len(one), CHUNK_BYTES)
-    )
     try:
-        for data, args in (command for one in chunks for command in scanner.split(one, PARSED)):
-            name = args[0].upper() if args else b""
-            offset += len(data)
-            if name == b"SELECT":
-                database = int(args[1])
-            elif name in (b"MULTI", b"EXEC"):
-                in_multi = name == b"MULTI"
-            elif name in FLUSHES:
-                if name == b"FLUSHDB" and database is None:
-                    database = _selected_at(archive, base)
-                flushed.add(database if name == b"FLUSHDB" else None)
-            if flushed and not in_multi:
-                yield offset, flushed.pop() if len(flushed) == 1 else None
-                flushed.clear()
+        for _, _, flush in split_writes(stream, base.offset, lambda: _selected_at(archive, base)):
+            if flush is not None:
+                yield flush.offset, flush.database
     except ProtocolError as error:
         raise ArchiveError(f"the stream after {base.name} is corrupt: {error}") from None
 
@@ -94,4 +75,4 @@ def _selected_at(archive: Archive, snapshot: Snapshot) -> int:
     with tempfile.NamedTemporaryFile() as head:
         head.write(next(unpack(archive.store, snapshot.name)))
         head.flush()
-        return max(int((read_fields(Path(head.name)) or {}).get(b"repl-stream-db", b"0")), 0)
+        return selected_in(Path(head.name))
