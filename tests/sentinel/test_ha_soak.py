@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import itertools
 import operator
 import os
@@ -18,6 +17,7 @@ import pytest
 import redis
 
 from shardctl.lifecycle.demo import HOST, Demo, start_ha
+from tests.group.machines import private_network
 from tests.integration.test_backup_s3 import s3  # noqa: F401
 from tests.integration.test_programs_bullmq import SOURCE, packages  # noqa: F401
 from tests.node.hosts import ip
@@ -29,7 +29,6 @@ from tests.support.shardctl import command
 from tests.swarm.nodes import until
 
 pytestmark = [pytest.mark.distributed, pytest.mark.slow, pytest.mark.timeout(1800)]
-CLONE_NEWNET = 0x40000000
 MEGABYTES = 32
 SOURCES = "127.0.1.1", "127.0.1.2", "127.0.1.3"
 DROP_TABLE = 9
@@ -38,22 +37,15 @@ DROP_TABLE = 9
 @pytest.fixture(autouse=True)
 def namespace(packages):  # noqa: F811 (npm needs the network)
     """Move this thread, and all that it starts, to a network of their own."""
-    libc = ctypes.CDLL(None)
-    with Path("/proc/thread-self/ns/net").open("rb") as original:
-        if libc.unshare(CLONE_NEWNET):
-            pytest.skip("no permission to create network namespaces")
-        try:
-            ip("link set lo up")
-            ip("rule add priority 100 lookup local")
-            ip("rule delete priority 0")
-            # Unlike a blackhole route, a dead-end link does not make connect() fail at once.
-            ip("link add void up arp off type veth peer name sink")
-            ip("link set sink up")
-            Path("/proc/sys/net/ipv4/conf/void/route_localnet").write_text("1")
-            ip(f"route add default dev void table {DROP_TABLE}")
-            yield
-        finally:
-            assert libc.setns(original.fileno(), CLONE_NEWNET) == 0
+    with private_network():
+        ip("rule add priority 100 lookup local")
+        ip("rule delete priority 0")
+        # Unlike a blackhole route, a dead-end link does not make connect() fail at once.
+        ip("link add void up arp off type veth peer name sink")
+        ip("link set sink up")
+        Path("/proc/sys/net/ipv4/conf/void/route_localnet").write_text("1")
+        ip(f"route add default dev void table {DROP_TABLE}")
+        yield
 
 
 class Machines(Demo):
