@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.reply_reader import ReplyReader
+from protocol.words import bytes_of
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
 
@@ -54,7 +55,7 @@ class Credentials:
         """The AUTH arguments for HELLO."""
         if not self.user and not self.password:
             return ()
-        return "AUTH", encoded(self.name), encoded(self.password)
+        return "AUTH", bytes_of(self.name), bytes_of(self.password)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,14 +89,9 @@ class Target:
         context = ssl.create_default_context()
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-        password = encoded(values["tls-key-file-pass"])
+        password = bytes_of(values["tls-key-file-pass"])
         context.load_cert_chain(values["tls-cert-file"], values["tls-key-file"], lambda: password)
         return cls(host, values["tls-port"], context=context)
-
-
-def encoded(text: str) -> bytes:
-    """Encode a directive's value or user input, preserving invalid UTF-8."""
-    return text.encode("utf-8", "surrogateescape")
 
 
 class Connection:
@@ -180,7 +176,7 @@ def _refusal(text: bytes) -> Refusal:
 
 
 def _bytes(word: Word) -> bytes:
-    return word if isinstance(word, bytes) else encoded(str(word))
+    return word if isinstance(word, bytes) else bytes_of(str(word))
 
 
 def _request(args: Sequence[bytes]) -> bytes:

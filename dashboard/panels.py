@@ -10,10 +10,11 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.connection import Refusal, Word, encoded
+from dashboard.connection import Refusal, Word
 from dashboard.requests import body_of, is_local
 from dashboard.visitors import Visitor
 from protocol.key_groups import KeyGroups
+from protocol.words import bytes_of
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
 from shardctl.common.escaping import printable
 from shardctl.common.figures import parse_clients, parse_fields, parse_info
@@ -51,7 +52,7 @@ def unescaped(text: str) -> bytes:
 
 async def slot_of(request: Request, visitor: Visitor) -> Response:
     """The slot of a key."""
-    key = encoded(request.query_params.get("key", ""))
+    key = bytes_of(request.query_params.get("key", ""))
     return JSONResponse({"slot": key_slot(key, await _key_groups(visitor))})
 
 

@@ -13,7 +13,8 @@ from urllib.parse import urlsplit
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
-from dashboard.connection import Credentials, encoded
+from dashboard.connection import Credentials
+from protocol.words import bytes_of
 
 BODY_BYTES_MAX: Final = 1 << 20
 """Large enough for a rebalancing plan that covers all slots."""
@@ -105,7 +106,7 @@ async def body_of(request: Request) -> dict[str, Any]:
         raise HTTPException(400, "Expected a JSON object.")
     try:
         for value in found.values():
-            encoded(str(value))
+            bytes_of(str(value))
     except UnicodeEncodeError:
         raise HTTPException(400, "The request contains invalid Unicode.") from None
     return found

@@ -111,10 +111,10 @@ def parse_ranges(text: str, line: str, name: str) -> Ranges:
     return tuple(found)
 
 
-def read_manifest(directory: Path) -> Manifest | None:
-    """Read the manifest; None if there is no sharded snapshot. Raises LayoutError, OSError."""
+def read_manifest(directory: Path, name: str = MANIFEST) -> Manifest | None:
+    """Read the manifest or a slot map; None if it is missing. Raises LayoutError, OSError."""
     try:
-        return Manifest.parse((directory / MANIFEST).read_text("utf-8", "replace"))
+        return Manifest.parse((directory / name).read_text("utf-8", "replace"), name)
     except FileNotFoundError:
         return None
 

@@ -32,6 +32,7 @@ from persistence.files.layout import (
     is_number,
     parse_ranges,
     ranges_in,
+    read_manifest,
 )
 from protocol.key_groups import NO_GROUPS, KeyGroups
 from protocol.slots import SLOTS, active_groups
@@ -44,10 +45,7 @@ BEGAN: Final = "began"
 
 def read_slot_map(directory: Path, name: str = SLOT_MAP) -> tuple[Ranges, ...] | None:
     """Return each shard's slots, or None for the default map. Raises LayoutError, OSError."""
-    try:
-        return Manifest.parse((directory / name).read_text("utf-8", "replace"), name).shards
-    except FileNotFoundError:
-        return None
+    return found.shards if (found := read_manifest(directory, name)) else None
 
 
 def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
@@ -60,10 +58,7 @@ def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
 
 def read_resized_groups(directory: Path) -> KeyGroups:
     """The key groups of an AOF that was resized online. Raises LayoutError, OSError."""
-    try:
-        return Manifest.parse((directory / SLOT_MAP).read_text("utf-8", "replace"), SLOT_MAP).groups
-    except FileNotFoundError:
-        return NO_GROUPS
+    return found.groups if (found := read_manifest(directory, SLOT_MAP)) else NO_GROUPS
 
 
 def read_began(directory: Path, name: str = SLOT_MAP) -> int:

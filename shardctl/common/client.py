@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from protocol.reply_reader import ReplyReader
+from protocol.requests import encode
+from protocol.words import bytes_of
 
 RECEIVE_BYTES: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 4 << 30
@@ -134,12 +136,7 @@ class Client:
 
 
 def _request(words: Sequence[str | bytes]) -> bytes:
-    """Encode a command in RESP."""
-    parts = [b"*%d\r\n" % len(words)]
-    for word in words:
-        data = word if isinstance(word, bytes) else word.encode("utf-8", "surrogateescape")
-        parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
-    return b"".join(parts)
+    return encode([word if isinstance(word, bytes) else bytes_of(word) for word in words])
 
 
 def connect(target: Target) -> socket.socket:

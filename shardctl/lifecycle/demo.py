@@ -191,16 +191,21 @@ def start_replica(demo: Demo) -> list[str]:
     ]
 
 
-def start_sentinel(demo: Demo) -> list[str]:
-    primary, *_ = _replicated(demo, 2)
+def _sentinels(demo: Demo, port: int, down_ms: int, failover_ms: int) -> list[Member]:
     sentinels = demo.start(
         ["sentinel"] * 3,
-        f"sentinel monitor {GROUP} {HOST} {primary.port} 2",
-        f"sentinel down-after-milliseconds {GROUP} {FAILURE_MS}",
-        f"sentinel failover-timeout {GROUP} {3 * FAILURE_MS}",
+        f"sentinel monitor {GROUP} {HOST} {port} 2",
+        f"sentinel down-after-milliseconds {GROUP} {down_ms}",
+        f"sentinel failover-timeout {GROUP} {failover_ms}",
     )
     for sentinel in sentinels:
         demo.wait_for(sentinel, ("INFO", "sentinel"), "slaves=2,sentinels=3")
+    return sentinels
+
+
+def start_sentinel(demo: Demo) -> list[str]:
+    primary, *_ = _replicated(demo, 2)
+    sentinels = _sentinels(demo, primary.port, FAILURE_MS, 3 * FAILURE_MS)
     return [
         f"redis-cli -p {primary.port} set greeting hello",
         f"kill -9 {primary.process.pid}    # a replica takes over in a few seconds",
@@ -237,16 +242,9 @@ def start_ha(demo: Demo) -> list[str]:
     ]
     for server in servers:
         demo.wait_for_port(server)
-    sentinels = demo.start(
-        ["sentinel"] * 3,
-        f"sentinel monitor {GROUP} {HOST} {first} 2",
-        f"sentinel down-after-milliseconds {GROUP} 5000",
-        f"sentinel failover-timeout {GROUP} 10000",
-    )
+    sentinels = _sentinels(demo, first, 5000, 10_000)
     for server in servers:
         demo.wait_for(server, ("INFO", "replication"), "sentinel_state:ready")
-    for sentinel in sentinels:
-        demo.wait_for(sentinel, ("INFO", "sentinel"), "slaves=2,sentinels=3")
     return [
         f"while sleep 1; do redis-cli -p {address} incr visits; done &    # the one address",
         f"kill -9 {servers[0].process.pid}    # a replica takes over; the demo restarts servers",

@@ -17,21 +17,12 @@ from typing import BinaryIO, Final
 
 from persistence.files.rdb_length import pack_length
 from persistence.rdb.dump import dump_to_send
-from persistence.rdb.loader import RdbError, RdbLoader
-from persistence.rdb.merging import (
-    CHECKSUM_BYTES,
-    END,
-    LIBRARY,
-    SIGNATURE_BYTES,
-    MergeError,
-    Output,
-    merge,
-    replacing,
-)
-from persistence.rdb.records import end_of_head
+from persistence.rdb.loader import RdbError
+from persistence.rdb.merging import LIBRARY, SIGNATURE_BYTES, MergeError, Output, merge, replacing
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.storage.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
 from shardctl.storage.export_modules import module_keys
+from shardctl.storage.validation import load_head
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.views.hash import HashView
@@ -45,7 +36,6 @@ TYPE_MAX: Final = 21
 TIMED_HASHES: Final = (24, 25)
 EXPIRY_BYTES: Final = 8
 FOOTER_BYTES: Final = 10
-STEP_US: Final = 100_000
 VALKEY_API: Final = re.compile(rb"(?<![\w.])server\.(?:register_function|p?call)\b")
 
 
@@ -98,16 +88,10 @@ def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
 
 
 def _libraries(path: Path) -> list[bytes]:
-    """Reads only the file's header."""
-    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        head = data[: end_of_head(data)]
-    loader = RdbLoader(Keyspace(1), head + END + bytes(CHECKSUM_BYTES))
     try:
-        while not loader.step(STEP_US):
-            pass
+        return load_head(path).libraries
     except RdbError as error:
         raise MergeError(f"{path} is corrupt: {str(error).splitlines()[-1]}") from None
-    return loader.libraries
 
 
 def _write(

@@ -89,12 +89,18 @@ def import_warnings(files: Sequence[Path]) -> Iterator[str]:
             yield f"{path} is only {stamp}, and other files of that save are not being imported"
 
 
-def index_warnings(path: Path) -> Iterator[str]:
-    """Name the search indexes of a valid RDB file that a server will skip. Raises OSError."""
+def load_head(path: Path) -> RdbLoader:
+    """Load only an RDB file's aux fields and libraries. Raises RdbError, OSError."""
     with mapped(path) as data:
         loader = RdbLoader(Keyspace(1), data[: end_of_head(data)] + END + bytes(CHECKSUM_BYTES))
     while not loader.step(STEP_US):
         pass
+    return loader
+
+
+def index_warnings(path: Path) -> Iterator[str]:
+    """Name the search indexes of a valid RDB file that a server will skip. Raises OSError."""
+    loader = load_head(path)
     try:
         commands = search_commands(definitions_in(loader))
     except ValueError:
