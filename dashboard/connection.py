@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.reply_reader import ReplyReader
+from protocol.requests import encode
 from protocol.words import bytes_of
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
@@ -149,7 +150,7 @@ class Connection:
             self._polls.sent.update(polls)
             try:
                 async with asyncio.timeout(TIMEOUT_SECONDS):
-                    self._writer.write(b"".join(map(_request, requests)))
+                    self._writer.write(b"".join(map(encode, requests)))
                     await self._writer.drain()
                     return await self._replies(len(commands))
             except BaseException as error:
@@ -177,7 +178,3 @@ def _refusal(text: bytes) -> Refusal:
 
 def _bytes(word: Word) -> bytes:
     return word if isinstance(word, bytes) else bytes_of(str(word))
-
-
-def _request(args: Sequence[bytes]) -> bytes:
-    return b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in args)

@@ -17,13 +17,13 @@ from collections.abc import Sequence
 from typing import Final, TextIO
 
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
+from protocol.words import quote_word, split_words
 from router.common.log import LineFormatter
 from router.common.system import report
 from router.config import Config, ConfigError, FileUnreadable, lookup
 from router.config.endpoints import availability_conflict
 from router.config.reader import fatal_message, read_text, source_text
 from router.config.sizing import resolve_sizing
-from router.config.words import quote_word, split_words
 
 PROGRAM: Final = "shardis-server"
 USAGE: Final = f"""\

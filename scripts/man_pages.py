@@ -13,9 +13,9 @@ from pathlib import Path
 import click
 
 from protocol.version import SHARDIS_VERSION
+from protocol.words import quote_word
 from router.command_line import USAGE
 from router.config import DIRECTIVES
-from router.config.words import quote_word
 from sentinel.command_line import USAGE as SENTINEL_USAGE
 from shardctl.common.options import CONNECTION
 from shardctl.main import main as shardctl

@@ -13,8 +13,8 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from protocol.admin_aliases import FORMER_COMMANDS
+from protocol.words import bytes_of, quote_word, split_words, text_of
 from router.acl.catalog import Catalog, Entry
-from router.config.words import bytes_of, quote_word, split_words, text_of
 
 if TYPE_CHECKING:
     from sessions.acl.permissions import CompiledSelector

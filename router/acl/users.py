@@ -12,6 +12,7 @@ from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import CommandTable
 from protocol.table import NativeTable
 from protocol.version import REPORTED
+from protocol.words import bytes_of
 from router.acl.catalog import Catalog
 from router.acl.log import AclLog
 from router.acl.rules import (
@@ -27,7 +28,6 @@ from router.acl.rules import (
 from router.common.log import logger
 from router.config.reader import normalized
 from router.config.rewriter import replace_file
-from router.config.words import bytes_of
 from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER, OPERATION
 from sessions.acl.permissions import PERMITTED, Permissions
 

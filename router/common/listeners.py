@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.ipc.listening import Listener
-from router.config.words import bytes_of
+from protocol.words import bytes_of
 
 NOT_SUPPORTED: Final = {
     errno.ENOPROTOOPT,

@@ -1,6 +1,5 @@
 """The configuration: redis.conf, the command line and CONFIG, over one table of directives.
 
-    words       splitting and quoting of lines
     kinds       how values are read, printed and written to a file
     key_groups  the value of `key-group`
     directives  the table: every directive of Redis 7.2, and our own

@@ -11,6 +11,7 @@ from enum import Flag, auto
 from typing import Any, Final
 
 from protocol.version import REDIS_VERSION
+from protocol.words import text_of
 from router.config.endpoints import Endpoints
 from router.config.key_groups import GroupRules
 from router.config.kinds import (
@@ -44,7 +45,6 @@ from router.config.kinds import (
     title_template,
 )
 from router.config.newer import ALIASES
-from router.config.words import text_of
 
 PROCESSES_MAX: Final = 1024
 WORKERS_MAX: Final = PROCESSES_MAX - 1

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from protocol.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
+from protocol.words import split_words
 from router.config.kinds import Rewritten, ValueRefused
-from router.config.words import split_words
 
 DIRECTIVE: Final = "key-group"
 AUTO: Final = "auto"

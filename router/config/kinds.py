@@ -20,7 +20,7 @@ from actors.system.scheduling import parse_cpulist
 from protocol.numbers import parse_double
 from protocol.timeseries_settings import default_rules
 from protocol.version import version_number
-from router.config.words import bytes_of, quote_word
+from protocol.words import bytes_of, quote_word
 
 INT_MIN: Final = -(2**31)
 INT_MAX: Final = 2**31 - 1

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from protocol.version import REDIS_VERSION
+from protocol.words import split_words, text_of
 from router.config.kinds import ValueRefused
-from router.config.words import split_words, text_of
 
 INCLUDE_DEPTH_MAX: Final = 64
 """Catches a file that includes itself, which overflows redis-server's stack."""

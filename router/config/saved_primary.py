@@ -9,12 +9,12 @@ from __future__ import annotations
 import os
 from typing import Final
 
+from protocol.words import split_words
 from router.config.directives import lookup
 from router.config.kinds import Master, Rewritten, ValueRefused
 from router.config.reader import read_text
 from router.config.rewriter import rewrite_file
 from router.config.values import Config
-from router.config.words import split_words
 
 DIRECTIVE: Final = "replicaof"
 

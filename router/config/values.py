@@ -13,6 +13,7 @@ from protocol.errors import LOADING
 from protocol.modules import MODULES
 from protocol.patterns import glob_match
 from protocol.version import REPORTED
+from protocol.words import bytes_of, split_words, text_of
 from router.config.directives import (
     BY_NAME,
     DIRECTIVES,
@@ -30,7 +31,6 @@ from router.config.newer import ALIASES, ALIASES_74, KINDS_74, SUBSTITUTES, WITH
 from router.config.pending import NOT_ACTED_ON
 from router.config.reader import read_lines, suggestion
 from router.config.rewriter import rewrite_file
-from router.config.words import bytes_of, split_words, text_of
 
 WRONG_NUMBER = "wrong number of arguments"
 NO_SYNC_IN_CLUSTER = "min-sync-replicas is not allowed in cluster mode"

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F, Request, Response
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
+from protocol.words import text_of
 from replication.status import SyncStats
 from router.config import SetError
-from router.config.words import text_of
 from router.control.admin import Call, Caller, admin_command
 
 if TYPE_CHECKING:

@@ -16,6 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actors.system.scheduling import parse_cpulist
+from protocol.words import quote_word, split_words
 from router.command_line import Finished, option_lines, read_command_line
 from router.config import (
     DIRECTIVES,
@@ -32,7 +33,6 @@ from router.config.directives import BY_NAME, LINES_ONLY, OWN
 from router.config.kinds import memory_bytes, memory_text
 from router.config.pending import MODULES
 from router.config.rewriter import MARK, rewritten
-from router.config.words import quote_word, split_words
 from shards.lane.context import Settings
 
 FAILED = "ERR CONFIG SET failed (possibly related to argument '%s') - %s"
