@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import time
 from datetime import datetime
@@ -231,6 +232,7 @@ def restore(
         summary = ""
         if before_flush or is_archive(source):
             summary = _stage_point(source, staged, second, before_flush)
+            _stage_groups(source, directory, staged)
             original = choose_name(source, AofName()) if isinstance(source, Path) else AofName()
         else:
             with local_backup(source) as local:
@@ -266,6 +268,19 @@ def _stage_point(source: Path | str, staged: Path, second: int | None, before_fl
     if archive and second is None and not before_flush:
         mention_earlier_history(archive)
     return summary
+
+
+def _stage_groups(source: Path | str, directory: Path, staged: Path) -> None:
+    """A rebuilt AOF records no key groups, so a server would start it without any."""
+    from persistence.files.group_file import read_groups, write_groups
+    from persistence.files.layout import LayoutError
+    from protocol.key_groups import BUILT_IN
+
+    groups = BUILT_IN
+    for place in (directory, source) if isinstance(source, Path) else (directory,):
+        with contextlib.suppress(LayoutError):  # a damaged preference must not stop a restore
+            groups = groups if (stored := read_groups(place)) is None else stored
+    write_groups(staged, groups)
 
 
 def _stage_copy(source: Path, staged: Path, second: int | None) -> None:

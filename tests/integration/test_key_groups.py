@@ -9,16 +9,20 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from bench.backup_week import Recorder
 from protocol.key_groups import BUILT_IN
+from shardctl.archive.objects import Mark
+from shardctl.archive.stores import open_store
 from shardctl.common.key_slots import key_slot
 from shardctl.sharding import key_groups
+from tests.support.backups import run
 from tests.support.browsing import Browser
 from tests.support.durable import LOGGED, KeptOracle, ours, started
 from tests.support.key_groups import check, fill, rules_of, sample_data
 from tests.support.moving import move
 from tests.support.patience import until
 from tests.support.replicas import await_info, await_sync, call, follow, info
-from tests.support.resp_client import bulk, parse
+from tests.support.resp_client import bulk, encode, parse
 from tests.support.servers import ServerError, free_port
 from tests.support.shardctl import as_json, shardctl
 
@@ -49,7 +53,9 @@ def test_a_new_server_keeps_a_bull_queue_on_one_shard(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_one_shard_stays_loadable_by_redis_whose_data_gets_no_rules(tmp_path: Path) -> None:
+def test_one_shard_stays_loadable_by_redis_whose_dump_gets_the_built_in_rule(
+    tmp_path: Path,
+) -> None:
     with started(ours(tmp_path, *LOGGED, *JOBS)) as server:
         fill(server, DATA)
     with started(KeptOracle(tmp_path, *LOGGED)) as redis:
@@ -61,8 +67,31 @@ def test_one_shard_stays_loadable_by_redis_whose_data_gets_no_rules(tmp_path: Pa
     (other := tmp_path / "other").mkdir()
     shutil.copy(tmp_path / "dump.rdb", other)
     with started(ours(other, shards=2)) as server:
-        assert not rules_of(server)
+        assert rules_of(server) == "bull: 2"
         check(server, DATA)
+
+
+def test_a_rebuilt_aof_keeps_the_known_rules_or_gets_the_built_in_one(tmp_path: Path) -> None:
+    archive, restored, own = (tmp_path / name for name in ("archive", "restored", "own"))
+    archive.mkdir()
+    recorder = Recorder(open_store(archive), tmp_path, Mark(1_000_000, "a" * 40, 0))
+    recorder.snapshot()
+    recorder.tick(b"".join(encode("SET", *pair) for pair in DATA.items()))
+    recorder.segmenter.seal()
+    run("restore", archive, restored)
+    with started(ours(restored, *LOGGED, shards=2, workers=1)) as server:
+        assert rules_of(server) == "bull: 2"
+        check(server, DATA)
+        assert call(server, "FLUSHALL") == OK
+    for rules in ("jobs:=2\n", "none\n"):
+        (restored / "shards.groups").write_text(rules)
+        run("restore", restored, own, "--before-flush", "--force")
+        assert (own / "shards.groups").read_text() == rules
+        run("restore", archive, own, "--force")
+        assert (own / "shards.groups").read_text() == rules
+    (own / "shards.groups").write_text("damaged")
+    run("restore", archive, own, "--force")
+    assert (own / "shards.groups").read_text() == "bull:=2\n"
 
 
 def test_cluster_mode_drops_built_in_rules_and_refuses_others(tmp_path: Path) -> None:

@@ -82,10 +82,8 @@ def _from_aof(config: Config, place: LogPlace) -> KeyGroups | None:
 
 
 def _from_snapshot(config: Config, place: LogPlace) -> KeyGroups | None:
-    directory = Path(config["dir"])
+    """A plain RDB file loads under any rules, so it has none of its own."""
     with contextlib.suppress(OSError, layout.LayoutError):
-        if (snapshot := layout.read_manifest(directory)) is not None:
-            return snapshot.groups
-        if not (directory / config["dbfilename"]).is_file():
-            return None
+        snapshot = layout.read_manifest(Path(config["dir"]))
+        return None if snapshot is None else snapshot.groups
     return NO_GROUPS
