@@ -53,6 +53,7 @@ from persistence.files.slot_files import (
     go_back,
     read_slot_map,
     restore_logged_map,
+    shard_counts,
     slot_map,
 )
 from persistence.rdb.merging import MergeError, verify
@@ -222,6 +223,7 @@ def cut_at(directory: Path, second: int) -> None:
     OSError.
     """
     try:
+        _require_covered(directory, second)
         go_back(directory, second)
         _drop_later_shards(directory, second)
         logs = logs_in(directory)
@@ -235,6 +237,44 @@ def cut_at(directory: Path, second: int) -> None:
         raise BackupError(f"The backup is corrupt: {error}") from None
     except LayoutError as error:
         raise BackupError(f"The backup does not go back that far: {error}") from None
+
+
+def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
+    """The seconds at which every shard that had slots has an AOF. The last ends at sys.maxsize.
+
+    counts: see `shard_counts`. begun: the time of each shard's base file.
+    """
+    periods: list[range] = []
+    for (since, count), until in zip(counts.items(), [*counts, sys.maxsize][1:], strict=True):
+        if count <= len(begun) and (first := max(since, *begun[:count])) < until:
+            if periods and periods[-1].stop == first:
+                first = periods.pop().start
+            periods.append(range(first, until))
+    return periods
+
+
+def _require_covered(directory: Path, second: int) -> None:
+    """Removing a shard deletes its AOF, even if one with the same number is added later."""
+    begun = [_begun(*log) for log in logs_in(directory)]
+    periods = covered_periods(shard_counts(directory), begun)
+    if not periods or any(second in period for period in periods):
+        return
+    reason = "the AOF begins later"
+    if second >= begun[0]:
+        reason = "a shard that had slots then was removed, and its AOF with it"
+    shown = (
+        f"{_local_time(one.start)} to "
+        + ("its end" if one.stop == sys.maxsize else _local_time(one.stop - 1))
+        for one in periods
+    )
+    raise BackupError(
+        f"The backup does not cover {_local_time(second)}: {reason}. It covers "
+        f"{', and '.join(shown)}. Use an older backup, or a continuous one"
+    )
+
+
+def _local_time(second: int) -> str:
+    return datetime.fromtimestamp(second).isoformat()
 
 
 def _drop_later_shards(directory: Path, second: int) -> None:
@@ -268,7 +308,7 @@ def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None
 
 def _cut(log: Path, manifest: Manifest, second: int) -> None:
     if (begun := _begun(log, manifest)) > second:
-        when = datetime.fromtimestamp(begun).isoformat()
+        when = _local_time(begun)
         raise BackupError(f"The backup only goes back to {when}. Use an older backup")
     stamped = False
     undated = ""  # an incr file without timestamps

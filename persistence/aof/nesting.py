@@ -122,6 +122,8 @@ def unnest(directory: Path, name: AofName) -> None:
     for path in parts:
         (log / path.name).unlink(missing_ok=True)  # from an interrupted attempt
     _link(parts, log)
+    if (root / MOVED_SLOTS).exists():  # it tells a restore which times the AOF covers
+        replace_file(directory / MOVED_SLOTS, (root / MOVED_SLOTS).read_bytes())
     replace_file(log / source.name, source.read_bytes())
     log_layout.forget_place(directory)
     for kept in (*root.glob(log_layout.BEFORE), *root.glob(f"{FOLDER_PREFIX}*")):

@@ -143,20 +143,42 @@ def go_back(directory: Path, second: int) -> None:
     slots = read_slot_map(directory)
     if slots is None or not path.exists():
         return
-    owners = [0] * SLOTS
-    for shard, ranges in enumerate(slots):
-        for first, last in ranges:
-            owners[first : last + 1] = [shard] * (last + 1 - first)
-    moved = _read_moved(path)
-    while moved and moved[-1][0] > second:
-        _, shard, ranges, _ = moved.pop()
-        for first, last in ranges:
-            owners[first : last + 1] = [shard] * (last + 1 - first)
+    owners, moved = _owners(slots), _read_moved(path)
+    _undo_moves(owners, moved, second)
     if (last_owner := max(owners)) >= len(slots):
         raise LayoutError(f"some slots belonged to shard {last_owner}, which has been removed")
     masks = [bytes(owner == shard for owner in owners) for shard in range(len(slots))]
     replace_file(directory / SLOT_MAP, slot_map([ranges_in(mask) for mask in masks]))
     path.write_text("".join(line for _, _, _, line in moved), "ascii")
+
+
+def shard_counts(directory: Path) -> dict[int, int]:
+    """How many shards the slot map needed from each second on, starting at 0, in order.
+
+    Empty without a history. Raises LayoutError, OSError.
+    """
+    path, slots, counts = directory / MOVED_SLOTS, read_slot_map(directory), {}
+    if slots is not None and path.exists():
+        owners, moved = _owners(slots), _read_moved(path)
+        for second in sorted({0, *(one[0] for one in moved)}, reverse=True):
+            _undo_moves(owners, moved, second)
+            counts[second] = max(owners) + 1
+    return dict(reversed(counts.items()))
+
+
+def _owners(slots: Sequence[Ranges]) -> list[int]:
+    owners = [0] * SLOTS
+    for shard, ranges in enumerate(slots):
+        for first, last in ranges:
+            owners[first : last + 1] = [shard] * (last + 1 - first)
+    return owners
+
+
+def _undo_moves(owners: list[int], moved: list[tuple[int, int, Ranges, str]], second: int) -> None:
+    while moved and moved[-1][0] > second:
+        _, shard, ranges, _ = moved.pop()
+        for first, last in ranges:
+            owners[first : last + 1] = [shard] * (last + 1 - first)
 
 
 def keep_logged_map(directory: Path) -> None:

@@ -1,11 +1,14 @@
 """What a backup job copies is complete before and after `shards auto` splits or merges."""
 
 import itertools
+import re
 import shutil
 import time
+from datetime import datetime
 
 import pytest
 
+from tests.support.backups import covered_second, following, run
 from tests.support.faulty_disk import copy_live
 from tests.support.patience import until
 from tests.support.replicas import OK, await_info, call, info
@@ -206,7 +209,7 @@ def test_restore_at_goes_back_past_a_split_and_never_restores_half_the_keys(star
     def restore(backup, second):
         copy = auto(*AOF)
         done = shardctl(None, "restore", tmp_path / backup, copy.directory, "--at", second)
-        assert done.returncode == 0 or "does not go back that far" in done.stderr, done
+        assert done.returncode == 0 or "was removed, and its AOF with it" in done.stderr, done
         digest = call(started(copy), "DEBUG", "DIGEST")
         copy.kill()
         return None if done.returncode else digest
@@ -223,3 +226,41 @@ def test_restore_at_goes_back_past_a_split_and_never_restores_half_the_keys(star
     assert restore("restarted", between) is None
     assert restore("merged", between) is None
     assert [restore(name, before) for name in ("split", "merged", "restarted")] == [digest] * 3
+
+
+@pytest.mark.distributed
+def test_only_a_continuous_backup_covers_the_times_of_a_removed_shard(started, tmp_path):
+    """The refusal lists exactly the times that a copy of the AOF can restore."""
+    archive, backup, digests = tmp_path / "archive", tmp_path / "backup", {}
+    options = "--aof-timestamp-enabled", "yes", "--repl-diskless-sync-delay", "0"
+    server = started(auto(*AOF, *options))
+    archive.mkdir()
+    with following(server.port, archive, tmp_path):
+        for step, count in enumerate((1, 2, 3, 2, 1, 2)):
+            if step:
+                reshape(server, count)
+            digest = write(server, step)
+            digests[covered_second(archive)] = digest
+            until(lambda: time.time() > max(digests) + 1)
+    run("backup", backup, "-p", server.port)
+
+    def restored(source, second):
+        run("restore", source, (copy := auto(*AOF)).directory, "--at", second)
+        digest = call(started(copy), "DEBUG", "DIGEST")
+        copy.kill()
+        return digest
+
+    seconds = list(digests)
+    refusal = run("restore", backup, tmp_path / "no", "--at", seconds[1], code=1)
+    times = re.search(r"It covers (\S+) to (\S+), and (\S+) to its end", refusal).groups()
+    first, last, again = (int(datetime.fromisoformat(one).timestamp()) for one in times)
+    for second in (last + 1, *seconds[1:4], again - 1):
+        assert "was removed" in run("restore", backup, tmp_path / "no", "--at", second, code=1)
+    assert "begins later" in run("restore", backup, tmp_path / "no", "--at", first - 1, code=1)
+    assert not list((tmp_path / "no").iterdir())
+    run("restore", backup, tmp_path / "first", "--at", first)
+    for second, step in ((last, 0), (again, 3), (seconds[4], 4), (seconds[5], 5)):
+        # A write may share its second with the end of the resize before it.
+        expected = [digests[one] for one in seconds[step : step + 1 + (second == again)]]
+        assert restored(backup, second) in expected
+    assert restored(archive, seconds[2]) == digests[seconds[2]]

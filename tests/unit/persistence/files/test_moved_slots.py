@@ -6,9 +6,11 @@ import resource
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from sys import maxsize
 
 import pytest
 
+from persistence.aof.backup import covered_periods
 from persistence.files import durable, layout, slot_files
 from protocol.slots import SLOTS
 
@@ -60,6 +62,30 @@ def test_nobody_goes_back_to_a_shard_that_has_gone(directory: Path) -> None:
     with pytest.raises(layout.LayoutError, match="shard 2, which has been removed"):
         slot_files.go_back(directory, 29)
     slot_files.go_back(directory, 30)
+
+
+def test_the_history_tells_how_many_shards_each_second_needs(directory: Path) -> None:
+    slot_files.note_moved(directory, 30, [(7, 7, 1)])
+    slot_files.note_moved(directory, 40, [(8, 8, 3)])
+    slot_files.note_moved(directory, 40, [(8, 8, 1)])
+    counts = slot_files.shard_counts(directory)
+    assert list(counts) == sorted(counts)
+    assert (counts[30], counts[40]) == (4, 2)
+
+
+@pytest.mark.parametrize(
+    ("counts", "begun", "expected"),
+    [
+        ({}, [5], []),
+        ({0: 1, 10: 2}, [5, 9], [(5, maxsize)]),
+        ({0: 1, 10: 2, 20: 1}, [5], [(5, 10), (20, maxsize)]),
+        ({0: 1, 10: 2, 20: 1}, [15], [(20, maxsize)]),  # rewritten while it was split
+        ({0: 1, 10: 2, 20: 1, 30: 2}, [5, 29], [(5, 10), (20, maxsize)]),
+        ({0: 2, 10: 3, 20: 2}, [5, 6], [(6, 10), (20, maxsize)]),
+    ],
+)
+def test_a_backup_covers_the_times_of_the_shards_that_it_has(counts, begun, expected) -> None:
+    assert covered_periods(counts, begun) == [range(*one) for one in expected]
 
 
 def test_a_line_that_a_power_failure_has_cut_is_forgotten(directory: Path) -> None:
