@@ -162,7 +162,8 @@ def _require_parts(directory: Path, logs: dict[Path, manifests.Manifest]) -> Non
 def _require_one_rewrite(logs: dict[Path, manifests.Manifest]) -> None:
     """A rewrite with `appendonly no` leaves only base files, which then act as a snapshot."""
     bases = [log / one.base.name for log, one in logs.items() if one.base and not one.increments]
-    stamps = {path: stamp for path in bases if (stamp := read_stamp(path))}
+    # A base that is missing here is a single-file AOF that has not been moved in yet.
+    stamps = {path: stamp for path in bases if path.exists() and (stamp := read_stamp(path))}
     if len({stamp.save for stamp in stamps.values()}) > 1:
         files = "; ".join(f"{path} is {stamp}" for path, stamp in stamps.items())
         raise LayoutError(f"The AOF files do not belong together: {files}. Restore a backup")

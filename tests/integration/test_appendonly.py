@@ -165,7 +165,12 @@ def test_a_shard_that_dies_comes_back_with_all_that_was_answered(tmp_path: Path)
         assert found == before
 
 
-def test_an_old_single_file_is_taken_over(tmp_path: Path) -> None:
+@pytest.mark.parametrize("was_interrupted", [False, True])
+def test_an_old_single_file_is_taken_over(tmp_path: Path, was_interrupted: bool) -> None:
+    if was_interrupted:  # after the manifest was written, before the file was moved
+        (tmp_path / "appendonlydir").mkdir()
+        manifest = tmp_path / "appendonlydir/appendonly.aof.manifest"
+        manifest.write_text("file appendonly.aof seq 1 type b\n")
     (tmp_path / "appendonly.aof").write_bytes(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3\r\nold\r\n")
     with started(ours(tmp_path, *LOGGED)) as server, server.client() as client:
         assert client.call("GET", "a") == b"$3\r\nold\r\n"
