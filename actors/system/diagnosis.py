@@ -1,7 +1,8 @@
 """Per-process log level and crash report settings.
 
 With `crash-log-enabled`, a process killed by a fatal signal writes its threads' tracebacks to the
-server log. Children inherit the signal handlers through fork.
+server log. As in Redis 7.4, SIGALRM writes a traceback without ending the process. Children inherit
+the signal handlers through fork.
 """
 
 from __future__ import annotations
@@ -52,10 +53,12 @@ def keep_crash_reports(path: str) -> frozenset[int]:
 
     The file stays open in case a dying process cannot reopen it. Raises OSError.
     """
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    CrashReports.descriptor = os.open(path, flags, 0o666) if path else 1
+    # Only the current thread, because the others keep running while their frames are read.
+    faulthandler.register(signal.SIGALRM, CrashReports.descriptor, all_threads=False)
     if not path:
-        CrashReports.descriptor = 1
         return frozenset()
-    CrashReports.descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
     CrashReports.path = pinned_path(path)
     return frozenset({CrashReports.descriptor, _first_directory()})
 

@@ -60,3 +60,16 @@ def test_no_crash_report_when_switched_off() -> None:
         "os.kill(os.getpid(), signal.SIGSEGV)\n"
     )
     assert (done.returncode, done.stdout) == (-signal.SIGSEGV, "")
+
+
+def test_an_alarm_logs_a_traceback_and_spares_the_process() -> None:
+    done = run(
+        "import os, signal\n"
+        "from actors.system.diagnosis import keep_crash_reports\n"
+        "keep_crash_reports('')\n"
+        "def busy():\n"
+        "    os.kill(os.getpid(), signal.SIGALRM)\n"
+        "busy()\n"
+    )
+    assert done.returncode == 0
+    assert "line 5 in busy" in done.stdout
