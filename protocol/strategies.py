@@ -152,6 +152,8 @@ class Compute:
     """Whether the command may use a key in another database."""
     converts: Callable[[bytes], Args] | None = None
     """If the command converts its first key to a skiplist: a read that converts the original."""
+    marks: Callable[[bytes], Args] | None = None
+    """If reading a source changes it: a read that does so to the original. Implies `Stepwise`."""
     reduce: Callable[[Args, int], Reduction | None] | None = None
     """Given the position of the first source: how each shard can combine its own sources."""
 
@@ -239,7 +241,10 @@ class InPlace:
 
 @dataclass(frozen=True, slots=True)
 class Stepwise:
-    """Reaches another database or server, so it never runs speculatively (MOVE, MIGRATE)."""
+    """Never runs speculatively.
+
+    It reaches another database or server (MOVE, MIGRATE), or is a read with a lasting effect.
+    """
 
 
 Strategy = (

@@ -184,6 +184,8 @@ cdef class NativeTable:
             LOG_APART if F.TOUCHES_ARBITRARY_KEYS in declared.flags else 0)
         spec.strategy = cross.CROSS_NONE if declared.cross is None else STRATEGIES[
             type(declared.cross)]
+        if spec.strategy == cross.CROSS_COMPUTE and declared.cross.marks:
+            spec.strategy = cross.CROSS_STEPWISE
         if spec.strategy == cross.CROSS_COMPUTE:
             spec.traits = traits_of(declared.cross)
         spec.is_container = bool(declared.subcommands)

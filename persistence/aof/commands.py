@@ -66,7 +66,7 @@ def made_by(context: Context, key: bytes) -> Iterator[Sequence[bytes]]:
     """Yield the commands that recreate a key of the context's database."""
     commands = value_commands(context, key)
     if commands is None:
-        yield as_restore(context, key)
+        yield as_restore(context, key, for_redis=True)
         return
     yield from commands
     expire_ms = context.expire_ms(key) or -1

@@ -28,9 +28,10 @@ from persistence.rdb.decoded cimport Decoded, Growing
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, RDB_HASH, RDB_HASH_LISTPACK, RDB_STRING, encode_length, encode_string,
 )
+from persistence.rdb.exact cimport exact_type
 from persistence.rdb.module_format cimport RDB_MODULE
 from persistence.rdb.reader cimport Reader, read_length
-from persistence.rdb.values cimport encode_value, rdb_type
+from persistence.rdb.values cimport encode_as, rdb_type
 from persistence.snapshot.frozen cimport (
     Frozen, frozen_free, frozen_length, frozen_new, frozen_write, has_parts,
 )
@@ -691,7 +692,7 @@ def set_usages(ctx, bytes used not None) -> None:
 
 cdef void parcel_write(Buffer *out, const Entry *entry) noexcept nogil:
     start(out, entry)
-    encode_value(out, entry, COMPRESS_NOT)
+    encode_as(out, entry, exact_type(rdb_type(entry)), COMPRESS_NOT)
 
 
 cdef Contents parcel_contents(const uint8_t *data, size_t n) noexcept nogil:

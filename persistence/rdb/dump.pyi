@@ -11,7 +11,9 @@ def dump_to_send(ctx: Context, key: bytes, older: bool) -> bytes | None:
     `older` selects a format that Redis 7.0 can read.
     """
 
-def as_restore(ctx: Context, key: bytes, database: int | None = None) -> list[bytes]:
+def as_restore(
+    ctx: Context, key: bytes, database: int | None = None, *, for_redis: bool = False
+) -> list[bytes]:
     """Return a RESTORE that recreates a key and its expiry, or a DEL if it is missing. O(n)"""
 
 @final

@@ -12,16 +12,18 @@ from persistence.rdb.dialect cimport is_known_version, value_type
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, RDB_VERSION_70, Compression,
 )
+from persistence.rdb.exact cimport exact_type
 from persistence.rdb.hash_ttls cimport version_for
 from persistence.rdb.reader cimport Reader
-from persistence.rdb.values cimport encode_for_70, encode_value, rdb_type
+from persistence.rdb.values cimport encode_as, encode_for_70, rdb_type
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport load16, load64
 from shards.keyspace.entry cimport TYPE_STRING, Entry, entry_expire_ms
 from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.keyspace.store cimport (
-    FORM_SHORTEST, store_read, store_set_string, store_set_usage, store_set_value,
+    FORM_SHORTEST, Store, store_read, store_set_string, store_set_usage, store_set_value,
 )
+from shards.lane.effects cimport AUDIENCE_REPLICAS, LISTEN_REPLICAS, EffectsState
 
 cdef enum:
     FOOTER_BYTES = 10
@@ -51,23 +53,30 @@ def dump_to_send(ctx, bytes key not None, bint older) -> bytes | None:
     return payload(entry, ctx.settings.rdbcompression, older, head)
 
 
-def as_restore(ctx, bytes key not None, database=None) -> list[bytes]:
+cdef inline bint reaches_replicas(const Store *store) noexcept:
+    return store.listening & LISTEN_REPLICAS and not (
+        (<const EffectsState *>store.hooks.effects).excluded & AUDIENCE_REPLICAS)
+
+
+def as_restore(ctx, bytes key not None, database=None, *, bint for_redis=False) -> list[bytes]:
     """What gives a key its value and expiry anywhere: a RESTORE, or a DEL without the key. O(n)
 
-    No look is counted.
+    No look is counted. Redis can read it if that is asked for, or if replicas would get it.
     """
     cdef Keyspace keyspace = ctx.keyspace
     cdef Key native = keyspace.key(key, ctx.database if database is None else database)
     cdef Entry *entry = keyspace.live_entry(&native)
     if entry == NULL:
         return [b"DEL", key]
+    cdef bint exact = not (for_redis or reaches_replicas(keyspace.store))
     return [
         b"RESTORE", key, b"%d" % max(entry_expire_ms(entry), 0),
-        payload(entry, ctx.settings.rdbcompression), b"REPLACE", b"ABSTTL",
+        payload(entry, ctx.settings.rdbcompression, False, b"", exact), b"REPLACE", b"ABSTTL",
     ]
 
 
-cdef bytes payload(const Entry *entry, bint compressed, bint older=False, bytes head=b""):
+cdef bytes payload(const Entry *entry, bint compressed, bint older=False, bytes head=b"",
+                   bint exact=False):
     """A value as DUMP gives it, after `head`."""
     cdef Buffer out
     cdef uint8_t type = rdb_type(entry)
@@ -81,7 +90,7 @@ cdef bytes payload(const Entry *entry, bint compressed, bint older=False, bytes 
         encode_for_70(&out, entry, compression)
     else:
         buffer_append(&out, &type, 1)
-        encode_value(&out, entry, compression)
+        encode_as(&out, entry, exact_type(type) if exact else type, compression)
     buffer_append(&out, &version, 2)
     checksum = crc64(0, out.data + start, out.used - start)
     buffer_append(&out, &checksum, 8)

@@ -4,6 +4,7 @@ from libc.stdint cimport uint8_t
 
 from persistence.rdb.core_types cimport CoreType, core_type
 from persistence.rdb.encode cimport RDB_STRING, Compression, encode_length, encode_string
+from persistence.rdb.exact cimport RDB_MODULE_EXACT
 from persistence.rdb.module_format cimport MODULE_END, RDB_MODULE
 from protocol.buffer cimport Buffer, buffer_append
 from shards.keyspace.entry cimport Entry, entry_encoding, entry_pointer, entry_string, entry_type
@@ -26,6 +27,7 @@ cdef uint8_t rdb_type(const Entry *entry) noexcept nogil:
 cdef void encode_as(Buffer *out, const Entry *entry, uint8_t type,
                     Compression compress) noexcept nogil:
     cdef Encoder encoder = Encoder(out, compress, entry_encoding(entry), type)
+    cdef bint is_module = type == RDB_MODULE or type == RDB_MODULE_EXACT
     cdef char scratch[24]
     cdef const char *data
     cdef size_t n
@@ -33,10 +35,10 @@ cdef void encode_as(Buffer *out, const Entry *entry, uint8_t type,
         data = entry_string(entry, scratch, &n)
         encode_string(out, data, n, compress)
         return
-    if type == RDB_MODULE:
+    if is_module:
         encode_length(out, module_id(entry_type(entry)))
     TYPES[<int>entry_type(entry)].encode(&encoder, entry_pointer(entry))
-    if type == RDB_MODULE:
+    if is_module:
         encode_length(out, MODULE_END)
 
 

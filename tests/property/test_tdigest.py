@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from persistence.rdb.dump import as_restore
 from persistence.snapshot.snapshot import Snapshot
 from shards.execution.batch.replay import run_replicated
 from shards.execution.undo.undo import Undo
@@ -143,6 +144,22 @@ def test_the_digest_ignores_when_a_value_was_compressed_but_not_its_mean():
         numbers(shards[0], "CDF", 1)
     assert dumps(shards[0]) != dumps(shards[1])
     assert digest(shards[0]) == digest(shards[1]) != digest(shards[2])
+
+
+def test_a_copy_for_another_shard_or_the_aof_is_exact_and_validated():
+    draw, shard, other = Random(0), built_by("TDIGEST.CREATE key COMPRESSION 5"), Shard()
+    for _ in range(scaled(60, 2000)):
+        ask(shard, "TDIGEST.ADD", "key", *(draw.random() for _ in range(7)))
+        if draw.random() < 0.2:
+            numbers(shard, "CDF", 0)
+        before, data = info(shard), as_restore(shard.context, b"key")[3]
+        for _ in range(5):
+            if restore(other, damaged(draw, data[:-10], 10) + data[-10:]):
+                other.call("TDIGEST.ADD", "key", *range(50))
+                other.keyspace.check()
+        assert restore(other, data)
+        assert info(other) == info(shard) == before
+    assert dumps(other) == dumps(shard)
 
 
 def test_dumps_equal_those_of_redis():

@@ -62,8 +62,7 @@ def top_k_calls(draw, key, items):
 
 
 def t_digest_calls(draw, key, _):
-    """The keys share a slot, because a merge across shards compresses all of them."""
-    key, names = ("s" if key == "s" else f"{{t}}{key}"), ["{t}a", "{t}a", "{t}b", "{t}b", "{t}c"]
+    names = ["a", "a", "b", "b", "c"]
     values = [
         draw.choice([draw.randrange(12), round(draw.gauss(5, 30), 3)])
         for _ in range(draw.choice([2, 3, 40, 150]))

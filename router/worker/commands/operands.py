@@ -88,6 +88,8 @@ async def run_with_copies(
     has_sorted = not is_error(reply) or NOT_A_NUMBER in reply
     if strategy.converts and has_sorted and shards.of(keys[0]) != home:
         await shards.look(strategy.converts(keys[0]))
+    if strategy.marks and not is_error(reply):
+        await shards.look(*(strategy.marks(key) for key in sources if shards.of(key) != home))
     return reply
 
 

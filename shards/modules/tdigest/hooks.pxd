@@ -4,18 +4,23 @@ from libc.math cimport fabs, floor
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
+from persistence.rdb.exact cimport is_exact
 from persistence.rdb.module_io cimport (
-    load_double, load_failed, load_unsigned, save_double, save_unsigned,
+    load_double, load_failed, load_string, load_unsigned, save_double, save_string, save_unsigned,
 )
+from persistence.rdb.reader cimport Text, text_free
 from protocol.buffer cimport Buffer, buffer_free
 from shards.memory.allocation cimport Pool, malloc_usable_size
 from shards.modules.tdigest.centroids cimport Centroid, Summary, capacity_of
 from shards.modules.tdigest.digest cimport (
-    COMPRESSION_MAX, READ_LOCALLY, Body, Digest, append, body_bytes, digest_free, digest_is_valid,
-    digest_new, drop_cache, has_unmerged, nodes_of, reserve, summarize,
+    COMPRESSION_MAX, READ_IN_LOG, READ_LOCALLY, Body, Digest, append, body_bytes, digest_free,
+    digest_is_valid, digest_new, drop_cache, has_unmerged, nodes_of, reserve, summarize,
 )
 from shards.types.datatype cimport DataType, Decoder, Encoder
 from shards.types.kinds cimport EntryEncoding
+
+cdef enum:
+    EXACT = 0                   # in place of the compression: `encode_exactly` wrote the rest
 
 
 cdef inline void release(Pool *pool, EntryEncoding encoding, void *value) noexcept nogil:
@@ -50,9 +55,63 @@ cdef inline void revert(Pool *pool, void *value, const char *record, size_t n) n
     memcpy((<Digest *>value).body, record, n)
 
 
+cdef inline void encode_exactly(Encoder *encoder, const Digest *digest) noexcept nogil:
+    cdef const Body *body = digest.body
+    save_double(encoder, EXACT)
+    save_unsigned(encoder, digest.compression)
+    save_unsigned(encoder, body.merged)
+    save_unsigned(encoder, body.compressions)
+    save_unsigned(encoder, body.readers)
+    save_double(encoder, body.least)
+    save_double(encoder, body.greatest)
+    save_string(encoder, nodes_of(digest), body.count * sizeof(Centroid))
+
+
+cdef inline bint take_centroids(Pool *pool, Digest *digest, const Text *text,
+                                uint64_t merged) noexcept nogil:
+    cdef size_t i, count = text.n // sizeof(Centroid)
+    cdef Centroid node
+    if text.n % sizeof(Centroid) or not merged <= count <= capacity_of(digest.compression):
+        return False
+    for i in range(count):
+        memcpy(&node, text.data + i * sizeof(Centroid), sizeof(Centroid))
+        if not 0 < node.weight <= INT64_MAX - digest.body.weight:
+            return False
+        append(pool, digest, node)
+        if i < merged:
+            digest.body.merged, digest.body.merged_weight = i + 1, digest.body.weight
+    return True
+
+
+cdef inline void *decode_exactly(Decoder *decoder) noexcept:
+    cdef uint64_t compression = load_unsigned(decoder)
+    cdef uint64_t merged = load_unsigned(decoder)
+    cdef uint64_t compressions = load_unsigned(decoder)
+    cdef uint64_t readers = load_unsigned(decoder)
+    cdef double least = load_double(decoder)
+    cdef double greatest = load_double(decoder)
+    cdef Text nodes
+    if (not 1 <= compression <= COMPRESSION_MAX or compressions >> 62
+            or readers > READ_LOCALLY | READ_IN_LOG or not load_string(decoder, &nodes)):
+        return NULL
+    cdef Digest *digest = digest_new(decoder.pool, <uint32_t>compression)
+    cdef bint is_loaded = take_centroids(decoder.pool, digest, &nodes, merged)
+    text_free(&nodes)
+    if digest.body.count:
+        digest.body.least, digest.body.greatest = least, greatest
+    digest.body.compressions, digest.body.readers = compressions, readers
+    if is_loaded and digest_is_valid(digest):
+        return digest
+    digest_free(decoder.pool, digest)
+    return NULL
+
+
 cdef inline void encode(Encoder *encoder, const void *value) noexcept nogil:
-    """The format holds only compressed centroids, so this counts as a read."""
+    """RedisBloom's format holds only compressed centroids, so writing it counts as a read."""
     cdef Digest *digest = <Digest *>value
+    if is_exact(encoder):
+        encode_exactly(encoder, digest)
+        return
     cdef Buffer scratch = Buffer(NULL, 0, 0)
     cdef Summary summary = summarize(digest, &scratch)
     cdef uint32_t i
@@ -93,6 +152,8 @@ cdef inline bint load_centroids(Decoder *decoder, Digest *digest, uint32_t count
 
 cdef inline void *decode(Decoder *decoder) except? NULL:
     cdef double compression = load_double(decoder)
+    if compression == <double>EXACT:
+        return decode_exactly(decoder)
     cdef double least = load_double(decoder)
     cdef double greatest = load_double(decoder)
     cdef uint64_t capacity = load_unsigned(decoder)
