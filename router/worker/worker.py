@@ -28,6 +28,7 @@ from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.commands import Command
 from protocol.errors import STUCK
+from protocol.link_windows import join_windows
 from protocol.replica_mode import enforced_maxmemory
 from protocol.scan_pages import reset_scan_stats, scan_stats
 from protocol.search_settings import SEARCH
@@ -103,6 +104,8 @@ class Worker(Host):
         dispatcher = WorkerDispatcher.joined(table, shards, boot.rounds, boot.index, boot.epoch)
         super().__init__(table, shards, boot.config, uvloop.new_event_loop(), dispatcher)
         self.boot = boot
+        if boot.index != REPLICATOR:
+            join_windows(boot.index)
         self.reactor.unread = UnreadInput(boot.rounds)
         self.coordinator.incarnation = coordinator(boot.index, boot.epoch)
         self.dispatcher.journal = boot.journal

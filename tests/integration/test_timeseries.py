@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from tests.support.servers import Configuration
 
 RECORDING = Path(__file__).parents[1] / "data" / "timeseries-replies.txt"
 SOURCE, NEAR, FAR = "{b}raw", "{b}near", "{a}far"  # with two shards, only FAR is on the second
+WAYS = ("pipeline", "madd", "exec", "script")
 RUN_ALL = "for _, line in ipairs(cjson.decode(ARGV[1])) do redis.call(unpack(line)) end"
 
 
@@ -60,16 +62,10 @@ def test_replies_equal_those_recorded_from_redistimeseries(server_pool, shards):
         assert expected is None or reply == expected, command
 
 
-@pytest.mark.parametrize("how", ["pipeline", "madd", "exec", "script"])
+@pytest.mark.parametrize("how", WAYS)
 def test_a_read_right_behind_a_write_sees_its_buckets(client, how):
     link(client)
-    adds = [["TS.ADD", SOURCE, str(time), "1"] for time in (1, 2, 11, 21, 3)]
-    writes = {
-        "pipeline": adds,
-        "madd": [["TS.MADD", *(word for add in adds for word in add[1:])]],
-        "exec": [["MULTI"], *adds, ["EXEC"]],
-        "script": [["EVAL", RUN_ALL, 0, str(adds).replace("'", '"')]],
-    }[how]
+    writes = write_as(how, [(SOURCE, time, 1) for time in (1, 2, 11, 21, 3)])
     replies = client.pipeline([*writes, ["TS.RANGE", FAR, "-", "+"], ["TS.RANGE", NEAR, "-", "+"]])
     assert replies[-2:] == [b"*2\r\n*2\r\n:0\r\n+3\r\n*2\r\n:10\r\n+1\r\n"] * 2
     latest = ask(client, "TS.MGET", "LATEST", "FILTER", "kind=sum")
@@ -91,6 +87,72 @@ def test_no_reader_sees_a_source_ahead_of_its_destination(server, client):
             far, near, raw = (len(series[2]) for series in found)
             assert far == near == max(raw - 1, 0)
         writing.result()
+
+
+def write_as(how, samples):
+    adds = [["TS.ADD", *map(str, sample)] for sample in samples]
+    return {
+        "pipeline": adds,
+        "madd": [["TS.MADD", *(word for add in adds for word in add[1:])]],
+        "exec": [["MULTI"], *adds, ["EXEC"]],
+        "script": [["EVAL", RUN_ALL, 0, str(adds).replace("'", '"')]],
+    }[how]
+
+
+def write_concurrently(server, keys, meanwhile):
+    """Clients of both workers follow one clock, so each closes buckets that others still fill."""
+    clock = count()
+
+    def write(how):
+        with server.client() as writer:
+            for _ in range(60):
+                replies = writer.pipeline(write_as(how, [(key, next(clock), 1) for key in keys]))
+                assert b"\n-" not in b"".join([b"\n", *replies])
+
+    with ThreadPoolExecutor() as pool:
+        writing = [pool.submit(write, how) for how in ("pipeline", "pipeline", *WAYS)]
+        while not all(one.done() for one in writing):
+            meanwhile()
+        for one in writing:
+            one.result()
+
+
+def test_concurrent_writers_neither_fail_nor_lose_a_bucket(server, client):
+    run(client, f"TS.CREATE {SOURCE}; TS.CREATE {FAR}")
+    run(client, f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum 50")
+    reads = [["TS.RANGE", SOURCE, "-", "+", "AGGREGATION", "sum", 50], ["TS.RANGE", FAR, "-", "+"]]
+
+    def compare():
+        ask(client, "MULTI")
+        client.pipeline(reads)
+        buckets, stored = ask(client, "EXEC")
+        assert buckets[:-1] == stored
+
+    write_concurrently(server, [SOURCE] * 2, compare)
+    compare()
+
+
+def test_no_write_fails_while_its_key_gets_a_rule(server, client):
+    keys, turns = [f"{{b}}new{n}" for n in range(4)], count()
+    run(client, "; ".join(f"TS.CREATE {key}" for key in keys))
+
+    def relink():
+        key, far = keys[(turn := next(turns)) % 4], f"{{a}}{turn}"
+        rule = ["TS.CREATERULE", key, far, "AGGREGATION", "sum", 1]
+        client.pipeline(
+            [["TS.CREATE", far], *([["MULTI"], rule, ["EXEC"]] if turn % 3 else [rule])]
+        )
+        assert ask(client, "TS.DELETERULE", key, far) == b"OK"
+
+    write_concurrently(server, keys, relink)
+
+
+def test_a_large_madd_in_the_open_bucket_is_applied(client):
+    run(client, f"TS.ADD {SOURCE} 0 1; TS.CREATE {FAR}")
+    run(client, f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION count 9000")
+    (madd,) = write_as("madd", [(SOURCE, time, 1) for time in range(1, 4000)])
+    client.pipeline([madd, ["TS.ADD", SOURCE, 4000, 1], ["TS.ADD", SOURCE, 9000, 1]])
+    assert samples(client, FAR) == [(0, 4000)]
 
 
 def test_a_write_to_a_destination_keeps_its_place_among_those_to_its_source(client):

@@ -9,10 +9,9 @@ from typing import Final
 
 from protocol.commands import Command
 from protocol.errors import OUT_OF_MEMORY
-from protocol.links import appends
-from protocol.strategies import PerKey
+from protocol.links import appends, moving_keys
 from router.worker.dispatch.appends import peek_appends, skip_appends
-from router.worker.transactions.links import Call, run_appends
+from router.worker.transactions.links import Call, run_appends, single_key_calls
 from router.worker.transactions.needs import Needs
 from router.worker.transactions.scope import Services, Shards
 from router.worker.transactions.shard_client import ShardAbsent
@@ -112,11 +111,10 @@ class LinkedAppends:
         shards, needs = Shards(self._services, session), Needs()
         if shards.dispatcher.is_full:
             raise Rejected(OUT_OF_MEMORY)
-        for command, args in calls:
-            is_many = isinstance(command.cross, PerKey)
-            keys = shards.keys(command, args) if is_many else args[1:2]
-            needs.keys.update(dict.fromkeys(keys, True))
-            self.count += len(keys)
+        needs.announced = moving_keys(self._services.native_table, calls)
+        keys = [args[1] for call in calls for args in single_key_calls(*call)]
+        needs.keys = dict.fromkeys(keys, True)
+        self.count += len(keys)
 
         async def attempt() -> list[bytes]:
             shards.transaction.begin_undo()

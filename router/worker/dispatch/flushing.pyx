@@ -8,6 +8,7 @@ from protocol.buffer cimport buffer_free
 from protocol.envelope cimport (
     CANCEL_GONE, MESSAGE_CANCEL, MESSAGE_RUNS, CancelHeader, ReplyHeader, RequestHeader,
 )
+from protocol.link_windows cimport end_routing, is_flush_awaited
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.group_commit cimport group_answered, group_waits
@@ -28,8 +29,10 @@ cdef bint send_batches(WorkerState worker) except -1:
     cdef int32_t shard
     if worker.on_flush is not None:
         worker.on_flush()
-    cdef bint due = send_round(worker, worker.is_urgent)
+    cdef bint due = send_round(worker, worker.is_urgent or is_flush_awaited())
     worker.is_urgent = False
+    if next_filled(worker, -1) < 0:
+        end_routing()
     for shard in sorted(worker.cancels) if worker.cancels else ():
         if worker.shards[shard].batch.used == 0:
             send_cancels(worker, shard)

@@ -10,6 +10,7 @@ from protocol.cross cimport CROSS_FAN_OUT, CROSS_LOCAL
 from protocol.envelope cimport (
     RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
+from protocol.link_windows cimport has_windows
 from protocol.links cimport needs_links
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
@@ -148,6 +149,7 @@ cdef inline bint is_deferrable(WorkerState worker, Session session, CommandQueue
     """Whether a block may need a later time, and is probably all that its client has sent."""
     return (
         session.unparsed == 0 and ring_is_empty(&session.ring) and not worker.single
+        and not (queue.flags & FLAG_LINKED and has_windows())   # its position must not change
         and needs_own_time(<const CommandHeader *>queue.headers.data, queue.count, queue.raw.data,
                            worker.coordinator.ttl_syntaxes)
     )

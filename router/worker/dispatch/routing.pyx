@@ -7,15 +7,20 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr
 
 from protocol.envelope cimport CommandHeader
-from protocol.links cimport needs_links
+from protocol.link_windows cimport has_windows
+from protocol.links cimport is_append, needs_links
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, has_one_key
 from router.worker.dispatch.batches cimport Batches, some_are_busy
+from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty, ring_last
-from sessions.core.session cimport ANY_PUBLISHER, ATTENTION_SUBSCRIBED, NO_PUBLISHER, Session
+from sessions.core.session cimport (
+    ANY_PUBLISHER, ATTENTION_SCRIPT, ATTENTION_SUBSCRIBED, NO_PUBLISHER, Session,
+)
 from sessions.push.observers cimport OBSERVES_EVENTS, OBSERVES_KEYS, is_observed
 
 cdef enum:
@@ -39,6 +44,13 @@ cdef inline int32_t shard_of_argument(Batches batches, const char *raw, uint32_t
 cdef inline bint may_await_index(WorkerState worker, const CommandSpec *spec) except -1:
     """Whether the coordinator must see a fan-out even for a single shard, to hold it back."""
     return spec.flags & FLAG_READONLY and worker.page is not None and worker.page.index_builds()
+
+
+cdef inline bint may_miss_window(Session session, const CommandSpec *spec, size_t length) noexcept:
+    """Whether an append may execute after its position, when its key's window has moved."""
+    return has_windows() and is_append(spec) and (
+        exceeds(length, BULK_BYTES) or (not ring_is_empty(&session.ring) and (
+            session.sent_bulk or session.attention & ATTENTION_SCRIPT)))
 
 
 cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec, const char *raw,
@@ -85,7 +97,7 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
     if worker.open_slots is not None and (not one_key or header.slot in worker.open_slots):
         return SEVERAL_SHARDS       # the host finds out where its keys are
     if (unlikely(spec.flags & FLAG_LINKED) and worker.shard_count > 1 and worker.gate is None
-            and needs_links(spec, raw)):
+            and (needs_links(spec, raw) or may_miss_window(session, spec, length))):
         return SEVERAL_SHARDS
     if likely(one_key) or worker.shard_count == 1 or worker.gate is not None:
         return shard                # a gate admits one slot only

@@ -16,6 +16,7 @@ from protocol.envelope cimport (
     READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
     RUN_TRANSACTION, RUN_WAIT, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
 )
+from protocol.link_windows cimport has_windows
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.slots cimport SLOTS
@@ -33,6 +34,7 @@ cdef enum:
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_READONLY = F.READONLY
+cdef uint32_t FLAGS_APPEND = F.LINKED | F.DENYOOM
 cdef uint32_t FLAG_FAST = F.FAST
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 
@@ -78,6 +80,15 @@ cdef inline bint is_deferrable(WorkerState worker, Session session, bint is_inne
     return run_cost(worker) >= (SLOW_INNER_RUN_COST_MIN if is_inner else SLOW_RUN_COST_MIN)
 
 
+cdef bint may_use_window(WorkerState worker) noexcept:
+    """Whether the open run must keep its position: see protocol/link_windows."""
+    cdef uint32_t i
+    for i in range(worker.run_count if has_windows() else 0):
+        if worker.table.specs[worker.headers[i].id].flags & FLAGS_APPEND == FLAGS_APPEND:
+            return True
+    return False
+
+
 cdef inline RunHeader *last_run(WorkerState worker, int32_t shard) noexcept:
     cdef const Buffer *batch = &worker.shards[shard].batch
     return <RunHeader *>(batch.data + batch.used - worker.last_run_size)
@@ -87,7 +98,7 @@ cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1
     if worker.run_shard < 0:
         return 0
     cdef uint16_t flags = session.run_flags
-    if unlikely(is_deferrable(worker, session, is_inner)):
+    if unlikely(is_deferrable(worker, session, is_inner)) and not may_use_window(worker):
         flags |= RUN_WAIT           # see envelope.may_defer
         session.sent_bulk = True    # like a bulk run, it may execute after its position
     worker._append_run(

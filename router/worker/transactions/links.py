@@ -7,16 +7,18 @@ retried. The shards' side is shards/modules/timeseries/peers.py.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from itertools import islice, repeat
 from typing import Final
+
+import msgpack
 
 from protocol.commands import Command, F
 from protocol.errors import CommandError, wrong_count
-from protocol.links import needs_plan, seconds_until_quiet
+from protocol.links import appends, moving_keys, needs_plan
 from protocol.strategies import PerKey, Rename
 from router.worker.transactions.async_transaction import Step
-from router.worker.transactions.merge import array, bulk, bulks, integer, is_error
+from router.worker.transactions.merge import array, bulk, bulks, is_error, items
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
 
@@ -25,6 +27,8 @@ Call = tuple[Command, Args]
 
 WRITE: Final = b"SHARDIS.LINKED"
 READ: Final = b"SHARDIS.LINKED_RO"
+ONE: Final = b"*1\r\n"
+"""Precedes the reply to a TS.MADD of one sample."""
 
 
 def follows_links(shards: Shards, command: Command, args: Args) -> bool:
@@ -44,13 +48,12 @@ async def run_linked(
     if F.WRITE not in command.flags:
         return await _run(shards, READ, args)
     shards.transaction.begin_undo()
+    if appends(shards.services.native_table, command.id):
+        shards.needs.require_announced(moving_keys(shards.services.native_table, [(command, args)]))
+        return (await run_appends(shards, [(command, args)]))[0]
+    shards.needs.require_announced(set(shards.keys(command, args)))
     if isinstance(command.cross, Rename):
         return await _rename(shards, args, run_plain)
-    if isinstance(command.cross, PerKey):
-        return (await run_appends(shards, [(command, args)]))[0]
-    is_new_link = F.DENYOOM in command.flags and len(shards.keys(command, args)) > 1
-    if is_new_link and not shards.transaction.is_granted:
-        await asyncio.sleep(seconds_until_quiet(args[1]))
     return await _run(shards, WRITE, args)
 
 
@@ -68,43 +71,100 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
     """Run appends in one round trip, and their outputs in another. They ask for no links."""
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]
-    if await _needs_order(shards, {args[1] for args in flat}):
-        replies = [await _run(shards, WRITE, args) for args in flat]
+    await shards.locate(keys := {args[1] for args in flat})
+    needs_marks = shards.transaction.is_block and _is_replicated(shards)
+    series = None if needs_marks else await _survey(shards, keys) if len(flat) > 1 else set()
+    if series is None:
+        replies = [(await _run(shards, WRITE, args)).removeprefix(ONE) for args in flat]
     else:
-        replies = await _run_together(shards, flat)
+        replies = await _run_together(shards, flat, series)
+    # Only now, under the locks, is it certain which windows have moved.
+    shards.needs.require_announced(moving_keys(shards.services.native_table, calls))
     rest, merged = iter(replies), []
     for (command, _), some in zip(calls, pieces, strict=True):
         if not isinstance(command.cross, PerKey):
             merged.append(next(rest))
         elif some:
-            merged.append(array([next(rest).removeprefix(b"*1\r\n") for _ in some]))
+            merged.append(array(list(islice(rest, len(some)))))
         else:
             merged.append(b"-%b\r\n" % wrong_count(command.name.lower().encode()).message)
     return merged
 
 
-async def _needs_order(shards: Shards, keys: set[bytes]) -> bool:
-    """Whether outputs may go to these keys, or replicas need marks around each append."""
-    await shards.locate(keys)
-    if shards.transaction.is_block and _is_replicated(shards):
-        return True
-    if len(keys) < 2:
-        return False
-    asks = [(shard, [b"SHARDIS.DERIVED", *some]) for shard, some in shards.grouped(keys).items()]
-    return any(map(integer, await shards.transaction.look(asks)))
+async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
+    """The keys that hold a series. None if outputs may go to one, so that their order matters."""
+    moving = keys & shards.needs.announced
+    asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
+    series, destinations = set(), set()
+    for (_, ask), answer in zip(asks, await shards.transaction.look(asks), strict=True):
+        for key, names in zip(ask[1:], msgpack.unpackb(bulk(answer)), strict=True):
+            if names is not None:
+                series.add(key)
+                if not keys.isdisjoint(names):
+                    return None
+                if key in moving:
+                    destinations.update(names)
+    shards.needs.require(dict.fromkeys(destinations, True))  # before any work is wasted
+    return series
 
 
-async def _run_together(shards: Shards, calls: list[Args]) -> list[bytes]:
-    steps = [(shards.of(args[1]), [WRITE, args[1], b"0", *args]) for args in calls]
-    replies: list[bytes] = []
-    outputs: list[Args] = []
-    for answer in await shards.transaction.write(steps) if steps else ():
+async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -> list[bytes]:
+    """Plain samples for existing series share a TS.MADD. Returns each sample's reply."""
+    steps = _Steps(shards)
+    places = [
+        steps.merge([WRITE, args[1], b"0", b"TS.MADD"], args[1:])
+        if len(args) == 4 and args[1] in series and args[0].upper() in (b"TS.ADD", b"TS.MADD")
+        else steps.add([WRITE, args[1], b"0", *args])
+        for args in calls
+    ]
+    replies: list[Iterator[bytes]] = []
+    outputs: Args = []
+    for answer in await shards.transaction.write(steps.all) if calls else ():
         reply, more = _parse(answer)
-        replies.append(reply)
-        outputs += map(bulks, more)
+        replies.append(iter(items(reply)) if reply.startswith(b"*") else repeat(reply))
+        outputs += more
     if outputs:
-        await shards.transaction.write(await _steps(shards, outputs, is_write=True))
-    return replies
+        await shards.transaction.write(await _deliveries(shards, outputs))
+    return [next(replies[place]) for place in places]
+
+
+class _Steps:
+    """Collects commands that begin with a key, and merges them as far as their order allows."""
+
+    def __init__(self, shards: Shards) -> None:
+        self.all: list[tuple[int, Args]] = []
+        self._shard_of = shards.of
+        self._is_ordered = shards.context.coordinator.orders_events
+        self._open: dict[int, int] = {}  # by shard: the step that may take more arguments
+
+    def add(self, command: Args) -> int:
+        """Return the index of its step."""
+        shard = self._shard_of(command[1])
+        self._open.pop(shard, None)
+        if self._is_ordered:
+            self._open.clear()
+        self.all.append((shard, command))
+        return len(self.all) - 1
+
+    def merge(self, head: Args, arguments: Args) -> int:
+        """Add arguments to the shard's latest step if that has this head too."""
+        shard = self._shard_of(arguments[0])
+        if (place := self._open.get(shard)) is None:
+            place = self._open[shard] = self.add(head + arguments)
+        else:
+            self.all[place][1].extend(arguments)
+        return place
+
+
+async def _deliveries(shards: Shards, outputs: Args) -> list[Step]:
+    """`outputs` alternates keys and packed commands. The keys may have yet to be locked."""
+    keys = dict.fromkeys(outputs[::2], True)
+    shards.needs.require(keys)
+    await shards.locate(keys)
+    steps = _Steps(shards)
+    for at in range(0, len(outputs), 2):
+        steps.merge([b"SHARDIS.DELIVER"], outputs[at : at + 2])
+    return list(steps.all)
 
 
 def _parse(answer: bytes) -> tuple[bytes, list[bytes]]:
@@ -112,14 +172,6 @@ def _parse(answer: bytes) -> tuple[bytes, list[bytes]]:
         reply, *more = bulks(answer)
         return reply, more
     return answer if is_error(answer) else bulk(answer), []
-
-
-async def _steps(shards: Shards, commands: list[Args], *, is_write: bool) -> list[Step]:
-    """Route commands on keys that the transaction may have yet to lock."""
-    keys = dict.fromkeys((args[1] for args in commands), is_write)
-    shards.needs.require(keys)
-    await shards.locate(keys)
-    return [(shards.of(args[1]), args) for args in commands]
 
 
 def _is_replicated(shards: Shards) -> bool:
@@ -148,14 +200,15 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
         if reply:
             break
         # Exclusively for a write, which is likely to change them next.
-        asks = [[b"SHARDIS.LINKS", peer] for peer in more]
-        steps = await _steps(shards, asks, is_write=wrapper == WRITE)
+        shards.needs.require(dict.fromkeys(more, wrapper == WRITE))
+        await shards.locate(more)
+        steps = [(shards.of(peer), [b"SHARDIS.LINKS", peer]) for peer in more]
         others.update(shard for shard, _ in steps)
         if wrapper == WRITE:
             shards.expire(more)  # a replica counts an expired peer until it gets the DEL
         for peer, links in zip(more, await transaction.look(steps), strict=True):
             given += peer, bulk(links)
-    steps = await _steps(shards, list(map(bulks, more)), is_write=True)
+    steps = await _deliveries(shards, more)
     if is_marked and not is_error(reply):
         others = {*others, *(shard for shard, _ in steps)} - {home}
         steps += _marks(others, shards.sequence - 2) + _marks(others, shards.sequence)

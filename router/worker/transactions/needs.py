@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from protocol.commands import Command, F, Place
+from protocol.link_windows import has_joined
 from protocol.slots import key_slot
 from router.worker.transactions.async_transaction import EXCLUSIVE, KEYS_ONLY, SHARED
 from router.worker.transactions.shard_client import ShardClient
@@ -51,6 +52,7 @@ class Needs:
         self.keys = dict(keys or {})
         self.mode = KEYS_ONLY  # otherwise all shards take part
         self.shards: set[int] = set()  # that take part even without a key
+        self.announced: set[bytes] = set()  # see announcements.py
 
     def add(self, command: Command, keys: Sequence[bytes]) -> None:
         # Even a write's sources: a reader could expire one, and log that DEL before the write.
@@ -76,6 +78,13 @@ class Needs:
             keys is None or any(self.keys.get(key, -1) < how for key, how in keys.items())
         ):
             raise NeedsMore(keys)
+
+    def require_announced(self, keys: set[bytes]) -> None:
+        """Raise NeedsMore unless these keys were announced before the locks were requested."""
+        is_missing = not keys <= self.announced
+        self.announced |= keys
+        if is_missing and self.mode != EXCLUSIVE and has_joined():
+            raise NeedsMore({})
 
     def by_shard(self, client: ShardClient) -> dict[int, dict[bytes, bool]]:
         """The keys to lock in each shard. A key of a migrating slot may be in either of two."""

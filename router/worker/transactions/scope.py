@@ -15,6 +15,7 @@ from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS, key_slot
 from protocol.table import NativeTable
 from protocol.timestamps import wall_time
+from router.worker.transactions.announcements import announce, needs_announcement
 from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.long_merges import LongMerges
@@ -93,9 +94,12 @@ class Shards(Caller):
         async with self.context.semaphore:
             retries = conflicts = 0
             while retries <= RETRIES_MAX + 1:  # a script may also start over without guesses
+                notice = await announce(needs, self.host) if needs_announcement(needs) else None
                 try:
                     with self.begin(needs):
                         reply = await body()
+                        if notice is not None:
+                            self._publish_windows()
                         self.executed_ns += self.transaction.core.executed_ns()
                         self.on_abort.clear()
                         return reply
@@ -109,11 +113,21 @@ class Shards(Caller):
                     if more.keys is None or retries == RETRIES_MAX or conflicts == CONFLICTS_MAX:
                         needs.add_server(exclusive=True)
                 finally:
+                    if notice is not None:
+                        notice.retract()
                     for undo in self.on_abort:
                         undo()
                     for denial in self.denied:
                         self.session.accounts.denials.log(denial)
         raise AssertionError("a command needs more than the whole server")
+
+    def _publish_windows(self) -> None:
+        """Call this after the commit, while the keys are still locked."""
+        needs = self.needs
+        keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
+        if self.transaction.is_granted:
+            groups = self.grouped(keys).items()
+            self.transaction.tell([(shard, [b"SHARDIS.WINDOWS", *some]) for shard, some in groups])
 
     def read_time(self) -> int:
         """Return the time that TIME reports throughout this transaction. It must hold its locks."""

@@ -36,14 +36,15 @@ cdef list cut(const Series *series, const Rule *rule, int64_t start, int64_t end
 
 
 cdef bint may_output(const Series *series, int64_t time) noexcept nogil:
+    """Leaving the bucket of the last sample always counts, since it moves the key's window."""
     cdef const Rule *rule
+    cdef Bucket bucket
     cdef uint32_t i
     for i in range(rule_count(series)):
         rule = &rules_in(links_of(series))[i]
-        if time <= last_time(series):
-            if bucket_at(rule, time).last < last_time(series):
-                return True
-        elif NO_BUCKET < rule.bucket < start_of(bucket_at(rule, time)):
+        bucket = bucket_at(rule, time)
+        if NO_BUCKET < rule.bucket < start_of(bucket) or (
+                series.count and not bucket.first <= last_time(series) <= bucket.last):
             return True
     return False
 

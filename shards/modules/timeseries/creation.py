@@ -128,7 +128,9 @@ def create_for_sample(ctx: Context, key: bytes, args: list[bytes]) -> None:
     options, labels = parse_options(args, defaults := default_options(ctx))
     rules: dict[bytes, Rule] = {}
     outputs = []
-    for kind, duration, retention, alignment in _rules_of(ctx.settings.ts_compaction_policy):
+    policy = _rules_of(ctx.settings.ts_compaction_policy)
+    # An unplanned command was sent before the policy was set.
+    for kind, duration, retention, alignment in () if peers.is_unplanned(ctx) else policy:
         name = AGGREGATORS[kind].upper()
         destination = b"%b_%b_%d" % (key, name, duration) + (b"_%d" % alignment) * bool(alignment)
         if ctx.runner.gate is not None and key_slot(destination) != key_slot(key):

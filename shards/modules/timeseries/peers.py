@@ -19,9 +19,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import msgpack
+
 from protocol.errors import CommandError
 from protocol.reply import Reply
-from protocol.requests import encode
 from protocol.slots import key_slot
 from shards.lane.context import NeedKeys
 from shards.lane.effects import TO_AOF, TO_REPLICAS
@@ -63,7 +64,9 @@ def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
         ctx.runner.end_loan()
         _plans.pop()
     if plan.outputs:
-        reply.bulks([inner.take(), *map(encode, plan.outputs)])
+        pack = msgpack.Packer().pack
+        words = (word for output in plan.outputs for word in (output[1], pack(output)))
+        reply.bulks([inner.take(), *words])
     else:
         reply.bulk(inner.take())
 
@@ -72,17 +75,24 @@ def is_here(ctx: Context, key: bytes) -> bool:
     return ctx.own_slots is None or bool(ctx.own_slots[key_slot(key)])
 
 
+def is_unplanned(ctx: Context) -> bool:
+    """Whether a worker has sent the running command as one that needs no peer."""
+    if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
+        return False
+    in_script = ctx.scripts is not None and ctx.scripts.runs
+    return not (ctx.cluster or ctx.runner.lent is not None or in_script)
+
+
 def admit(ctx: Context, keys: Iterable[bytes]) -> None:
     """Raise unless the running command may use these peers."""
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return
-    if ctx.cluster:  # as in any cluster, keys are only shared within a node
-        if not all(is_here(ctx, key) for key in keys):
-            raise CommandError(AT_SHARD_PORT)
-    elif ctx.runner.lent is not None or (ctx.scripts is not None and ctx.scripts.runs):
-        raise NeedKeys([])
-    else:
+    if is_unplanned(ctx):
         raise CommandError(JUST_LINKED)
+    if not ctx.cluster:
+        raise NeedKeys([])
+    if not all(is_here(ctx, key) for key in keys):  # as in any cluster, only a node shares keys
+        raise CommandError(AT_SHARD_PORT)
 
 
 def admit_links(ctx: Context, links: bytes) -> None:
@@ -148,9 +158,13 @@ def deliver(ctx: Context, outputs: list[Args]) -> None:
         return
     for args in outputs:
         if is_here(ctx, args[1]):
-            handler = ctx.table[args[0].decode()].handler
-            assert handler is not None
-            handler(ctx, args, Reply(2))
+            run_output(ctx, args)
+
+
+def run_output(ctx: Context, args: Args) -> None:
+    handler = ctx.table[args[0].decode()].handler
+    assert handler is not None
+    handler(ctx, args, Reply(2))
 
 
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
@@ -158,8 +172,9 @@ def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
     if outputs is None:
         ctx.propagate(args)
         return
-    replicate(ctx, args)
-    log_locally(ctx, [b"SHARDIS.LINKED", args[1], b"0", *args])
+    if ctx.logs:
+        replicate(ctx, args)
+        log_locally(ctx, [b"SHARDIS.LINKED", args[1], b"0", *args])
     deliver(ctx, outputs)
 
 

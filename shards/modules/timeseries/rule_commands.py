@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import msgpack
+
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, wrong_count
 from protocol.numbers import parse_int64
 from shards.lane.effects import NO_EVENT
+from shards.lane.native_only import native_only
 from shards.modules.timeseries import creation, peers
 from shards.modules.timeseries.model import AGGREGATORS, NO_KEY, WRONG_TYPE, Links, Rule, error
 
@@ -101,8 +104,8 @@ def linked(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command without touching the keys that its key is linked to.
 
     Arguments: its key, the number of other keys, each with its LINKS, then the command.
-    The reply is the command's raw reply, or an array of that and the commands to run on other
-    keys, or an array of an empty string and the keys whose LINKS it needs.
+    The reply is the command's raw reply, or an array of that and the outputs (each a key and a
+    command in MessagePack), or an array of an empty string and the keys whose LINKS it needs.
     """
     peers.run_planned(ctx, args, reply)
 
@@ -113,13 +116,27 @@ def links(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk(peers.local_links(ctx, args[1]))
 
 
-@command("SHARDIS.DERIVED", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
-def derived(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return 1 if any of the keys may get outputs. O(keys)"""
+@command("SHARDIS.RULES", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
+def rules(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return each key's destinations, or nil if it is no series, as MessagePack. O(rules)"""
     from shards.modules.timeseries.view import SeriesView
 
-    found = filter(None, (SeriesView.find(ctx, key) for key in args[1:]))
-    reply.integer(any(series.source is not None for series in found))
+    found = (SeriesView.find(ctx, key) for key in args[1:])
+    reply.bulk(msgpack.packb([series and series.destinations for series in found]))
+
+
+@command("SHARDIS.DELIVER", arity=-3, flags=WRITES, keys=Keys(1, -1, 2, flags="RW update"))
+def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Run the outputs that SHARDIS.LINKED has returned."""
+    for packed in args[2::2]:
+        peers.run_output(ctx, msgpack.unpackb(packed))
+    reply.ok()
+
+
+@command("SHARDIS.WINDOWS", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
+@native_only
+def windows() -> None:
+    """Publish the keys' windows (protocol/link_windows.pxd). O(keys x databases)"""
 
 
 @command("SHARDIS.DETACH", arity=2, flags=WRITES, keys=CHANGED)

@@ -20,8 +20,9 @@ from shards.modules.timeseries.chunk cimport Chunk, Sample
 from shards.modules.timeseries.labels cimport unpack_labels
 from shards.modules.timeseries.series cimport (
     LABELS, LINKS, NAME, POLICY_LAST, Options, Series, chunk_at, field_bytes, last_sample,
-    last_time, read_chunk, retained_from, sample_after, series_append, series_delete, series_new,
-    series_publish, series_upsert, set_field, set_options, source_of,
+    last_time, links_of, name_of, read_chunk, retained_from, rule_count, rules_in, sample_after,
+    series_append, series_delete, series_new, series_publish, series_upsert, set_field, set_options,
+    source_of,
 )
 from shards.types.datatype cimport ENCODING_MODULE
 
@@ -115,6 +116,12 @@ cdef class SeriesView:
     @property
     def source(self):
         return source_of(self.series)
+
+    @property
+    def destinations(self):
+        cdef uint32_t i
+        return [name_of(links_of(self.series), &rules_in(links_of(self.series))[i])
+                for i in range(rule_count(self.series))]
 
     @property
     def memory(self):

@@ -7,11 +7,12 @@ from shards.modules.timeseries import creation, peers
 from shards.modules.timeseries.model import NO_KEY, NOT_A_SERIES, WRONG_TYPE, Links, policy_in
 
 from libc.math cimport NAN, fabs, isinf, isnan
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t
 from libc.stdlib cimport strtod
 from libc.string cimport strncasecmp
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.link_windows cimport NOW_MARGIN_MS, Window, forget_window, key_code, publish_window
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport parse_double, parse_int64
 from protocol.reply cimport reply_header, reply_integer
@@ -28,14 +29,16 @@ from shards.lane.handler cimport (
 )
 from shards.memory.allocation cimport Pool
 from shards.modules.timeseries cimport series as structure
+from shards.modules.timeseries.aggregate cimport Bucket, bucket_of
 from shards.modules.timeseries.chunk cimport Sample
 from shards.modules.timeseries.compaction cimport (
     after_append, after_delete, after_upsert, is_partly_expired, may_output,
 )
 from shards.modules.timeseries.query cimport parse_bounds
 from shards.modules.timeseries.series cimport (
-    LINKS, POLICY_DEFAULT, POLICY_LAST, Series, before_rules, field_bytes, last_sample, last_time,
-    links_of, retained_from, rule_count, series_append, series_delete, series_upsert,
+    LINKS, NAME, POLICY_DEFAULT, POLICY_LAST, Rule, Series, before_rules, field_bytes, last_sample,
+    last_time, links_of, retained_from, rule_count, rules_in, series_append, series_delete,
+    series_upsert,
 )
 
 cdef enum:
@@ -148,6 +151,62 @@ cdef inline Series *series_in(const Entry *entry) noexcept:
     return NULL
 
 
+# Windows: see protocol/link_windows.pxd
+
+cdef bint narrow_window(const Series *series, Window *window) noexcept nogil:
+    """Reduce it to the times at which samples cause no outputs. False: there are none."""
+    cdef const Rule *rule
+    cdef Bucket bucket
+    cdef uint32_t i
+    if rule_count(series) and (series.count == 0 or may_output(series, last_time(series))):
+        return False
+    for i in range(rule_count(series)):
+        rule = &rules_in(links_of(series))[i]
+        bucket = bucket_of(last_time(series), rule.duration, rule.alignment)
+        window[0] = Window(max(window.first, bucket.first), min(window.last, bucket.last))
+    return window.first <= window.last
+
+
+cdef int publish_windows(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    """A window holds for its name in all databases, so SWAPDB cannot make it wrong."""
+    cdef const Series *series
+    cdef uint32_t i, database
+    cdef Window window
+    cdef Key key
+    for i in range(1, argv.argc):
+        key_at(shard, &argv.args[i], &key)
+        window = Window(0, INT64_MAX)
+        for database in range(shard.store.database_count):
+            key.database = database
+            if shard.store.databases[database] != NULL:
+                series = series_in(store_find(shard.store, &key))
+                if series != NULL and not narrow_window(series, &window):
+                    break
+        else:
+            publish_window(key_code(key.data, key.length), window)
+    reply_integer(out, 0)
+    return NATIVE_DONE
+
+
+cdef inline void close_window(const Series *series) noexcept nogil:
+    forget_window(key_code(series.fields[<int>NAME].data, series.fields[<int>NAME].n))
+
+
+cdef inline int64_t time_for_now(Context ctx, Shard *shard, const Series *series) except -1:
+    """The timestamp for `*`.
+
+    A worker sends the command without a plan if the window outlasts its margin. Should it arrive
+    later than that, it gets a time at which it was in flight.
+    """
+    cdef int64_t now = now_ms(shard)
+    cdef Window window = Window(0, INT64_MAX)
+    if (likely(links_of(series) == NULL) or not may_output(series, now)
+            or not peers.is_unplanned(ctx) or not narrow_window(series, &window)):
+        return now
+    now = min(now, window.last - NOW_MARGIN_MS + 1)
+    return max(now, min(last_time(series), window.last - 1) + 1)
+
+
 # Adding
 
 cdef inline bint is_ignored(const Series *series, Sample sample) noexcept nogil:
@@ -165,6 +224,8 @@ cdef inline list outputs_for(Context ctx, const Series *series, int64_t time):
     if likely(links_of(series) == NULL) or not may_output(series, time):
         return None
     peers.admit_links(ctx, field_bytes(series, LINKS))
+    if time > last_time(series):
+        close_window(series)
     return []
 
 
@@ -217,6 +278,8 @@ cdef int add(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1
         i = find_option(argv, 4, b"ON_DUPLICATE", 12)
         if i:
             policy = policy_in(arg_bytes(&argv.args[i + 1]) if i + 1 < argv.argc else None)
+    if is_now(&argv.args[2]):
+        sample.time = time_for_now(ctx, shard, series)
     cdef list outputs = outputs_for(ctx, series, sample.time)
     if insert(ctx, store_pool(shard.store, argv.key.database), series, sample, policy, outputs,
               out) != ADDED:
@@ -263,6 +326,8 @@ cdef int add_one_of_many(Context ctx, Shard *shard, const Key *key, const Arg *a
     if unlikely(series == NULL):
         return fail(out, <bytes>NOT_A_SERIES)
     if unlikely(links_of(series) != NULL):
+        if is_now(args + 1):
+            sample.time = time_for_now(ctx, shard, series)
         try:
             outputs = outputs_for(ctx, series, sample.time)
         except CommandError as error:
@@ -317,7 +382,7 @@ cdef int change_by(Context ctx, Shard *shard, const Argv *argv, Buffer *out, dou
         return fail_arity(out, argv)
     cdef bint is_explicit = at and not is_now(&argv.args[at + 1])
     if not is_explicit:
-        sample.time = now_ms(shard)
+        sample.time = now_ms(shard) if series == NULL else time_for_now(ctx, shard, series)
     elif not parse_int64(argv.args[at + 1].data, argv.args[at + 1].length, &sample.time):
         return fail(out, BAD_TIME)
     elif sample.time < 0:
@@ -371,6 +436,7 @@ cdef int delete(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except
     end = min(end, last_time(series))
     if rule_count(series) and start <= end:
         peers.admit_links(ctx, field_bytes(series, LINKS))
+        close_window(series)
         outputs = []
     reply_integer(out, series_delete(pool, series, start, end))
     if outputs is not None:
@@ -387,3 +453,4 @@ def register(NativeLane lane):
     add_with_context(lane, "TS.INCRBY", increase)
     add_with_context(lane, "TS.DECRBY", decrease)
     add_with_context(lane, "TS.DEL", delete)
+    add_with_context(lane, "SHARDIS.WINDOWS", publish_windows)

@@ -1,0 +1,35 @@
+"""Announces the keys whose links or windows a transaction may change (protocol/link_windows)."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from protocol.link_windows import Announcement, GracePeriod, has_joined
+from protocol.links import has_marks
+from router.worker.transactions.async_transaction import EXCLUSIVE
+from router.worker.transactions.needs import Needs
+from sessions.host.barriers import Barriers
+
+EAGER_POLLS: Final = 8
+POLL_SECONDS: Final = 0.001
+
+
+def needs_announcement(needs: Needs) -> bool:
+    """A transaction with the whole server cannot restart, so it announces all keys."""
+    return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
+
+
+async def announce(needs: Needs, host: Barriers) -> Announcement:
+    """Call this before requesting the locks."""
+    announcement = Announcement(None if needs.mode == EXCLUSIVE else needs.announced)
+    grace, polls = GracePeriod(), 0
+    try:
+        while not grace.has_passed():
+            host.schedule_flush()  # another worker may be waiting for this one
+            await asyncio.sleep(0 if polls < EAGER_POLLS else POLL_SECONDS)
+            polls += 1
+    except asyncio.CancelledError:
+        announcement.retract()
+        raise
+    return announcement
