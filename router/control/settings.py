@@ -15,9 +15,7 @@ from router.config.directives import BY_NAME
 from router.control.process.dashboard import Dashboard
 from router.control.process.oom import OomScore
 from router.control.process.titles import TemplateError, expand, name_router
-from router.control.supervisor.supervisor import (
-    Supervisor,
-)
+from router.control.supervisor.supervisor import Supervisor
 
 
 class RouterSettings:

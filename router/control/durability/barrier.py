@@ -11,12 +11,12 @@ the counter to it once every shard knows.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure, Message
 from actors.system.stall_timer import StallTimer
+from router.common.log import logger
 from router.control.clients.client_pause import ClientPause
 from router.control.durability.errors import NotNow, SaveError, ShardDown
 from router.control.supervisor.child import Child
@@ -31,11 +31,9 @@ POSITIONS_AHEAD: Final = 1 << 28
 If not, the barrier retries.
 """
 
-_log = logging.getLogger("shardis")
-
 
 def _not_now(why: NotNow) -> NotNow:
-    _log.warning("Can't save the DB: %s", why)
+    logger.warning("Can't save the DB: %s", why)
     return why
 
 
@@ -179,5 +177,5 @@ class Barrier:
         except ControlClosed:
             raise _not_now(ShardDown(shard, epoch, was_ready=True)) from None
         except ControlFailure as error:
-            _log.warning("%s failed to handle %r: %s", shard.name, message["op"], error)
+            logger.warning("%s failed to handle %r: %s", shard.name, message["op"], error)
             raise SaveError(str(error)) from None

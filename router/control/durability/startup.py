@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 from functools import partial
 from pathlib import Path
 
@@ -15,9 +14,8 @@ from persistence.directory import Names, expected_logs, validate
 from persistence.files import snapshot_set
 from persistence.files.layout import LayoutError
 from persistence.files.rdb_header import HEAD_BYTES, Position, read_position
+from router.common.log import logger
 from router.config import Config
-
-_log = logging.getLogger("shardis")
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
@@ -32,7 +30,7 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     root, shards = (logs, config["shards"]) if logged else (directory, 0)
     with contextlib.suppress(manifests.ManifestError):  # the shard reports it, in Redis's words
         for warning in validate(root, names, aof=logged, shards=shards):
-            _log.warning("%s", warning)
+            logger.warning("%s", warning)
         if logged and len(found := expected_logs(logs, names, shards)) == 1:
             _require_all_slots(logs, found[0], read(found[0]))
 

@@ -41,22 +41,15 @@ class Change:
             self.sockets.abandon()
 
 
+@dataclass(eq=False, repr=False)
 class Endpoint:
     """Manages the server's listeners and TLS context, and passes them to the workers."""
 
-    def __init__(
-        self,
-        listening: Listeners,
-        members: Members,
-        supervisor: Supervisor,
-        config: Config,
-        certificates: CertificateWatcher,
-    ) -> None:
-        self.certificates = certificates
-        self._listeners = listening
-        self._members = members
-        self._supervisor = supervisor
-        self._config = config
+    _listeners: Listeners
+    _members: Members
+    _supervisor: Supervisor
+    _config: Config
+    certificates: CertificateWatcher
 
     def stage(self, changes: Mapping[str, Any]) -> Change:
         """Perform every step that can fail. On SetError, nothing has changed."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,6 +21,7 @@ from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.system.disk_queue import DATA_DISK
+from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
@@ -38,7 +38,6 @@ HELD_SECONDS_MAX: Final = 30.0
 """How long commands wait for a shard to load its data before they fail with LOADING."""
 JOBS_KEPT: Final = 100
 """The number of finished jobs kept for status queries."""
-_log = logging.getLogger("shardis")
 
 
 class RestartError(Exception):
@@ -67,26 +66,19 @@ class Job:
         }
 
 
+@dataclass(eq=False, repr=False)
 class Restarts:
     """Runs restart jobs, one at a time."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        saver: Saver,
-        rewriter: Rewriter,
-        moves: Moves,
-        step_aside: Callable[[], Awaitable[str]] | None,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._saver = saver
-        self._rewriter = rewriter
-        self._moves = moves
-        self.step_aside = step_aside  # in a group: replication/stepping_aside
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _saver: Saver
+    _rewriter: Rewriter
+    _moves: Moves
+    step_aside: Callable[[], Awaitable[str]] | None  # in a group: replication/stepping_aside
+
+    def __post_init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
         self._count = 0
         self.jobs: deque[Job] = deque(maxlen=JOBS_KEPT)
@@ -110,11 +102,11 @@ class Restarts:
                     found = await self._restart(child, job.grace_seconds)
                 except (MoveError, RestartError, SaveError) as error:
                     job.state, job.error = "failed", f"{child.name}: {error}"
-                    _log.warning("Failed to restart %s: %s", child.name, error)
+                    logger.warning("Failed to restart %s: %s", child.name, error)
                     return
                 except Exception:
                     job.state, job.error = "failed", "internal error, see the log"
-                    _log.exception("Failed to restart %s", child.name)
+                    logger.exception("Failed to restart %s", child.name)
                     return
                 seconds = round(time.monotonic() - began, 3)
                 job.done.append({"name": child.name, "seconds": seconds, **found})
@@ -127,7 +119,7 @@ class Restarts:
             raise RestartError(refusal)
         if not child.ready:
             raise RestartError("the process has exited meanwhile")
-        _log.info("Restarting %s", child.name)
+        logger.info("Restarting %s", child.name)
         late = 0
         if child in self._supervisor.client_holders:
             others = [worker for worker in self._supervisor.workers if worker.ready]

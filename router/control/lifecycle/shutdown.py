@@ -17,6 +17,7 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
@@ -44,26 +45,19 @@ class ShutdownRefused(Exception):
     """The server cannot shut down without losing data. The reason has been logged."""
 
 
+@dataclass(eq=False, repr=False)
 class Shutdown:
     """The server's shutdown state. `begun` is set at the point of no return."""
 
-    def __init__(
-        self,
-        config: Config,
-        saver: Saver,
-        rewriter: Rewriter,
-        continuity: Continuity,
-        stop_others: Callable[[], Awaitable[None]],
-        on_leaving: Callable[[bool], None],
-        hand_over: Callable[[], Awaitable[None]] | None,
-    ) -> None:
-        self.continuity = continuity
-        self._config = config
-        self._saver = saver
-        self._rewriter = rewriter
-        self.stop_others = stop_others  # before the final save
-        self._on_leaving = on_leaving
-        self._hand_over = hand_over  # runs first after SIGTERM
+    _config: Config
+    _saver: Saver
+    _rewriter: Rewriter
+    continuity: Continuity
+    stop_others: Callable[[], Awaitable[None]]  # before the final save
+    _on_leaving: Callable[[bool], None]
+    _hand_over: Callable[[], Awaitable[None]] | None  # runs first after SIGTERM
+
+    def __post_init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
         self._ending = asyncio.Lock()
         self.saved = False  # the final save is done, so no more commands may run

@@ -24,6 +24,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -145,44 +146,30 @@ def _discard_input(channel: socket.socket) -> None:
         pass
 
 
+@dataclass(eq=False, repr=False)
 class Upgrade:
     """Runs a live upgrade, and keeps the result of the last one."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        saver: Saver,
-        rewriter: Rewriter,
-        shutdown: Shutdown,
-        restarts: Restarts,
-        listeners: Listeners,
-        members: Members,
-        supervision: Supervision,
-        predecessor: Predecessor,
-        go_on: Callable[[], None],
-        acl: Acl,
-        close_primary_port: Callable[[], Awaitable[None]],
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._saver = saver
-        self._rewriter = rewriter
-        self._shutdown = shutdown
-        self._restarts = restarts
-        self._listeners = listeners
-        self._members = members
-        self._supervision = supervision
-        self._go_on = go_on  # reacquires our resources if the successor fails
-        self._acl = acl
-        self.predecessor = predecessor
-        self._close_primary_port = close_primary_port
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _saver: Saver
+    _rewriter: Rewriter
+    _shutdown: Shutdown
+    _restarts: Restarts
+    _listeners: Listeners
+    _members: Members
+    _supervision: Supervision
+    predecessor: Predecessor
+    _go_on: Callable[[], None]  # reacquires our resources if the successor fails
+    _acl: Acl
+    _close_primary_port: Callable[[], Awaitable[None]]
+
+    def __post_init__(self) -> None:
         self._successor: Successor | None = None
         self._task: asyncio.Task[None] | None = None
         self._since = 0.0
-        self._scripts = predecessor.scripts  # None unless the next start ends an upgrade
+        self._scripts = self.predecessor.scripts  # None unless the next start ends an upgrade
         self.state = "none"  # "preparing", "ending", "failed"
         self.error = ""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from dataclasses import dataclass
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
@@ -30,20 +31,15 @@ SETTLE_SECONDS_MIN: Final = 1.0
 """The minimum wait for commands in flight, even if replicas are not waited for."""
 
 
+@dataclass(eq=False, repr=False)
 class Continuity:
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        replication: Replication,
-        saver: Saver,
-        rewriter: Rewriter,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._replication = replication
-        self._saver = saver
-        self._rewriter = rewriter
+    _config: Config
+    _supervisor: Supervisor
+    _replication: Replication
+    _saver: Saver
+    _rewriter: Rewriter
+
+    def __post_init__(self) -> None:
         self._final: Status | None = None
         self._marked: Position | None = None  # where the AOF ended
         self.deadline: float | None = None  # while it waits for replicas; monotonic

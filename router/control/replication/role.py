@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
@@ -59,27 +59,22 @@ def _as_directive(primary: Address | None) -> str:
     return "" if primary is None else f"{primary[0]} {primary[1]}"
 
 
+@dataclass(eq=False, repr=False)
 class Replication:
     """Manages the server's replication role. `on_role` is told whether it is a replica."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        refusals: Refusals,
-        pause: ClientPause,
-        on_role: Callable[[bool], None],
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._refusals = refusals
-        self._pause = pause
-        self._on_role = on_role
-        self.replicator = ReplicatorHandle(supervisor, self._status_changed)
-        self.writes = WritePause(supervisor, pause, self.replicator)
-        self.damage = Damage(config)
+    _config: Config
+    _supervisor: Supervisor
+    _refusals: Refusals
+    _pause: ClientPause
+    _on_role: Callable[[bool], None]
+
+    def __post_init__(self) -> None:
+        self.replicator = ReplicatorHandle(self._supervisor, self._status_changed)
+        self.writes = WritePause(self._supervisor, self._pause, self.replicator)
+        self.damage = Damage(self._config)
         self.lost_replicas = LostReplicas()
-        host, _, port = config["replicaof"].rpartition(" ")
+        host, _, port = self._config["replicaof"].rpartition(" ")
         self.primary: Address | None = (host, int(port)) if port else None
         self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
         # For the elections of min-sync-replicas.
@@ -89,7 +84,7 @@ class Replication:
         self.awaits_catch_up = False  # until then, it does not count in an election
         self.awaits_group = False  # it may have missed changes to the group's ACL users
         self.crashes = 0  # shard crashes
-        self._has_sentinels = bool(config["sentinel-group"])
+        self._has_sentinels = bool(self._config["sentinel-group"])
         self._awaits_sync = self.primary is not None  # since the start or the last demotion
         self._has_joined = self.primary is None  # as the primary, or synced and not in a full sync
         self.is_nominated = False  # it has the group's newest data, so it needs no sync
@@ -104,7 +99,7 @@ class Replication:
         self._is_failover = False
         self._link_has_stopped = False  # and has not been up since
         self._has_served = False  # a replica holds our data, or has held it
-        self._marker = Replicated(config)
+        self._marker = Replicated(self._config)
         self._expects_replicas = self._marker.is_set
         self._primary_since = time.monotonic()
         self._resume_at: Position | None = None

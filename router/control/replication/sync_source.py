@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Awaitable
+from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from actors.ipc.control import ControlClosed, Message
 from replication.stream.endpoint import Cut, Export, SnapshotReply, SnapshotRequest
+from router.common.log import logger
 from router.config import Config
 from router.control.durability.barrier import HOLD_SECONDS_MAX
 from router.control.durability.errors import SaveError
@@ -24,25 +25,16 @@ from router.control.supervisor.supervisor import Supervisor
 
 OPERATIONS: Final = frozenset({"stream-switch", "stream-snapshot"})
 
-_log = logging.getLogger("shardis")
 
-
+@dataclass(eq=False, repr=False)
 class Exporter:
     """Answers one request of the replicator."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        saver: Saver,
-        replicator: Child,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._saver = saver
-        self._replicator = replicator
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _saver: Saver
+    _replicator: Child
 
     def answer(self, message: Message) -> Awaitable[Any]:
         if message["op"] == "stream-switch":
@@ -111,10 +103,10 @@ class Exporter:
 
     async def _finish(self, diskless: bool) -> None:
         kind = "RDB transfer" if diskless else "saving"
-        _log.info("Background %s started by pid %d", kind, self._supervisor.shards[0].pid)
+        logger.info("Background %s started by pid %d", kind, self._supervisor.shards[0].pid)
         with contextlib.suppress(SaveError):
             outcomes = await self._saver.barrier.ask_all({"op": "saved"}, to_the_end=True)
             if not any(outcome["error"] for outcome in outcomes):
-                _log.info("Background %s terminated with success", kind)
+                logger.info("Background %s terminated with success", kind)
                 return
-        _log.warning("Background %s error", "transfer" if diskless else "saving")
+        logger.warning("Background %s error", "transfer" if diskless else "saving")

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import DATA_DISK
+from router.common.log import logger
 from router.control.durability.errors import SaveError
 from router.control.maintenance.scheduler import Operation, Scheduler
 
@@ -34,13 +35,12 @@ BRIEF_SECONDS: Final = 1.0
 """Commands wait this long before they get LOADING, which Redis never answers for a small sync."""
 SHUTTING_DOWN: Final = "the server is shutting down"
 
-_log = logging.getLogger("shardis")
-
 
 def _step(step: str, libraries: Sequence[bytes] = ()) -> Message:
     return {"op": "resync", "step": step, "libraries": libraries}
 
 
+@dataclass(eq=False, repr=False)
 class Resync:
     """Coordinates a replica's full sync.
 
@@ -48,26 +48,17 @@ class Resync:
     once a sync has replaced it.
     """
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        saver: Saver,
-        rewriter: Rewriter,
-        refusals: Refusals,
-        on_loss: Callable[[str], None],
-        on_replaced: Callable[[], None],
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._saver = saver
-        self._barrier = saver.barrier
-        self._rewriter = rewriter
-        self.refusals = refusals
-        self._on_loss = on_loss
-        self._on_replaced = on_replaced
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _saver: Saver
+    _rewriter: Rewriter
+    refusals: Refusals
+    _on_loss: Callable[[str], None]
+    _on_replaced: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._barrier = self._saver.barrier
         self._in_order = asyncio.Lock()
         self._epochs: list[int] = []  # the shards' epochs when the sync began
         self._waiting: asyncio.Task[None] | None = None  # for the scheduler
@@ -223,7 +214,7 @@ class Resync:
                 await self._rewriter.begin_log(in_exec=False)
             except SaveError as error:
                 self._rewriter.scheduled = True
-                _log.warning("Failed enabling the AOF after the full sync, will retry: %s", error)
+                logger.warning("Failed enabling the AOF after the full sync, will retry: %s", error)
         elif changed and self._config["save"]:
             self._saver.scheduled = True
         if self._watch is not None:  # only now: it ends the clients' wait if the above stalls

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import logging
 import os
 import signal
 import socket
@@ -17,13 +16,12 @@ from actors.ipc.boot import Boot
 from actors.ipc.departures import departures_descriptor
 from actors.ipc.unread import UnreadInput
 from actors.system.process import die_with_parent, set_name, set_title
+from router.common.log import logger
 from router.control.supervisor.child import Role
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.process import ChildProcess
 
 STOP_SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
-
-_log = logging.getLogger("shardis")
 
 
 def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]) -> ChildProcess:
@@ -96,6 +94,6 @@ def _child_main(main: Callable[[], None], role: str, index: int, title: bytes) -
     except SystemExit as stop:
         return stop.code if isinstance(stop.code, int) else int(stop.code is not None)
     except BaseException:
-        _log.critical("%s %d crashed with an unhandled exception", role, index, exc_info=True)
+        logger.critical("%s %d crashed with an unhandled exception", role, index, exc_info=True)
         return 1
     return 0

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final
@@ -23,6 +22,7 @@ from typing import Any, Final
 from actors.ipc.control import ControlClosed, ControlFailure
 from persistence.commit.debts import Debts, Owed, add
 from persistence.commit.journal import Journal
+from router.common.log import logger
 from router.control.supervisor.child import Child
 from router.control.supervisor.fence import ask_participants, end_transactions
 
@@ -31,8 +31,6 @@ COMMITS_SECONDS_MAX: Final = 10.0
 OUTCOMES_SECONDS_MAX: Final = 5.0
 JOURNAL_BYTES: Final = 1 << 20
 """The size of a worker's intent log of unanswered one-phase commits. If full, locks are used."""
-
-_log = logging.getLogger("shardis")
 
 
 class Settlement:
@@ -140,7 +138,7 @@ class Settlement:
 
     async def ask_logs(self, shard: int) -> None:
         """Make all shards reload their AOFs, to resolve a transaction of this dead shard."""
-        _log.warning(
+        logger.warning(
             "Shard %d died with a transaction in doubt. Reloading all shards from the AOF", shard
         )
         # The requester is a shard that this will kill, which must not cancel the operation.
@@ -165,7 +163,7 @@ class Settlement:
         except ControlClosed:
             return
         except (ControlFailure, TimeoutError):
-            _log.warning(
+            logger.warning(
                 "Killing %s: it failed to resolve in-flight commits after a shard crash",
                 worker.name,
             )
@@ -175,7 +173,7 @@ class Settlement:
         concerned.discard(worker)
         if is_in_doubt and not self._has_logs() and worker.link is link:
             # The AOF was being enabled or disabled, so no reload will release the locks.
-            _log.warning("Killing %s to unlock the keys of an in-doubt transaction", worker.name)
+            logger.warning("Killing %s to unlock the keys of an in-doubt transaction", worker.name)
             self._kill(worker)
 
     async def _end_transactions(
@@ -187,13 +185,13 @@ class Settlement:
     ) -> None:
         ended = await end_transactions(links, answers, lost=lost, logged=self._has_logs())
         if ended is None:
-            _log.warning(
+            logger.warning(
                 "%s and a shard died during a transaction. Reloading all shards from the AOF",
                 worker.name,
             )
             await self._begin_anew()
         elif any(ended):
-            _log.warning(
+            logger.warning(
                 "%s left %d transactions in flight: %d committed, %d aborted",
                 worker.name, sum(ended), *ended,
             )  # fmt: skip

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Sequence
 from typing import Final
 
 from actors.ipc.control import ControlClosed
 from router.common.directory import PrivateDirectory
+from router.common.log import logger
 from router.control.supervisor.child import Child
 from router.control.supervisor.fence import leave_participant
 
@@ -20,8 +20,6 @@ More faults than this mean that one of the processes is broken.
 """
 LINKS_ANEW_SECONDS: Final = 0.1
 """Delay before relinking, so that a recurring fault does not cause a busy loop."""
-
-_log = logging.getLogger("shardis")
 
 
 class Relinker:
@@ -47,12 +45,12 @@ class Relinker:
             recreated = self._directory.ensure()
         except OSError as error:
             if not self._is_unusable:
-                _log.error("Cannot recreate the socket directory %s: %s", path, error.strerror)
+                logger.error("Cannot recreate the socket directory %s: %s", path, error.strerror)
             self._is_unusable = True
             return False
         self._is_unusable = False
         if recreated:
-            _log.warning("The socket directory %s was deleted; recreated it", path)
+            logger.warning("The socket directory %s was deleted; recreated it", path)
             for shard in self._shards:
                 if shard.link is not None:
                     shard.link.notify({"op": "rebind"})
@@ -73,7 +71,7 @@ class Relinker:
         with contextlib.suppress(ControlClosed):
             await leave_participant(link, worker, epoch)
             if turn > LINKS_ANEW_MAX:
-                _log.error(
+                logger.error(
                     "Too many link failures between %s and %s; not reconnecting until one of "
                     "them restarts",
                     child.name,

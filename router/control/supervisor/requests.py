@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 from actors.ipc.control import ControlClosed, ControlFailure, Message
+from router.common.log import logger
 from router.control.supervisor.child import Child
 
 PROMPT_SECONDS = 0.02
-
-_log = logging.getLogger("shardis")
 
 
 async def ask(
@@ -41,7 +39,7 @@ async def ask(
             else:
                 answer.add_done_callback(partial(_pass_on, child, late))
             if is_awaited(child):  # otherwise the reason is already logged
-                _log.warning("%s did not reply to %r", child.name, message.get("op"))
+                logger.warning("%s did not reply to %r", child.name, message.get("op"))
             results.append(None)
         else:
             try:
@@ -49,7 +47,7 @@ async def ask(
             except ControlClosed:
                 results.append(None)
             except ControlFailure as error:
-                _log.warning("%s failed to handle %r: %s", child.name, message.get("op"), error)
+                logger.warning("%s failed to handle %r: %s", child.name, message.get("op"), error)
                 results.append(None)
     return results
 

@@ -25,7 +25,6 @@ import asyncio
 import contextlib
 import errno
 import gc
-import logging
 import socket
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
@@ -36,6 +35,7 @@ from actors.ipc.boot import REPLICATOR, Boot, Topology
 from actors.ipc.control import ControlLink, Message
 from actors.ipc.listening import Listener, send_listeners
 from actors.system.disk_queue import DATA_DISK
+from router.common.log import logger
 from router.control.supervisor import requests
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.forking import fork_child
@@ -59,8 +59,6 @@ KILLED_SECONDS_MAX: Final = 10.0
 """How long an exiting router waits for killed children, which may hang in the kernel."""
 LINK_GRACE_SECONDS: Final = 1.0
 """How long a process may live on after its control link broke, before it is killed."""
-
-_log = logging.getLogger("shardis")
 
 
 class StartError(Exception):
@@ -256,7 +254,7 @@ class Supervisor:
                     child.changed.clear()
                     await child.changed.wait()
         if child.epoch == epoch:
-            _log.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
+            logger.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
             await self.end_child(child)
         while not child.ready and not self.stopping:
             child.changed.clear()
@@ -328,7 +326,7 @@ class Supervisor:
 
     def _forget_gone(self) -> None:
         while self.workers[-1].leaving and self.workers[-1].process is None:
-            _log.info("Removed %s", self.workers[-1].name)
+            logger.info("Removed %s", self.workers[-1].name)
             self._forget_last(self.workers)
             self.broadcast_topology()
 
@@ -492,7 +490,7 @@ class Supervisor:
             try:
                 send_listeners(child.descriptors, listeners)
             except OSError as error:
-                _log.error("Cannot pass listening sockets to %s: %s", child.name, error)
+                logger.error("Cannot pass listening sockets to %s: %s", child.name, error)
                 self._kill([child])
                 continue
             message = {"op": "listeners", "kinds": [listener.kind for listener in listeners]}
@@ -508,7 +506,7 @@ class Supervisor:
             if not answer.done():
                 continue  # unresponsive; it switches when it resumes
             if answer.exception() is not None and child.epoch == epoch:
-                _log.error("%s cannot listen: %s", child.name, answer.exception())
+                logger.error("%s cannot listen: %s", child.name, answer.exception())
                 self._kill([child])
 
     def broadcast_topology(self) -> None:
@@ -640,7 +638,7 @@ class Supervisor:
             child.changed.set()
             self.broadcast_topology()
             if child.epoch > 1 and child.joined:
-                _log.info("%s is ready again (pid %d)", child.name, child.pid)
+                logger.info("%s is ready again (pid %d)", child.name, child.pid)
         return None
 
     # Death
@@ -681,12 +679,12 @@ class Supervisor:
         retired, child.retires = child.retires, False
         how = f"killed by signal {-code}" if code is not None and code < 0 else f"exit code {code}"
         if retired:
-            _log.info("%s exited for a planned restart (pid %d)", child.name, pid)
+            logger.info("%s exited for a planned restart (pid %d)", child.name, pid)
         elif code == 0 and not (child.has_successor and child.joined):
-            _log.info("%s exited (pid %d): no longer needed", child.name, pid)
+            logger.info("%s exited (pid %d): no longer needed", child.name, pid)
         # Otherwise it has logged the reason.
         elif not child.unloadable or child not in self._beginning:
-            _log.warning(
+            logger.warning(
                 "%s exited unexpectedly (pid %d, epoch %d, %s)",
                 child.name,
                 pid,
@@ -698,7 +696,7 @@ class Supervisor:
         if not child.joined:
             return
         if child.role is Role.SHARD and not retired:
-            _log.warning("%s had %d keys; restarting it from the data on disk", child.name, keys)
+            logger.warning("%s had %d keys; restarting it from the data on disk", child.name, keys)
         child.changed.clear()
         if retired:
             child.failures = 0
@@ -727,7 +725,7 @@ class Supervisor:
             try:
                 await self._fork(child)
             except OSError as error:  # temporarily out of memory or descriptors
-                _log.error("Cannot start %s: %s", child.name, error)
+                logger.error("Cannot start %s: %s", child.name, error)
                 await asyncio.sleep(BACKOFF_SECONDS_MAX)
         child.restarting = False
         if not child.has_successor and child.process is None:
@@ -738,7 +736,7 @@ class Supervisor:
 
         def kill_if_alive() -> None:
             if child.epoch == epoch and child.process is not None:
-                _log.error("%s (pid %d) disconnected from the router", child.name, child.pid)
+                logger.error("%s (pid %d) disconnected from the router", child.name, child.pid)
                 self._kill([child])
 
         if not self.stopping and child.epoch == epoch:
@@ -759,7 +757,7 @@ class Supervisor:
             return True
         stuck = [child for child in alive if child.process is not None]
         for child in stuck:
-            _log.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
+            logger.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
         self._kill(stuck)
         await asyncio.wait(ends)
         return False

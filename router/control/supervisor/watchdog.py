@@ -10,7 +10,6 @@ A worker owns no data, but may hold locks; a shard without persistence has its k
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Callable
 from functools import partial
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from actors.ipc.vitals import BEAT_MS, DISK_COMPLETED, DISK_IN_FLIGHT, ROUTER
 from actors.system.disk_queue import DATA_DISK
 from persistence.files.durable import completed_steps
+from router.common.log import logger
 
 if TYPE_CHECKING:
     from router.control.supervisor.child import Child
@@ -29,8 +29,6 @@ SILENT_MS: Final = 1500
 INACTIVE_MS: Final = 1000
 REPLACEMENT_SECONDS_MAX: Final = 10
 """A worker that stays stuck this long past its timeout cannot or must not be killed."""
-
-_log = logging.getLogger("shardis")
 
 
 class Record:
@@ -126,7 +124,7 @@ class Watchdog:
             self._stuck(child, record, inactive_ms / 1000)
         elif record.is_logged and child.health == "up":
             record.is_logged = False
-            _log.warning("%s (pid %d) is responding again", child.name, child.pid)
+            logger.warning("%s (pid %d) is responding again", child.name, child.pid)
         if child.health != before or child.health == "busy":  # it may be in a script by now
             self._supervisor.health_changed.set()
 
@@ -150,7 +148,7 @@ class Watchdog:
         limit = self._timeouts()[child.role.value]
         if not record.is_logged:
             record.is_logged = True
-            _log.warning(
+            logger.warning(
                 "%s (pid %d) is stuck: no heartbeat for %.1f seconds and no CPU activity%s",
                 child.name,
                 child.pid,
@@ -158,13 +156,13 @@ class Watchdog:
                 f"; it will be killed after {limit} seconds" if limit else "",
             )
         if limit and seconds >= limit:
-            _log.warning("Killing %s (pid %d) because it is stuck", child.name, child.pid)
+            logger.warning("Killing %s (pid %d) because it is stuck", child.name, child.pid)
             self._supervisor.kill_child(child)
 
     def _log_fault(self) -> None:
         before, self._fault = self._fault, self._health.fault
         if self._fault and self._fault != before:
             refused = "PING and writes" if self._health.is_replicated else "PING"
-            _log.warning("%s. Refusing %s until it recovers", self._fault, refused)
+            logger.warning("%s. Refusing %s until it recovers", self._fault, refused)
         elif before and not self._fault:
-            _log.warning("The server has recovered and accepts PING and writes again")
+            logger.warning("The server has recovered and accepts PING and writes again")

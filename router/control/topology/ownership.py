@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -21,18 +21,13 @@ from persistence.aof.annotations import map_checksum
 from persistence.files import durable, layout, slot_files
 from persistence.files.mode_file import remember_mode
 from protocol.slots import SLOTS
+from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.retry import (
-    Again,
-    MoveError,
-    ask,
-    in_time,
-    insist,
-)
+from router.control.topology.retry import Again, MoveError, ask, in_time, insist
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds, PauseBudget
 from sessions.core.dispatcher import SHARD_AWAY
 
@@ -41,25 +36,18 @@ SYNC_SECONDS_MAX: Final = 2.0
 
 Step = Callable[[], Awaitable[None]]
 
-_log = logging.getLogger("shardis")
 
-
+@dataclass(eq=False, repr=False)
 class Ownership:
     """Which shard owns each slot. Changes are made one at a time."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        place: LogPlace,
-        holds: Holds,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._place = place
-        self._holds = holds
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _place: LogPlace
+    _holds: Holds
+
+    def __post_init__(self) -> None:
         self.is_open: Callable[[int], bool] = lambda slot: False  # set by OpenSlots
         self.on_owners: Callable[[], Awaitable[None]] | None = None  # called after each change
         self.map_is_kept = False
@@ -311,7 +299,7 @@ class Change:
             elif self._moved:
                 await DATA_DISK.run(slot_files.sync_moved, self._path.parent)
         except OSError as error:
-            _log.warning("%s", self._failure(error))
+            logger.warning("%s", self._failure(error))
 
     def _failure(self, error: OSError) -> MoveError:
         return MoveError(f"{self._path} can't be written: {error.strerror}")

@@ -12,12 +12,7 @@ from actors.ipc.control import Message
 from protocol.slots import mask_of
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.retry import (
-    Again,
-    Lost,
-    ask,
-    in_time,
-)
+from router.control.topology.retry import Again, Lost, ask, in_time
 from sessions.core.dispatcher import SHARD_AWAY, WRITES_HELD
 
 HELD_SECONDS_MAX: Final = 0.2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from actors.ipc.aof_records import LOG_LOST
 from actors.ipc.page import ROOM_FOR_WORKERS
@@ -13,6 +14,7 @@ from router.control.supervisor.child import Child, Role
 from router.control.supervisor.plan import Plan
 
 
+@dataclass(eq=False, repr=False)
 class AofAudit:
     """Detects lost AOF data.
 
@@ -20,19 +22,13 @@ class AofAudit:
     that shard is up, `on_reload` is called with whether it loaded all its writes.
     """
 
-    def __init__(
-        self,
-        config: Config,
-        plan: Plan,
-        rewriter: Rewriter,
-        on_loss: Callable[[str, int | None], None],
-        on_reload: Callable[[int, bool], None],
-    ) -> None:
-        self._config = config
-        self._plan = plan
-        self._rewriter = rewriter
-        self._on_loss = on_loss
-        self._on_reload = on_reload
+    _config: Config
+    _plan: Plan
+    _rewriter: Rewriter
+    _on_loss: Callable[[str, int | None], None]
+    _on_reload: Callable[[int, bool], None]
+
+    def __post_init__(self) -> None:
         self._reported: set[int] = set()  # shards that are down, and whose files have shrunk
         # The last incr file of each shard that is down: its sequence number and size.
         self._written: dict[int, tuple[int, int]] = {}

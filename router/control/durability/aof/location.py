@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import glob
-import logging
 import time
 from collections.abc import Mapping
 from dataclasses import replace
@@ -33,6 +32,7 @@ from persistence.files.mode_file import has_mode
 from persistence.files.ownership import POLL_SECONDS, DirectoryInUse, DirectoryLocks, Patterns
 from persistence.files.renaming import Rename
 from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
+from router.common.log import logger
 from router.config import Config
 from router.control.durability.snapshots.restoring import settle_copy
 
@@ -46,7 +46,6 @@ NOT_LOADED: Final = {
 SHARED: Final = "Another server is using %s too. Give each its own directory"
 TAKE_BACK_SECONDS_MAX: Final = 3.0
 """How long to wait for a failed successor to exit, which releases its locks."""
-_log = logging.getLogger("shardis")
 
 
 class LogPlace:
@@ -98,7 +97,7 @@ class LogPlace:
                 nesting.nest(base, self._name)
             finally:  # it may have failed after the commit
                 self._find_nested(base)
-            _log.info("The AOF files of all shards are now in %s", self.path)
+            logger.info("The AOF files of all shards are now in %s", self.path)
 
     def unnest(self) -> None:
         """Before the one shard of a server starts. If that fails, the AOF stays where it is."""
@@ -130,7 +129,7 @@ class LogPlace:
         if not self._is_inherited:
             self._locks.claim(directory, self._patterns({}), exclusive=exclusive)
         elif not self._locks.lock(directory, exclusive=exclusive):
-            _log.warning(SHARED, directory)
+            logger.warning(SHARED, directory)
 
     def claim_for(self, changes: Mapping[str, Any]) -> None:
         """Before a CONFIG SET, which `hold` must follow. Raises DirectoryInUse."""
@@ -164,7 +163,7 @@ class LogPlace:
         deadline = time.monotonic() + TAKE_BACK_SECONDS_MAX
         while not self.hold():
             if time.monotonic() > deadline:
-                _log.warning(SHARED, self.base)
+                logger.warning(SHARED, self.base)
                 return
             await asyncio.sleep(POLL_SECONDS)
 
@@ -229,7 +228,7 @@ class LogPlace:
             newer = self._which_is_newer() if self._has_logs(self.path) else Newer.SNAPSHOT
             is_wanted = newer is Newer.AOF
             if newer is Newer.UNKNOWN:
-                _log.warning(
+                logger.warning(
                     "Not loading the AOF in %s. It may be newer than the snapshot, which comes "
                     "from another server or an earlier release",
                     self.path,
@@ -242,7 +241,7 @@ class LogPlace:
                     (place / MARKER).unlink()
         self._unloaded = (skipped, skipped.fingerprint()) if is_wanted else None
         if is_wanted:
-            _log.warning(NOT_LOADED[skipped.kind], directory)
+            logger.warning(NOT_LOADED[skipped.kind], directory)
 
     def _has_only_snapshot(self, directory: Path) -> bool:
         if self._has_logs(self.path) or (directory / self._config["appendfilename"]).exists():
@@ -263,7 +262,7 @@ class LogPlace:
                     "another server is using. Start this server in its own directory, or delete "
                     "that file"
                 ) from None
-            _log.warning(
+            logger.warning(
                 "Using the AOF files in %s because dir was changed at run time. The next rewrite "
                 "will move them to %s",
                 place,
@@ -284,12 +283,12 @@ class LogPlace:
         if log_layout.are_begun(self.path):
             return True
         if self._which_is_newer() is Newer.AOF:
-            _log.warning(
+            logger.warning(
                 "The initial AOF rewrite did not finish. Loading the previous AOF, which is "
                 "newer than the last snapshot"
             )
             return True
-        _log.warning("The initial AOF rewrite did not finish. Loading the last snapshot instead")
+        logger.warning("The initial AOF rewrite did not finish. Loading the last snapshot instead")
         return False
 
     def _which_is_newer(self) -> Newer:
@@ -355,7 +354,7 @@ class LogPlace:
         self._find_nested(directory)
         self._elsewhere = directory if directory != Path(self._config["dir"]) else None
         self.hold()
-        _log.info("Moved the AOF to %s. The AOF files in %s are obsolete", directory, before)
+        logger.info("Moved the AOF to %s. The AOF files in %s are obsolete", directory, before)
         for start in {before, *self._starts} - {directory}:
             with contextlib.suppress(OSError):  # a server started there would load the old AOF
                 log_layout.note_place(start, directory)
@@ -365,7 +364,7 @@ def _note_place(directory: Path, place: Path) -> None:
     try:
         log_layout.note_place(directory, place)
     except OSError as error:
-        _log.warning(
+        logger.warning(
             "The AOF files stay in %s until the next rewrite. Until then, a restart with dir "
             "%s will not find them, because that directory is not writable: %s",
             *(place, directory, error.strerror),

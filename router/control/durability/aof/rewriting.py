@@ -26,12 +26,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import os
 import shutil
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, ParamSpec
 
@@ -54,6 +54,7 @@ from persistence.files.slot_files import (
     forget_moved,
     slot_map,
 )
+from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
 from router.control.durability.aof.recovery import Recovery
@@ -80,28 +81,21 @@ NOT_NESTED: Final = (
     "be incomplete; use 'shardctl backup'"
 )
 P = ParamSpec("P")
-_log = logging.getLogger("shardis")
 
 
+@dataclass(eq=False, repr=False)
 class Rewriter:
     """Coordinates AOF rewrites across the shards, and tracks their status for INFO."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        saver: Saver,
-        recovery: Recovery,
-        place: LogPlace,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._saver = saver
-        self._barrier = saver.barrier
-        self._recovery = recovery
-        self.place = place
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _saver: Saver
+    _recovery: Recovery
+    place: LogPlace
+
+    def __post_init__(self) -> None:
+        self._barrier = self._saver.barrier
         self._target = Path()  # the directory of the rewrite in flight
         self._tasks: set[asyncio.Task[None]] = set()
         self.scheduled = False
@@ -184,7 +178,7 @@ class Rewriter:
             self._barrier.let_go(abandon=True)
             self._end(None)
             raise
-        _log.info("Background append only file rewriting started")
+        logger.info("Background append only file rewriting started")
         task = asyncio.get_running_loop().create_task(self._finish(switched, second, epochs))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -253,7 +247,7 @@ class Rewriter:
             except SaveError as error:
                 if is_required:
                     raise
-                _log.warning(NOT_NESTED, self._config["appenddirname"], error)
+                logger.warning(NOT_NESTED, self._config["appenddirname"], error)
             finally:
                 message = {"op": "log-renamed", "old": str(before), "new": str(self._directory)}
                 self._supervisor.notify(self._supervisor.shards, message)
@@ -303,7 +297,7 @@ class Rewriter:
                 # Its hard links would keep old AOF files on disk.
                 await DATA_DISK.run(shutil.rmtree, directory, ignore_errors=True)
                 raise
-        _log.info("Created an AOF backup in %s", directory)
+        logger.info("Created an AOF backup in %s", directory)
         return directory
 
     async def _link_logs(self, directory: Path) -> None:
@@ -346,10 +340,10 @@ class Rewriter:
             if not counts:
                 await self._give_up()
             if switched != self._switched:
-                _log.warning("Background AOF rewrite terminated by signal %d", signal.SIGUSR1)
+                logger.warning("Background AOF rewrite terminated by signal %d", signal.SIGUSR1)
                 self._end(0.0)
                 return
-            _log.warning("Background AOF rewrite terminated with error: %s", error)
+            logger.warning("Background AOF rewrite terminated with error: %s", error)
             self._end(None)
             return
         try:
@@ -357,10 +351,10 @@ class Rewriter:
         except OSError:
             pass  # the next rewrite retries it
         except LayoutError as error:
-            _log.warning(
+            logger.warning(
                 "%s. Backups cannot be restored to a time before this slot migration", error
             )
-        _log.info("Background AOF rewrite finished successfully")
+        logger.info("Background AOF rewrite finished successfully")
         if switched == self._switched:
             self.has_base = True
             self.is_whole.set()
@@ -422,7 +416,7 @@ class Rewriter:
         if self.failures >= FAILURES_IN_A_ROW:
             minutes = min(2 ** (self.failures - FAILURES_IN_A_ROW), DELAY_MINUTES_MAX)
             self._wait_until = time.monotonic() + minutes * 60
-            _log.warning(
+            logger.warning(
                 "Background AOF rewrite has repeatedly failed and triggered the limit, will retry "
                 "in %d minutes",
                 minutes,
@@ -441,7 +435,7 @@ class Rewriter:
             for log in self._logs(self._directory):
                 for path in log_layout.strays(log, manifests.read(log, name)):
                     self.scheduled = True
-                    _log.warning(
+                    logger.warning(
                         "A rewrite failed to move the AOF in %s, which still depends on %s. Keep "
                         "that file until the scheduled retry succeeds",
                         log,
@@ -479,13 +473,13 @@ class Rewriter:
         self.is_whole.set()
         self.scheduled = False
         if self.in_background:
-            _log.info("Killing running AOF rewrite child: %d", self._supervisor.shards[0].pid)
+            logger.info("Killing running AOF rewrite child: %d", self._supervisor.shards[0].pid)
             self._barrier.let_go(abandon=True)
 
     def abandon(self) -> None:
         """At shutdown, abort a running rewrite, unless the AOF is incomplete without it."""
         if self._tasks and self.is_whole.is_set():
-            _log.warning("There is a child rewriting the AOF. Killing it!")
+            logger.warning("There is a child rewriting the AOF. Killing it!")
             self._switched += 1
             self._barrier.let_go(abandon=True)
 
@@ -516,7 +510,7 @@ class Rewriter:
                 await DATA_DISK.run(note, self._manifests(directory), self._has_stale_aof)
                 self._has_stale_aof = False
         except OSError as error:
-            _log.warning("Cannot initialize the AOF: %s", error.strerror)
+            logger.warning("Cannot initialize the AOF: %s", error.strerror)
             raise SaveError(str(error)) from None
 
     async def require_loadable(self) -> None:
@@ -556,7 +550,7 @@ class Rewriter:
         if in_exec or self._scheduler.in_use(Resource.DATASET):
             await self._note_beginning(self._directory)
             self.scheduled = True
-            _log.info(
+            logger.info(
                 "AOF was enabled %s. An AOF background was scheduled to start when possible.",
                 "during a transaction"
                 if in_exec
@@ -569,7 +563,7 @@ class Rewriter:
         """Run DEBUG LOADAOF: flush the dataset, and load it from the AOF. Raises SaveError."""
         async with self._scheduler.run(Operation.RELOAD):
             await self._barrier.at_one_moment({"op": "reload-log"}, alone=True)
-        _log.info("Append Only File loaded by DEBUG LOADAOF")
+        logger.info("Append Only File loaded by DEBUG LOADAOF")
 
     async def run(self) -> None:
         """Start scheduled and automatic rewrites, for the lifetime of the server."""
@@ -612,7 +606,7 @@ class Rewriter:
         growth = size * 100 // max(base, 1) - 100
         if size <= int(self._config["auto-aof-rewrite-min-size"]) or growth < percentage:
             return False
-        _log.info("Starting automatic rewriting of AOF on %d%% growth", growth)
+        logger.info("Starting automatic rewriting of AOF on %d%% growth", growth)
         return True
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from functools import partial
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from persistence.files.mode_file import remember_mode
 from persistence.files.rdb_header import Position
 from persistence.files.renaming import Rename
 from protocol.slots import active_groups
+from router.common.log import logger
 from router.config import Config
 from router.control.durability import startup
 from router.control.durability.errors import SaveError
@@ -24,12 +24,10 @@ from router.control.durability.snapshots.merge_job import delete_files
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
-_log = logging.getLogger("shardis")
-
 
 def file_failure(text: str) -> SaveError:
     """Log a problem with the snapshot files, and return the error to raise."""
-    _log.warning("Error moving temp DB file on the final destination: %s", text)
+    logger.warning("Error moving temp DB file on the final destination: %s", text)
     return SaveError(text)
 
 
@@ -76,7 +74,7 @@ class SnapshotFiles:
                 try:
                     await DATA_DISK.run(restoring.finish_restore, *self.saved_in)
                 except OSError as error:
-                    _log.warning("Cannot move the previous snapshot aside: %s", error)
+                    logger.warning("Cannot move the previous snapshot aside: %s", error)
                     raise SaveError(str(error)) from None
                 self.is_restoring = False
 
@@ -126,7 +124,7 @@ class SnapshotFiles:
         except OSError as error:
             raise file_failure(error.strerror or str(error)) from None
         self._supervisor.plan.locate_files()
-        _log.info("DB saved on disk")
+        logger.info("DB saved on disk")
         self.saved_in = self.target
 
     async def adopt(self, path: Path) -> None:
@@ -136,7 +134,7 @@ class SnapshotFiles:
         try:
             await DATA_DISK.run(snapshot_set.replace_with_plain, path, directory / name)
         except OSError as error:
-            _log.warning("Cannot keep the RDB file of the full sync: %s", error)
+            logger.warning("Cannot keep the RDB file of the full sync: %s", error)
         else:
             self.saved_in = directory, name
 

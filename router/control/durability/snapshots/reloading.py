@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from functools import partial
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, snapshot_set
+from router.common.log import logger
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.files import file_failure
 from router.control.durability.snapshots.restoring import begin_restore, finish_restore
 from router.control.durability.snapshots.saving import Saver
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.supervisor import Supervisor
-
-_log = logging.getLogger("shardis")
 
 
 async def reload(
@@ -70,4 +68,4 @@ async def reload(
     errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
     if errors:
         raise SaveError(errors[0])
-    _log.info("DB reloaded by DEBUG RELOAD")
+    logger.info("DB reloaded by DEBUG RELOAD")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 from dataclasses import dataclass
 from typing import Final
 
+from router.common.log import logger
 from router.config import Config
 from router.control.clients.refusals import Refusals
 from router.control.durability.errors import SaveError
@@ -18,7 +18,6 @@ from router.control.supervisor.supervisor import Supervisor
 
 SAVE_POINT_SECONDS: Final = 0.25
 """Interval between checks of the save points."""
-_log = logging.getLogger("shardis")
 
 
 @dataclass(eq=False, repr=False)
@@ -43,7 +42,7 @@ class SavePoints:
             if not reason:
                 self._scheduler.end(Operation.SAVE)
                 continue
-            _log.info("%s. Saving...", reason)
+            logger.info("%s. Saving...", reason)
             with contextlib.suppress(SaveError):
                 await self._saver.begin_background()
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import os
 import signal
 import time
@@ -21,6 +20,7 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout
 from persistence.files.rdb_header import Position
 from persistence.files.save_stamp import new_save_id
+from router.common.log import logger
 from router.config import Config
 from router.control.clients.refusals import NOT_SAVED, Refusals
 from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
@@ -35,7 +35,6 @@ from router.control.supervisor.supervisor import Supervisor
 
 RETRY_SECONDS: Final = 5
 """Save points wait this long after a save fails or cannot start."""
-_log = logging.getLogger("shardis")
 
 
 async def _nothing() -> None:
@@ -154,7 +153,7 @@ class Saver:
     def abandon(self) -> None:
         """Abort a background save, without counting it as a failure."""
         if self.in_background:
-            _log.warning("There is a child saving an .rdb. Killing it!")
+            logger.warning("There is a child saving an .rdb. Killing it!")
             self._given_up = True
             self.files.copy.cancel()
             self.barrier.let_go(abandon=True)
@@ -182,7 +181,7 @@ class Saver:
             if isinstance(error, SaveError):
                 await self._note_failure(error)
             raise
-        _log.info("Background saving started by pid %d", self._supervisor.shards[0].pid)
+        logger.info("Background saving started by pid %d", self._supervisor.shards[0].pid)
         self.saves += 1
         self.run_in_background(Operation.SAVE, self._end_background(number, scheduled))
 
@@ -209,17 +208,17 @@ class Saver:
             not_merged = await self._finish(number)
         except SaveError as error:
             if self._given_up:
-                _log.warning("Background saving terminated by signal %d", signal.SIGUSR1)
+                logger.warning("Background saving terminated by signal %d", signal.SIGUSR1)
             else:
-                _log.warning("Background saving error")
+                logger.warning("Background saving error")
                 self._failed = True
                 self.scheduled |= scheduled
                 await self._note_failure(error)
         else:
             if not_merged:
-                _log.warning("Background saving ended without a merged copy: %s", not_merged)
+                logger.warning("Background saving ended without a merged copy: %s", not_merged)
             else:
-                _log.info("Background saving terminated with success")
+                logger.info("Background saving terminated with success")
             self.last_seconds = int(time.monotonic() - began)
             self._failed = self._refuses = False
             await self.apply()

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +24,7 @@ from persistence.files.layout import LayoutError
 from protocol.key_groups import KeyGroups
 from protocol.regrouping import change_groups, generation
 from protocol.slots import active_groups
+from router.common.log import logger
 from router.config import Config
 from router.config.key_groups import DIRECTIVE, IN_CLUSTER_MODE
 from router.control.durability.aof.location import LogPlace
@@ -37,29 +38,22 @@ RETRY_SECONDS: Final = 0.1
 
 Store = Callable[[KeyGroups], Awaitable[None]]
 
-_log = logging.getLogger("shardis")
-
 
 class RegroupError(Exception):
     """The key groups are unchanged. The message says why."""
 
 
+@dataclass(eq=False, repr=False)
 class Regrouping:
     """Runs one change of the key groups at a time."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        place: LogPlace,
-        shutdown_begun: asyncio.Event,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._place = place
-        self._shutdown_begun = shutdown_begun
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _place: LogPlace
+    _shutdown_begun: asyncio.Event
+
+    def __post_init__(self) -> None:
         self._task: asyncio.Task[None] | None = None
         self.error = ""  # of the last change
         self.has_pending = False  # the operator has stored other rules for the next start
@@ -117,7 +111,7 @@ class Regrouping:
     def _note_end(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
             self.error = str(task.exception())
-            _log.warning("Cannot change the key groups: %s", self.error)
+            logger.warning("Cannot change the key groups: %s", self.error)
 
     async def _run(self, groups: KeyGroups, store: Store | None) -> None:
         async with self._scheduler.run(Operation.REGROUP):
@@ -140,7 +134,7 @@ class Regrouping:
                 await DATA_DISK.run(self._update_copies, groups)
             await self._tell_coordinators(groups)
             moved = await self._relink()
-        _log.info(
+        logger.info(
             "Key groups changed from '%s' to '%s': %d keys changed their slot in %.3f seconds",
             *(before, groups, moved, time.monotonic() - began),
         )

@@ -21,9 +21,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import shutil
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -32,6 +32,7 @@ from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
 from protocol.cluster_mode import has_shard_ports, is_cluster_node
 from router.common.listeners import ListenError
+from router.common.log import logger
 from router.config import Config, set_failed
 from router.config.sizing import AUTO, default_shards, note_shards
 from router.control.durability.aof.recovery import Recovery
@@ -57,8 +58,6 @@ RETRY_SECONDS: Final = 5.0
 
 T = TypeVar("T")
 
-_log = logging.getLogger("shardis")
-
 
 class GrowthError(Exception):
     """The shard count could not be changed. The message says why."""
@@ -68,30 +67,21 @@ class GivenUp(Exception):
     """The resize was superseded by another, or one of its moves was cancelled."""
 
 
+@dataclass(eq=False, repr=False)
 class Growth:
     """Changes the number of shards in a running server."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        saver: Saver,
-        rewriter: Rewriter,
-        recovery: Recovery,
-        moves: Moves,
-        members: Members,
-        before_exit: Callable[[Child], Awaitable[None]],
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._saver = saver
-        self._rewriter = rewriter
-        self._recovery = recovery
-        self._moves = moves
-        self._members = members
-        self._before_exit = before_exit  # of a removed shard
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _saver: Saver
+    _rewriter: Rewriter
+    _recovery: Recovery
+    _moves: Moves
+    _members: Members
+    _before_exit: Callable[[Child], Awaitable[None]]  # of a removed shard
+
+    def __post_init__(self) -> None:
         self._task: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()  # asks the task to stop
         self._jobs: list[Job] = []
@@ -263,7 +253,7 @@ class Growth:
                 else:
                     await supervisor.end_shard()
                     await self._members.remove(supervisor.plan)
-        _log.info("Started %s (pid %d)", shard.name, shard.pid)
+        logger.info("Started %s (pid %d)", shard.name, shard.pid)
 
     async def _prepare(self, shard: Child) -> Step:
         """Have a new shard create its files, and return the step that makes it join.
@@ -322,7 +312,7 @@ class Growth:
             self._error = "cancelled; the remaining slots were not moved"
         except (MoveError, OSError) as error:
             self._error = str(error)
-            _log.warning("Resharding stopped at %d shards: %s", len(shards), error)
+            logger.warning("Resharding stopped at %d shards: %s", len(shards), error)
         if self._error and not self._ended.is_set():  # a new resize may have chosen shards
             self._chosen.clear()
         for shard in shards:
@@ -405,4 +395,4 @@ class Growth:
                 folder = str(self._config["appenddirname"])
                 log = log_directory(self._rewriter.place.path, folder, number, number + 1)
                 await DATA_DISK.run(shutil.rmtree, log, ignore_errors=True)
-        _log.info("Removed %s; its slots were moved to the other shards", shard.name)
+        logger.info("Removed %s; its slots were moved to the other shards", shard.name)

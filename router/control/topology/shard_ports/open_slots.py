@@ -30,7 +30,6 @@ Whole-slot moves (router/control/topology/slot_migration/mover) and open slots e
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -40,6 +39,7 @@ from cluster.locked_file import NodesFileError
 from cluster.nodes import NodesFile
 from cluster.slot_map import Slots
 from protocol.errors import CommandError
+from router.common.log import logger
 from router.control.topology.retry import MoveError, in_time
 from router.control.topology.slot_migration.mover import Moves
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from router.control.supervisor.child import Child
     from router.control.supervisor.supervisor import Supervisor
 
-_log = logging.getLogger("shardis")
 
 HOLDS_KEYS: Final = (
     b"ERR Can't assign hashslot %d to a different node while I still hold keys for this hash slot."
@@ -311,6 +310,6 @@ def _write(file: NodesFile, slots: Slots, state: list[list[int]], dropped: dict[
     try:
         file.save(slots, state, dropped)
     except (OSError, NodesFileError) as error:
-        _log.error("The cluster configuration file can't be written: %s", error)
+        logger.error("The cluster configuration file can't be written: %s", error)
         return False
     return True

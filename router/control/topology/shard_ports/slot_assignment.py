@@ -16,12 +16,12 @@ slots.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from protocol.errors import CommandError
 from protocol.slots import SLOTS
+from router.common.log import logger
 from router.control.topology.shard_ports.open_slots import NOT_SAVED
 from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS
 
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.shard_ports.open_slots import OpenSlots
 
-_log = logging.getLogger("shardis")
 
 OPERATION: Final = "dropped-slots"
 HEARD_SECONDS: Final = 1.0
@@ -148,7 +147,7 @@ class Claims:
         try:
             await taking
         except CommandError as error:
-            _log.warning("Deferred CLUSTER ADDSLOTS failed: %s", error.message.decode())
+            logger.warning("Deferred CLUSTER ADDSLOTS failed: %s", error.message.decode())
 
     async def hear(self, node: int, slots: Iterable[int]) -> None:
         """Clear these slots from a node's dropped ones, so that it knows their owners again."""

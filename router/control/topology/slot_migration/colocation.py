@@ -7,13 +7,13 @@ Nothing moves in cluster mode, where the operator and the clients care who owns 
 
 from __future__ import annotations
 
-import logging
 import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from protocol.slots import SLOTS
+from router.common.log import logger
 from router.control.topology.retry import MoveError
 from router.control.topology.slot_migration.hot_slots import HotSlots
 from router.control.topology.slot_migration.move_job import Job
@@ -29,8 +29,6 @@ SHARE_MAX: Final = 1.25
 """Co-location may give a shard at most this multiple of its share of the slots."""
 BYTES_MAX: Final = 64 << 20
 """Larger slots stay where they are, and the rest of their group moves to them instead."""
-
-_log = logging.getLogger("shardis")
 
 
 class Uniting:
@@ -58,7 +56,7 @@ class Uniting:
         if not self._config["auto-unite"]:
             if not self._advised:
                 self._advised = True
-                _log.info(
+                logger.info(
                     "Hot keys on different shards are often used together. "
                     "Set 'auto-unite yes' to speed this up by moving their slots to one shard."
                 )
@@ -81,11 +79,11 @@ class Uniting:
         try:
             job = self._moves.begin(strays, target)
         except MoveError as error:
-            _log.warning("Cannot co-locate slots: %s", error)
+            logger.warning("Cannot co-locate slots: %s", error)
             return
         job.bytes_max, job.is_optional = BYTES_MAX, True
         self._last = job, slots
-        _log.info("auto-unite: moving hot slots %s to shard %d", strays, target)
+        logger.info("auto-unite: moving hot slots %s to shard %d", strays, target)
 
     def _review_last(self) -> None:
         """Back off if the last move failed. Else pin its group, or the slots that stayed behind."""

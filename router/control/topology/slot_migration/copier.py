@@ -12,12 +12,7 @@ from actors.ipc.control import Message
 from actors.ipc.passage import PLACES
 from protocol.knobs import knob
 from router.control.supervisor.child import Child
-from router.control.topology.retry import (
-    Again,
-    Lost,
-    MoveError,
-    ask,
-)
+from router.control.topology.retry import Again, Lost, MoveError, ask
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds
 

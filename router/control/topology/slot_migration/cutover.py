@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from dataclasses import dataclass
 from typing import Final
 
 from protocol.knobs import knob
@@ -44,24 +45,16 @@ SEALS_MAX: Final = 10
 """The number of attempts to seal before writes resume and their changes are copied again."""
 
 
+@dataclass(eq=False, repr=False)
 class Cutover:
     """Hands slots to their target. Until the slot map is committed they stay with the source."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        holds: Holds,
-        copier: Copier,
-        ownership: Ownership,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._holds = holds
-        self._copier = copier
-        self._ownership = ownership
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _holds: Holds
+    _copier: Copier
+    _ownership: Ownership
 
     async def flip(self, job: Job, giver: Child, taker: Child, slots: list[int], left: int) -> None:
         """Pause these slots' commands, copy the remaining keys, and switch the owner.

@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 from array import array
 from bisect import bisect_right
@@ -34,6 +33,7 @@ from typing import Final
 from protocol.knobs import knob
 from protocol.slots import SLOTS
 from protocol.transit import transit_budget
+from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.location import LogPlace
 from router.control.maintenance.scheduler import Operation, Scheduler
@@ -75,8 +75,6 @@ JOBS_KEPT: Final = 100
 """The number of jobs kept for status queries. Unfinished ones are kept even beyond it."""
 WAITING_MAX: Final = 1000
 """The limit on queued jobs, which CLUSTER SETSLOT has to search."""
-
-_log = logging.getLogger("shardis")
 
 
 class Moves:
@@ -213,17 +211,17 @@ class Moves:
                 except MoveError as error:
                     job.state, job.error = "failed", str(error)
                     if job.is_optional:
-                        _log.info("auto-unite: postponed: %s", error)
+                        logger.info("auto-unite: postponed: %s", error)
                     else:
-                        _log.warning("Failed to move slots to shard %d: %s", job.target, error)
+                        logger.warning("Failed to move slots to shard %d: %s", job.target, error)
                 except Exception:
                     job.state, job.error = "failed", "internal error, see the log"
-                    _log.exception("Failed to move slots to shard %d", job.target)
+                    logger.exception("Failed to move slots to shard %d", job.target)
                 job.ended = time.monotonic()
                 job.slots = self._left(job)  # a batch may have finished during cancellation
             job.has_ended.set()
             if job.state == "done":
-                _log.info(
+                logger.info(
                     "%d slots with %d keys moved to shard %d in %.1f seconds; longest pause %.1f "
                     "ms",
                     *(job.total, job.keys, job.target, job.ended - job.started),

@@ -9,7 +9,6 @@ and forth.
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 import time
 from collections.abc import Sequence
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from cluster.balance import make_plan
 from protocol.slots import SLOTS
+from router.common.log import logger
 from router.control.topology.retry import MoveError
 from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE
 
@@ -38,8 +38,6 @@ LEAST: Final = {"keys": 1000, "memory": 1 << 20, "operations": 1000}
 """The minimum load on the fullest shard. Below it, rebalancing gains nothing."""
 ESTIMATES: Final = {"memory": 1, "operations": 2}  # each measure's index among the groups of SLOT
 SLOT: Final = re.compile(rb"slot_(\d+):keys=\d+,memory=(\d+),ops_per_sec=([\d.]+)")
-
-_log = logging.getLogger("shardis")
 
 
 @dataclass(slots=True)
@@ -98,7 +96,7 @@ class Rebalancing:
             try:
                 await self.look(measure, time.monotonic())
             except MoveError as error:
-                _log.warning("Automatic rebalancing failed: %s", error)
+                logger.warning("Automatic rebalancing failed: %s", error)
                 self._hysteresis.forget()
 
     def _all_are_up(self) -> bool:
@@ -130,7 +128,7 @@ class Rebalancing:
         elif self._moved and not found:
             text = "Rebalancing finished: the most loaded shard is %.0f%% over its share of %s"
         if text:
-            _log.info(text, skew * 100, measure)
+            logger.info(text, skew * 100, measure)
         self._moved = found
         if not found and self._hysteresis.is_active:  # no move would help
             self._hysteresis.forget()
