@@ -42,7 +42,7 @@ from router.common.system import startup_obstacle
 from router.config import Config
 from router.config.sizing import default_shards
 from router.control.bus.striping import stripe_new_node
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.lifecycle.runtime_state import RuntimeState
 from router.control.lifecycle.upgrade_new import REPLACED, VARIABLE, Predecessor, UpgradeError
 from router.control.process.banner import log_startup, show_logo
@@ -51,7 +51,7 @@ from router.control.process.titles import name_router
 from router.control.program import Program
 from router.control.shape.mode import ShardMode
 from router.control.topology.key_groups.startup import choose_key_groups
-from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from sessions.net.tls_reload import CertificateWatcher
 
 DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
@@ -119,7 +119,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         print(f"Can't open the log file: {error.strerror}", file=sys.stderr)
         return 1
     is_successor = VARIABLE in os.environ
-    place = LogPlace(config, is_successor=is_successor)
+    place = AofLocation(config, is_successor=is_successor)
     try:
         if not is_successor:  # first, because the pid file and Unix socket may be shared too
             place.claim()
@@ -160,7 +160,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     name_router(config, config["proc-title-template"])
     show_logo(config, handler)
     listeners = Listeners(predecessor.sockets)
-    members = Members(inherited=predecessor.sockets)
+    members = ShardNodes(inherited=predecessor.sockets)
     try:
         config.values["maxclients"] = clients_at_start(config["maxclients"], config.values)
         certificates = CertificateWatcher(config.values)
@@ -258,7 +258,7 @@ def _inherit(
     return program, acl
 
 
-def _choose_shape(config: Config, place: LogPlace) -> ShardMode:
+def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
     """Take the shard count and mode from the data directory. Raises OSError, TooFewDescriptors."""
     before = reserved_descriptors(config.values), router_descriptors(config.values)
     mode = ShardMode(config, place)

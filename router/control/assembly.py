@@ -35,7 +35,7 @@ from router.control.components import Components
 from router.control.configurator import Configurator
 from router.control.data_directory import follow_rename
 from router.control.durability.aof.audit import AofAudit
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.barrier import Barrier
@@ -60,7 +60,7 @@ from router.control.replication.failover import Failover
 from router.control.replication.port_gate import PortGate
 from router.control.replication.role import Replication
 from router.control.replication.stepping_aside import step_aside
-from router.control.replication.sync_target import Resync
+from router.control.replication.sync_target import SyncTarget
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
 from router.control.sentinels.guarantee import fields_without_group
@@ -75,13 +75,13 @@ from router.control.supervisor.fanout import Fanout, command_waits
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
-from router.control.topology.resizing.resizer import Growth
+from router.control.topology.resizing.resizer import Resizer
 from router.control.topology.shard_ports.open_slots import OpenSlots
-from router.control.topology.shard_ports.shard_nodes import Members
-from router.control.topology.shard_ports.slot_assignment import Claims
-from router.control.topology.slot_migration.colocation import Uniting
+from router.control.topology.shard_ports.shard_nodes import ShardNodes
+from router.control.topology.shard_ports.slot_assignment import SlotAssignment
+from router.control.topology.slot_migration.colocation import Colocator
 from router.control.topology.slot_migration.migrateslots import Migrations
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 from router.control.user_changes import UserChanges
 from sessions.cluster.messages import BOOT_VIEW
 from sessions.net.tls_reload import CertificateWatcher
@@ -95,8 +95,8 @@ class Startup:
     """The resources that router.main acquires before the event loop starts, and later releases."""
 
     listeners: Listeners
-    members: Members
-    place: LogPlace
+    members: ShardNodes
+    place: AofLocation
     slots: Slots
     context: Any
     certificates: CertificateWatcher
@@ -191,15 +191,15 @@ class Assembly:
             config, supervisor, refusals, replication, rewriter.has_all_writes
         )
         self.audit = AofAudit(config, plan, rewriter, losses.data_lost, losses.aof_reloaded)
-        self.resync = Resync(
+        self.resync = SyncTarget(
             *core, saver, rewriter, refusals, losses.data_lost, losses.data_replaced
         )
-        moves = self.moves = Moves(*core, place)
+        moves = self.moves = SlotMover(*core, place)
         members, keep_stats = self.startup.members, self.stats.keep_stats_of
-        self.growth = Growth(*core, saver, rewriter, recovery, moves, members, keep_stats)
+        self.resizer = Resizer(*core, saver, rewriter, recovery, moves, members, keep_stats)
         self.open_slots = OpenSlots(supervisor, moves)
-        self.claims = Claims(supervisor, self.open_slots)
-        moves.ownership.on_owners = self.claims.heed_owners
+        self.claims = SlotAssignment(supervisor, self.open_slots)
+        moves.ownership.on_owners = self.claims.owners_changed
 
     def _build_group(self) -> None:
         """The membership of a cluster or of a sentinel group, if any."""
@@ -251,7 +251,7 @@ class Assembly:
 
     def _build_administration(self) -> None:
         """What changes the configuration, and the shard count and key groups."""
-        core, moves, growth = self.core, self.moves, self.growth
+        core, moves, resizer = self.core, self.moves, self.resizer
         self.regrouping = Regrouping(*core, self.startup.place, self.shutdown.begun)
         data, roles = (self.saver, self.rewriter), (self.replication, self.resync)
         obstacles = Obstacles(
@@ -259,13 +259,13 @@ class Assembly:
             *data,
             self.refusals,
             moves,
-            growth,
+            resizer,
             self.shutdown,
             *roles,
             self.failover,
             self.regrouping,
         )
-        self.reshaper = Reshaper(*core, moves, growth, self.startup.mode, obstacles)
+        self.reshaper = Reshaper(*core, moves, resizer, self.startup.mode, obstacles)
         self.users = UserChanges(self.supervisor, self.sharing)
         self.configurator = Configurator(
             *core,
@@ -278,7 +278,7 @@ class Assembly:
             Workers(self.supervisor),
             *data,
             moves,
-            growth,
+            resizer,
             self.reshaper,
             *roles,
             self.bus,
@@ -320,7 +320,7 @@ class Assembly:
             migrations=Migrations(self.moves),
             open_slots=self.open_slots,
             claims=self.claims,
-            growth=self.growth,
+            resizer=self.resizer,
             reshaper=self.reshaper,
             regrouping=self.regrouping,
             shutdown=self.shutdown,
@@ -342,7 +342,7 @@ class Assembly:
             partial(require_none, self.supervisor.plan.page),
             partial(self.scheduler.in_use, Resource.CONFIG),
         )
-        others = self.recovery, self.refusals, Uniting(self.config, self.moves), self.node_data
+        others = self.recovery, self.refusals, Colocator(self.config, self.moves), self.node_data
         requests = Requests(Admin(parts), parts, *others, blocks)
         self._publisher = Publisher(parts, self.program, requests.answer)
 
@@ -399,7 +399,7 @@ class Assembly:
     async def _stop_maintenance(self) -> None:
         """End the long operations that the final save would wait for."""
         self.rewriter.abandon()
-        await self.growth.stop()
+        await self.resizer.stop()
         await self.moves.stop()
 
     def _set_leaving(self, is_leaving: bool) -> None:

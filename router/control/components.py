@@ -28,18 +28,18 @@ if TYPE_CHECKING:
     from router.control.replication.data_loss import DataLoss
     from router.control.replication.failover import Failover
     from router.control.replication.role import Replication
-    from router.control.replication.sync_target import Resync
+    from router.control.replication.sync_target import SyncTarget
     from router.control.sentinels.elections import Elections
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.key_groups.regrouping import Regrouping
-    from router.control.topology.resizing.resizer import Growth
+    from router.control.topology.resizing.resizer import Resizer
     from router.control.topology.shard_ports.open_slots import OpenSlots
-    from router.control.topology.shard_ports.slot_assignment import Claims
+    from router.control.topology.shard_ports.slot_assignment import SlotAssignment
     from router.control.topology.slot_migration.migrateslots import Migrations
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.slot_migration.mover import SlotMover
     from router.control.user_changes import UserChanges
 
 
@@ -57,11 +57,11 @@ class Components(TypedDict):
     feed: MonitorFeed
     saver: Saver
     rewriter: Rewriter
-    moves: Moves
+    moves: SlotMover
     migrations: Migrations
     open_slots: OpenSlots
-    claims: Claims
-    growth: Growth
+    claims: SlotAssignment
+    resizer: Resizer
     reshaper: Reshaper
     regrouping: Regrouping
     shutdown: Shutdown
@@ -69,7 +69,7 @@ class Components(TypedDict):
     upgrade: Upgrade
     replication: Replication
     losses: DataLoss
-    resync: Resync
+    resync: SyncTarget
     failover: Failover
     elections: Elections | None  # with sentinel-group
     sharing: Sharing | None  # likewise

@@ -22,16 +22,16 @@ from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.workers import Workers
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.role import Replication
-from router.control.replication.sync_target import Resync
+from router.control.replication.sync_target import SyncTarget
 from router.control.settings import RouterSettings
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.fanout import Fanout
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.resizing.resizer import Growth, GrowthError
+from router.control.topology.resizing.resizer import ResizeError, Resizer
 from router.control.topology.retry import MoveError
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 from router.control.user_changes import UserChanges
 from sessions.net.tls_context import TlsError
 from sessions.stats.slowlog import DIRECTIVES
@@ -54,11 +54,11 @@ class Configurator:
     workers: Workers
     saver: Saver
     rewriter: Rewriter
-    moves: Moves
-    growth: Growth
+    moves: SlotMover
+    resizer: Resizer
     reshaper: Reshaper
     replication: Replication
-    resync: Resync
+    resync: SyncTarget
     bus: Bus | None
 
     async def set_directives(
@@ -93,7 +93,7 @@ class Configurator:
         for may_wait in (True, False):
             async with self.scheduler.run(Operation.CONFIGURE):
                 changes = self._check(pairs, local, in_exec)
-                if not (may_wait and self.growth.has_to_wait(changes)):
+                if not (may_wait and self.resizer.has_to_wait(changes)):
                     await self._change(changes, in_exec, keeps_users)
                     return
             await self.scheduler.wait_for(Resource.DATASET)  # without blocking other CONFIG SETs
@@ -118,14 +118,14 @@ class Configurator:
             await self.fanout.broadcast({"op": "config", "changes": same})
 
     async def remove_shard(self, number: int, in_exec: bool) -> None:
-        """Remove the given shard. Raises GrowthError, SetError."""
+        """Remove the given shard. Raises ResizeError, SetError."""
         async with self.scheduler.run(Operation.CONFIGURE):
-            count = self.growth.choose(number)
+            count = self.resizer.choose(number)
             try:
                 changes = self._check([(b"shards", b"%d" % count)], False, in_exec)
                 await self._change(changes, in_exec)
             except SetError:
-                self.growth.forget_choice()
+                self.resizer.forget_choice()
                 raise
 
     def _check(
@@ -137,7 +137,7 @@ class Configurator:
         is_loading |= Operation.RELOAD_SHARD in self.scheduler.running
         changes = self.config.prepare(pairs, local, is_loading)
         self.workers.check(changes, in_exec, auto=self.reshaper.active)
-        self.growth.check(changes, in_exec)
+        self.resizer.check(changes, in_exec)
         if self.bus is not None:
             self.bus.check(changes)
         return changes
@@ -217,8 +217,8 @@ class Configurator:
 
     async def _resize_shards(self, count: int) -> None:
         try:
-            await self.growth.resize(count)
-        except GrowthError as error:
+            await self.resizer.resize(count)
+        except ResizeError as error:
             present = {"shards": len(self.supervisor.shards)}
             note_shards(self.config, present["shards"])
             await self.fanout.broadcast({"op": "config", "changes": present})

@@ -20,7 +20,7 @@ from router.control.durability.aof.recovery import OPERATIONS, Recovery
 from router.control.lifecycle.libraries import libraries_beside
 from router.control.replication import sync_source
 from router.control.supervisor.child import Child, Role
-from router.control.topology.slot_migration.colocation import Uniting
+from router.control.topology.slot_migration.colocation import Colocator
 from sessions.host import admin_blocks
 
 
@@ -32,7 +32,7 @@ class Requests:
     parts: Components
     recovery: Recovery
     refusals: Refusals
-    uniting: Uniting
+    uniting: Colocator
     node_data: NodeData | None
     blocks: AdminBlocks
 
@@ -89,14 +89,14 @@ class Requests:
             return self.recovery.answer(child, message)
         if message.get("op") in sync_source.OPERATIONS:
             needs = parts["config"], supervisor, parts["scheduler"], saver
-            return sync_source.Exporter(*needs, child).answer(message)
+            return sync_source.SyncSource(*needs, child).answer(message)
         if message.get("op") == "flushed":
             saver.flushed(child, message["changes"])
             return None
         if message.get("op") == "save-flushed":
             return saver.save_flushed(patiently=child.role is Role.WORKER)
         if message.get("op") == "log-lost":
-            rewriter.distrust()
+            rewriter.fsync_failed()
             return None
         if message.get("op") == "log-problem":
             return self.refusals.refuse_writes(f"aof {child.index}", log_failure(message["error"]))

@@ -12,13 +12,13 @@ from cluster.slot_map import first_slots, owners_of
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.bus.striping import stripe_new_node
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 
 
 def initial_owners(directory: Path, shards: int) -> list[int]:
     values = {"cluster-enabled": True, "cluster-member": "server", "shards": shards}
     config = Config(values={**values, "dir": str(directory)})
-    stripe_new_node(config, LogPlace(config))
+    stripe_new_node(config, AofLocation(config))
     return owners_of(first_slots(directory, shards))
 
 

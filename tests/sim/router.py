@@ -16,10 +16,10 @@ from actors.ipc.control import ControlClosed, Message
 from actors.ipc.passage import Passage
 from protocol.slots import mask_of
 from router.config import Config
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.maintenance.scheduler import Scheduler
 from router.control.topology.slot_migration.move_job import Job
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 from shards.migration.moving import Moving
 from tests.sim.clock import VirtualLoop
 from tests.sim.world import Options, SimShard, SimWorker, World
@@ -134,7 +134,7 @@ class Child:
 
 
 class SimSupervisor:
-    """What Moves asks of actors.supervisor.Supervisor."""
+    """What SlotMover asks of actors.supervisor.Supervisor."""
 
     def __init__(self, world: MovingWorld) -> None:
         self.world = world
@@ -191,7 +191,7 @@ class MovingWorld(World):
         config = Config()
         config.values |= {"appendonly": False, "dir": str(directory)}
         supervisor: Any = SimSupervisor(self)
-        self.moves = Moves(config, supervisor, Scheduler(), LogPlace(config))
+        self.moves = SlotMover(config, supervisor, Scheduler(), AofLocation(config))
         self.jobs: list[Job] = []
         for _ in range(moves):
             self.at_random(self.begin_move)

@@ -17,7 +17,7 @@ from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.regrouping import change_groups, end_relinking
 from protocol.slots import SLOTS, active_groups, key_slot
 from router.config import Config
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.maintenance.scheduler import Resource, Scheduler
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 from shards.process import regrouping as shard_side
@@ -64,7 +64,7 @@ class RegroupingWorld(MovingWorld):
         self.config = Config()
         self.config.values["dir"] = str(directory)
         self.scheduler = Scheduler()
-        place = LogPlace(self.config)
+        place = AofLocation(self.config)
         self.regrouping = Regrouping(
             self.config, self.supervisor, self.scheduler, place, asyncio.Event()
         )

@@ -14,7 +14,7 @@ from typing import Final
 from protocol.errors import LOADING, CommandError
 from protocol.slots import SLOTS
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 from sessions.cluster.messages import DeleteSlots, Deliver, Published, ViewChanged
 from sessions.cluster.shared_view import SharedView
 from sessions.cluster.view import ClusterView
@@ -28,7 +28,7 @@ FLUSH_WAIT_SECONDS: Final = 2.0
 class NodeData:
     """Publishes views, deletes lost slots and relays pub/sub. Set `to_bus` before serving."""
 
-    def __init__(self, supervisor: Supervisor, moves: Moves) -> None:
+    def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
         self.shared_view = SharedView()
         self.is_up = False  # `view.ok`, without decoding a view that the bus has published
         self.to_bus: Callable[[list[Published]], None] = lambda messages: None

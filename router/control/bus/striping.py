@@ -8,10 +8,10 @@ from persistence.files import durable, layout, slot_files
 from protocol.cluster_mode import is_cluster_node
 from protocol.slots import SLOTS
 from router.config import Config
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 
 
-def stripe_new_node(config: Config, place: LogPlace) -> None:
+def stripe_new_node(config: Config, place: AofLocation) -> None:
     """Store a striped slot map, so that whichever range the node gets uses all of its shards.
 
     An existing AOF depends on the map that it was written with, so that map stays.

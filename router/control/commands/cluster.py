@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from router.control.bus.bus import Bus
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.shard_ports.open_slots import OpenSlots
-    from router.control.topology.shard_ports.slot_assignment import Claims
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.shard_ports.slot_assignment import SlotAssignment
+    from router.control.topology.slot_migration.mover import SlotMover
 
 BAD_LIMIT = b"ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."
 INSIDE = b"ERR CLUSTER SETSLOT is not allowed in a transaction or a script"
@@ -64,25 +64,25 @@ def node_to_change(config: Config, caller: Caller) -> int:
 
 
 @admin_command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)
-async def addslots(call: Call, config: Config, claims: Claims, **_: object) -> None:
+async def addslots(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
     """Assign slots to this node. O(their keys)"""
     await add(config, claims, call, single_slots)
 
 
 @admin_command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
-async def addslotsrange(call: Call, config: Config, claims: Claims, **_: object) -> None:
+async def addslotsrange(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
     """Assign ranges of slots to this node. O(their keys)"""
     await add(config, claims, call, slot_ranges)
 
 
 @admin_command("CLUSTER|DELSLOTS", arity=-3, **CHANGES)
-async def delslots(call: Call, config: Config, claims: Claims, **_: object) -> None:
+async def delslots(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
     """Unassign slots, as seen by this node. O(slots)"""
     await delete(config, claims, call, single_slots)
 
 
 @admin_command("CLUSTER|DELSLOTSRANGE", arity=-4, **CHANGES)
-async def delslotsrange(call: Call, config: Config, claims: Claims, **_: object) -> None:
+async def delslotsrange(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
     """Unassign ranges of slots, as seen by this node. O(slots)"""
     await delete(config, claims, call, slot_ranges)
 
@@ -95,7 +95,12 @@ async def delslotsrange(call: Call, config: Config, claims: Claims, **_: object)
     tips=("nondeterministic_output",),
 )
 async def slot_stats(
-    call: Call, config: Config, moves: Moves, claims: Claims, bus: Bus | None, **_: object
+    call: Call,
+    config: Config,
+    moves: SlotMover,
+    claims: SlotAssignment,
+    bus: Bus | None,
+    **_: object,
 ) -> None:
     """Return the key counts of this node's slots, or of all slots on the main port. O(slots)
 
@@ -159,7 +164,7 @@ def chosen_slots(args: list[bytes]) -> Choose:
 Read = Callable[[list[bytes]], Iterable[tuple[int, int]]]
 
 
-async def add(config: Config, claims: Claims, call: Call, read: Read) -> None:
+async def add(config: Config, claims: SlotAssignment, call: Call, read: Read) -> None:
     """Implement ADDSLOTS and ADDSLOTSRANGE. Raises CommandError."""
     node = node_to_change(config, call.caller)
     slots = claims.require(node, read(call.args), dropped=True)
@@ -168,7 +173,7 @@ async def add(config: Config, claims: Claims, call: Call, read: Read) -> None:
     call.reply.ok()
 
 
-async def delete(config: Config, claims: Claims, call: Call, read: Read) -> None:
+async def delete(config: Config, claims: SlotAssignment, call: Call, read: Read) -> None:
     """Implement DELSLOTS and DELSLOTSRANGE. Raises CommandError."""
     node = node_to_change(config, call.caller)
     await claims.drop(node, claims.require(node, read(call.args), dropped=False))
@@ -177,7 +182,12 @@ async def delete(config: Config, claims: Claims, call: Call, read: Read) -> None
 
 @admin_command("CLUSTER|FLUSHSLOTS", arity=2, **CHANGES)
 async def flushslots(
-    call: Call, config: Config, supervisor: Supervisor, moves: Moves, claims: Claims, **_: object
+    call: Call,
+    config: Config,
+    supervisor: Supervisor,
+    moves: SlotMover,
+    claims: SlotAssignment,
+    **_: object,
 ) -> None:
     """Unassign all of this node's slots. The node must have no keys. O(slots)"""
     node = node_to_change(config, call.caller)
@@ -203,7 +213,7 @@ async def setslot(
     config: Config,
     supervisor: Supervisor,
     open_slots: OpenSlots,
-    claims: Claims,
+    claims: SlotAssignment,
     **_: object,
 ) -> None:
     """Mark a slot as migrating, importing or stable, or set its owner. O(processes)"""

@@ -19,7 +19,7 @@ from router.control.durability.errors import SaveError
 from router.control.durability.snapshots import reloading
 from router.control.maintenance.scheduler import Scheduler
 from router.control.replication.stepping_aside import could_be_deposed
-from router.control.topology.resizing.resizer import GrowthError
+from router.control.topology.resizing.resizer import ResizeError
 from shards.arguments.options import word
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ async def reshape(reshaper: Reshaper, count: bytes) -> None:
         raise CommandError(b"ERR The shard count must be between 1 and %d" % PROCESSES_MAX)
     try:
         await reshaper.force(int(count))
-    except GrowthError as error:
+    except ResizeError as error:
         raise CommandError(bytes_of(f"ERR Can't reshape now: {error}")) from None
 
 

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from router.control.bus.bus import Bus
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.shard_ports.open_slots import OpenSlots
-    from router.control.topology.shard_ports.slot_assignment import Claims
+    from router.control.topology.shard_ports.slot_assignment import SlotAssignment
     from router.control.topology.slot_migration.migrateslots import Migration, Migrations, Ranges
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.slot_migration.mover import SlotMover
 
 MIGRATES: dict[str, Any] = {
     "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
@@ -48,7 +48,9 @@ def nodes_of(config: Config, supervisor: Supervisor, bus: Bus | None, caller: Ca
 class Wishes:
     """Parses and validates MIGRATESLOTS, in Valkey's order and with its errors."""
 
-    def __init__(self, ids: list[bytes], moves: Moves, claims: Claims, nodes: list[int]) -> None:
+    def __init__(
+        self, ids: list[bytes], moves: SlotMover, claims: SlotAssignment, nodes: list[int]
+    ) -> None:
         self.nodes = nodes
         self.ids = ids
         self.moving = moves.moving_slots()
@@ -135,10 +137,10 @@ async def migrateslots(
     call: Call,
     config: Config,
     supervisor: Supervisor,
-    moves: Moves,
+    moves: SlotMover,
     migrations: Migrations,
     open_slots: OpenSlots,
-    claims: Claims,
+    claims: SlotAssignment,
     bus: Bus | None,
     **_: object,
 ) -> None:

@@ -23,7 +23,7 @@ from router.control.durability.errors import SaveError
 from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.replication.data_loss import DataLoss
 from router.control.sentinels.elections import Refused
-from router.control.topology.resizing.resizer import GrowthError
+from router.control.topology.resizing.resizer import ResizeError
 from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from router.control.sentinels.elections import Elections
     from router.control.shape.reshaper import Reshaper
     from router.control.supervisor.supervisor import Supervisor
-    from router.control.topology.resizing.resizer import Growth
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.resizing.resizer import Resizer
+    from router.control.topology.slot_migration.mover import SlotMover
 
 DATA: Final = F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING
 LIFECYCLE: Final = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY
@@ -96,7 +96,7 @@ async def shardis(call: Call, **_: object) -> None:
 
 
 @admin_command("SHARDIS|MOVE", arity=-4, flags=DATA)
-async def shardis_move(call: Call, moves: Moves, reshaper: Reshaper, **_: object) -> None:
+async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper, **_: object) -> None:
     """Start moving slots (such as 0-5460,7000) to a shard, and return the move ID."""
     try:
         slots, pace = slots_named(call.args[3]), pace_named(call.args[4:])
@@ -109,27 +109,27 @@ async def shardis_move(call: Call, moves: Moves, reshaper: Reshaper, **_: object
 
 
 @admin_command("SHARDIS|MOVES", arity=2, flags=DATA)
-async def shardis_moves(call: Call, moves: Moves, **_: object) -> None:
+async def shardis_moves(call: Call, moves: SlotMover, **_: object) -> None:
     """Return the pending and recent slot moves as JSON."""
     _reply_json(call.reply, [job.figures() for job in moves.jobs])
 
 
 @admin_command("SHARDIS|CANCEL-MOVE", arity=3, flags=DATA)
-async def shardis_cancel_move(call: Call, moves: Moves, **_: object) -> None:
+async def shardis_cancel_move(call: Call, moves: SlotMover, **_: object) -> None:
     """Cancel a move. Slots that have already moved stay on their new shard."""
     call.reply.integer(moves.cancel(_integer(call.args[2])))
 
 
 @admin_command("SHARDIS|SLOT-KEYS", arity=2, flags=DATA)
-async def shardis_slot_keys(call: Call, moves: Moves, **_: object) -> None:
+async def shardis_slot_keys(call: Call, moves: SlotMover, **_: object) -> None:
     """Return the key count of every slot as JSON."""
     _reply_json(call.reply, await moves.keys())
 
 
 @admin_command("SHARDIS|SHARDS", arity=2, flags=DATA)
-async def shardis_shards(call: Call, growth: Growth, reshaper: Reshaper, **_: object) -> None:
+async def shardis_shards(call: Call, resizer: Resizer, reshaper: Reshaper, **_: object) -> None:
     """Return the shard count and the progress of a resize as JSON."""
-    _reply_json(call.reply, {**growth.figures(), "shape": reshaper.figures()})
+    _reply_json(call.reply, {**resizer.figures(), "shape": reshaper.figures()})
 
 
 @admin_command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA)
@@ -331,5 +331,5 @@ def _as_command_error() -> Iterator[None]:
         yield
     except (Refused, SetError) as error:
         raise CommandError(bytes_of(str(error))) from None
-    except (GrowthError, MoveError, UpgradeError) as error:
+    except (ResizeError, MoveError, UpgradeError) as error:
         raise CommandError(bytes_of(f"ERR {error}")) from None

@@ -49,7 +49,7 @@ class Barrier:
         self._supervisor = supervisor
         self.client_pause = ClientPause()
 
-    def let_go(self, *, abandon: bool = False) -> None:
+    def release(self, *, abandon: bool = False) -> None:
         """Resume all shards. With `abandon`, also abort the snapshots that they are writing."""
         for shard in self._supervisor.shards:
             if shard.link is not None:
@@ -60,7 +60,7 @@ class Barrier:
         """The shards' epochs. A shard's epoch changes when it dies."""
         return [shard.epoch for shard in self._supervisor.shards]
 
-    async def at_one_moment(
+    async def ask_while_paused(
         self,
         *questions: Message | Callable[[list[Any]], Message],
         alone: bool = False,
@@ -81,7 +81,7 @@ class Barrier:
                     raise SaveError("a shard restarted during the operation")
                 answers = await self.ask_all(question(answers) if callable(question) else question)
         finally:
-            self.let_go()
+            self.release()
             await self.pause(False)
         return answers
 
@@ -103,9 +103,9 @@ class Barrier:
         """Hold all shards. The caller ends the `pause` that this begins. Raises SaveError."""
         try:
             while not await self._try_hold(alone):
-                self.let_go()
+                self.release()
         except BaseException:
-            self.let_go()
+            self.release()
             raise
 
     async def _try_hold(self, alone: bool) -> bool:

@@ -18,7 +18,7 @@ from router.control.stats.stats import (
 
 if TYPE_CHECKING:
     from router.control.supervisor.supervisor import Supervisor
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.slot_migration.mover import SlotMover
 
 
 SLOT_OF_LINE: Final = re.compile(rb"slot_(\d+)")
@@ -45,7 +45,7 @@ def slots(supervisor: Supervisor, **_: object) -> Fields:
     ]
 
 
-def slotstats(figures: Figures, moves: Moves, **_: object) -> str:
+def slotstats(figures: Figures, moves: SlotMover, **_: object) -> str:
     """Return the size and traffic of each active slot, as reported by its current owner."""
     owners = moves.owners
     return "".join(

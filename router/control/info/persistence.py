@@ -12,7 +12,7 @@ from router.control.info.search import indexed_share
 if TYPE_CHECKING:
     from router.control.durability.aof.rewriting import Rewriter
     from router.control.durability.snapshots.saving import Saver
-    from router.control.replication.sync_target import Resync
+    from router.control.replication.sync_target import SyncTarget
     from router.control.supervisor.supervisor import Supervisor
 
 
@@ -21,7 +21,7 @@ def persistence(
     supervisor: Supervisor,
     saver: Saver,
     rewriter: Rewriter,
-    resync: Resync,
+    resync: SyncTarget,
     **_: object,
 ) -> Fields:
     shards = supervisor.joined_shards
@@ -106,7 +106,7 @@ def append_only_sizes(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
     ]
 
 
-def loading_progress(figures: Figures, resync: Resync) -> Fields:
+def loading_progress(figures: Figures, resync: SyncTarget) -> Fields:
     """Return the progress fields for the shards that are loading data."""
     parts = [shard["loading"] for shard in figures.shards if shard and shard.get("loading")]
     if not resync.refusals.is_starting:  # only restarted shards count

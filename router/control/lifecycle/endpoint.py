@@ -14,7 +14,7 @@ from router.common import listeners
 from router.common.listeners import ListenError, Listeners, Staged
 from router.config import Config, set_failed
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from sessions.net import tls_context
 from sessions.net.tls_reload import CertificateWatcher, FileVersions, file_versions
 
@@ -46,7 +46,7 @@ class Endpoint:
     """Manages the server's listeners and TLS context, and passes them to the workers."""
 
     _listeners: Listeners
-    _members: Members
+    _members: ShardNodes
     _supervisor: Supervisor
     _config: Config
     certificates: CertificateWatcher

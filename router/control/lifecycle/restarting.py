@@ -31,7 +31,7 @@ from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import MoveError
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 from sessions.host.draining import FAREWELL_SECONDS
 
 HELD_SECONDS_MAX: Final = 30.0
@@ -75,7 +75,7 @@ class Restarts:
     _scheduler: Scheduler
     _saver: Saver
     _rewriter: Rewriter
-    _moves: Moves
+    _moves: SlotMover
     step_aside: Callable[[], Awaitable[str]] | None  # in a group: replication/stepping_aside
 
     def __post_init__(self) -> None:

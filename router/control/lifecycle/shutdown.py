@@ -206,7 +206,7 @@ class Shutdown:
         elif "save" in flags or (self._config["save"] and "nosave" not in flags):
             logger.info("Saving the final RDB snapshot before exiting.")
             try:
-                await self._saver.save_at_the_end(self.stop_others)
+                await self._saver.save_final(self.stop_others)
                 self.saved = True
             except SaveError as error:
                 if may_retry and isinstance(error, ShardDown):

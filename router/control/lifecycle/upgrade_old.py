@@ -59,7 +59,7 @@ from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.process.container import waiting_init
 from router.control.process.supervision import Supervision
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.shard_ports.shard_nodes import ShardNodes
 
 PREPARE_SECONDS_MAX: Final = 60.0
 """How long the new program may take to start and import its modules."""
@@ -87,7 +87,7 @@ class Successor:
         self._channel.send(pack(listeners=[], has_state=True))
         self.pid = 0
 
-    async def hear(self) -> dict[str, Any]:
+    async def receive(self) -> dict[str, Any]:
         """Receive its next message, or {} if it has exited."""
         try:
             packet = await asyncio.get_running_loop().sock_recv(self._channel, PACKET_BYTES_MAX)
@@ -106,8 +106,8 @@ class Successor:
             file.seek(0)
             socket.send_fds(self._channel, [pack(**message)], [file.fileno()])
 
-    def tell(self, **message: Any) -> None:
-        with contextlib.suppress(OSError):  # it has exited, which `hear` reports
+    def send(self, **message: Any) -> None:
+        with contextlib.suppress(OSError):  # it has exited, which `receive` reports
             self._channel.send(pack(**message))
 
     def leave(self) -> None:
@@ -158,7 +158,7 @@ class Upgrade:
     _shutdown: Shutdown
     _restarts: Restarts
     _listeners: Listeners
-    _members: Members
+    _members: ShardNodes
     _supervision: Supervision
     predecessor: Predecessor
     _go_on: Callable[[], None]  # reacquires our resources if the successor fails
@@ -267,10 +267,10 @@ class Upgrade:
             raise UpgradeError(f"can't start the new process: {error.strerror}") from None
         try:
             async with asyncio.timeout(PREPARE_SECONDS_MAX):
-                message = await successor.hear()
+                message = await successor.receive()
                 if "wants_state" in message:
                     successor.send_file(state.encode(), state=True)
-                    message = await successor.hear()
+                    message = await successor.receive()
                 elif "pid" in message and state != RuntimeState():
                     raise UpgradeError(
                         "the installed version can't take over runtime settings; save them with "
@@ -318,7 +318,7 @@ class Upgrade:
                     raise SaveError("AOF fsync failed")
                 await self._rewriter.require_loadable()
             else:
-                await self._saver.save_at_the_end(self._shutdown.stop_others)
+                await self._saver.save_final(self._shutdown.stop_others)
         except SaveError as error:
             await self._supervisor.hand_listeners(self._supervisor.client_holders)
             raise UpgradeError(f"the data can't be saved: {error}") from None
@@ -346,8 +346,8 @@ class Upgrade:
         try:
             successor.send_file(self._scripts or b"", since=self._since)
         except OSError:  # the upgrade can do without the scripts
-            successor.tell(since=self._since)
-        serves = asyncio.ensure_future(successor.hear())
+            successor.send(since=self._since)
+        serves = asyncio.ensure_future(successor.receive())
         told_to_end = asyncio.ensure_future(self._shutdown.begun.wait())
         await asyncio.wait([serves, told_to_end], return_when=asyncio.FIRST_COMPLETED)
         told_to_end.cancel()
@@ -359,7 +359,7 @@ class Upgrade:
             return 0
         if serves.result():
             self._supervision.hand_over(successor.pid)
-            successor.tell(relieved=True)
+            successor.send(relieved=True)
             successor.leave()
             logger.warning("The new process (pid %d) has taken over; exiting", successor.pid)
             return REPLACED

@@ -304,9 +304,9 @@ class Replication:
         self._is_stale = True
         self._settled.clear()
         if self._is_serving and self._changing is None:
-            self._changing = asyncio.ensure_future(self._put_in_force())
+            self._changing = asyncio.ensure_future(self._apply_latest_role())
 
-    async def _put_in_force(self) -> None:
+    async def _apply_latest_role(self) -> None:
         while self._is_stale:
             self._is_stale = False
             await self.replicator.start()

@@ -27,7 +27,7 @@ OPERATIONS: Final = frozenset({"stream-switch", "stream-snapshot"})
 
 
 @dataclass(eq=False, repr=False)
-class Exporter:
+class SyncSource:
     """Answers one request of the replicator."""
 
     _config: Config
@@ -96,7 +96,7 @@ class Exporter:
                 *map(barrier.ask, self._supervisor.shards, map(dict, exports))
             )
         except BaseException:
-            barrier.let_go(abandon=True)
+            barrier.release(abandon=True)
             raise
         finally:
             await barrier.pause(False)

@@ -41,7 +41,7 @@ def _step(step: str, libraries: Sequence[bytes] = ()) -> Message:
 
 
 @dataclass(eq=False, repr=False)
-class Resync:
+class SyncTarget:
     """Coordinates a replica's full sync.
 
     `on_loss` is called if a failed sync or round leaves the dataset incomplete, and `on_replaced`
@@ -114,13 +114,13 @@ class Resync:
                 await self._begin(replicator, epoch)
             elif step == "flush":
                 flush = partial(self._flush, await self._has_keys())
-                await self._barrier.at_one_moment(
+                await self._barrier.ask_while_paused(
                     lambda _: flush(), alone=True, epochs=self._epochs
                 )
             elif step == "commit":
                 self._changed = True
                 commit = _step("commit", request["libraries"])
-                await self._barrier.at_one_moment(
+                await self._barrier.ask_while_paused(
                     lambda _: self._stop_log(), commit, alone=True, epochs=self._epochs
                 )
                 self._dropped_keys = False

@@ -9,14 +9,14 @@ from persistence.files.mode_file import Mode, ModeRecord, read_mode, remember_mo
 from router.common.log import logger
 from router.config import Config
 from router.config.sizing import AUTO, has_explicit_shards, resolve_sizing
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.topology.resizing.stored_count import stored_shards
 
 
 class ShardMode:
     """The mode of a running server, and its record in the data directory."""
 
-    def __init__(self, config: Config, place: LogPlace) -> None:
+    def __init__(self, config: Config, place: AofLocation) -> None:
         self._config = config
         self._place = place
         self.record: ModeRecord | None = None  # None: configured, or kept from older data

@@ -19,11 +19,11 @@ from router.control.lifecycle.shutdown import Shutdown
 from router.control.maintenance.scheduler import Resource, Scheduler
 from router.control.replication.failover import Failover
 from router.control.replication.role import Replication
-from router.control.replication.sync_target import Resync
+from router.control.replication.sync_target import SyncTarget
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
-from router.control.topology.resizing.resizer import Growth
-from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SMALL_SHARD_BYTES, Moves
+from router.control.topology.resizing.resizer import Resizer
+from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SMALL_SHARD_BYTES, SlotMover
 
 PROCESS_BYTES: Final = 24 << 20
 """The private memory of a process without data."""
@@ -43,11 +43,11 @@ class Obstacles:
     saver: Saver
     rewriter: Rewriter
     refusals: Refusals
-    moves: Moves
-    growth: Growth
+    moves: SlotMover
+    resizer: Resizer
     shutdown: Shutdown
     replication: Replication
-    resync: Resync
+    resync: SyncTarget
     failover: Failover
     regrouping: Regrouping
 
@@ -80,7 +80,7 @@ class Obstacles:
             return "a replica is syncing"
         if self.regrouping.is_active:
             return "the key groups are being changed"
-        if self.growth.is_changing or self.moves.is_busy:
+        if self.resizer.is_changing or self.moves.is_busy:
             return "slots are being moved"
         if self.rewriter.in_background or not self.rewriter.is_whole.is_set():
             return "the AOF is being rewritten"

@@ -22,8 +22,8 @@ from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.resizing.resizer import Growth, GrowthError
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.resizing.resizer import ResizeError, Resizer
+from router.control.topology.slot_migration.mover import SlotMover
 
 CHECK_SECONDS: Final = 1.0
 WATCH_SECONDS: Final = 0.05
@@ -45,8 +45,8 @@ class Reshaper:
         config: Config,
         supervisor: Supervisor,
         scheduler: Scheduler,
-        moves: Moves,
-        growth: Growth,
+        moves: SlotMover,
+        resizer: Resizer,
         mode: ShardMode,
         obstacles: Obstacles,
     ) -> None:
@@ -54,7 +54,7 @@ class Reshaper:
         self._supervisor = supervisor
         self._scheduler = scheduler
         self._moves = moves
-        self._growth = growth
+        self._resizer = resizer
         self._mode = mode
         self._obstacles = obstacles
         self._is_resizing = False
@@ -131,7 +131,7 @@ class Reshaper:
 
     async def _resize(self, count: int, reason: str) -> str:
         """Return what kept it from finishing, or ""."""
-        before, began, growth = self.shards, time.monotonic(), self._growth
+        before, began, resizer = self.shards, time.monotonic(), self._resizer
         async with self._scheduler.run(Operation.CONFIGURE):
             if not self.active:
                 return "shards auto was turned off"
@@ -146,18 +146,18 @@ class Reshaper:
             await self._mode.change(ModeRecord(Mode.AUTO, count, reason))
             try:
                 await self._announce(count)
-                await growth.resize(count, is_automatic=True)
-            except GrowthError as error:
+                await resizer.resize(count, is_automatic=True)
+            except ResizeError as error:
                 await self._announce(self.shards)
                 return str(error)
         problem = ""
-        while not await growth.wait(WATCH_SECONDS):
+        while not await resizer.wait(WATCH_SECONDS):
             if self._target != count:
                 return "an operator took over"
             if problem := self._obstacles.emergency() or "":
-                await growth.stop()
+                await resizer.stop()
         self.changed_at = time.monotonic()
-        if failure := growth.error:
+        if failure := resizer.error:
             await self._announce(self.shards)
             return problem or failure
         if self._target == count:
@@ -165,7 +165,7 @@ class Reshaper:
         self._setback, self._retry_at, self._retry_seconds = "", 0.0, RETRY_SECONDS
         logger.info(
             "shards auto: now %s, after %.1f seconds; longest pause %.1f ms",
-            *(_shards(self.shards), self.changed_at - began, growth.longest_pause * 1000),
+            *(_shards(self.shards), self.changed_at - began, resizer.longest_pause * 1000),
         )
         return ""
 
@@ -186,13 +186,13 @@ class Reshaper:
         self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
 
     async def force(self, count: int) -> None:
-        """DEBUG RESHAPE. Raises GrowthError."""
+        """DEBUG RESHAPE. Raises ResizeError."""
         if hindrance := self.hindrance():
-            raise GrowthError(hindrance)
+            raise ResizeError(hindrance)
         self._forced_until = float("inf")
         try:
             if not await self.resize(count, FORCED):
-                raise GrowthError(self._setback or "shards auto was turned off")
+                raise ResizeError(self._setback or "shards auto was turned off")
         finally:
             self._forced_until = time.monotonic() + FORCED_SECONDS
 
@@ -235,13 +235,13 @@ class Reshaper:
     async def before_placing(self, slots: Sequence[int], shard: int, *, in_exec: bool) -> None:
         """Turn the policy off for an operator's slot move, and start the shards that it needs.
 
-        Raises GrowthError, MoveError.
+        Raises ResizeError, MoveError.
         """
         if self._mode.current is Mode.FIXED or not 0 <= shard < self.shards_on_demand:
             return
         self._moves.require_movable(slots)
         if in_exec and (shard >= self.shards or self._is_resizing):
-            raise GrowthError("the shard count can't be changed inside a transaction")
+            raise ResizeError("the shard count can't be changed inside a transaction")
         if self.active:
             logger.warning(
                 "shards auto is off, because slots were placed by hand. %s again", TURN_ON
@@ -252,10 +252,10 @@ class Reshaper:
             await self._mode.change(ModeRecord(Mode.MANUAL, overrides=overrides))
         if self._is_resizing or shard >= self.shards:
             async with self._scheduler.run(Operation.CONFIGURE):
-                await self._growth.stop()
+                await self._resizer.stop()
                 if shard >= self.shards:
                     await self._announce(shard + 1)
-                    await self._growth.start_shards(shard + 1)
+                    await self._resizer.start_shards(shard + 1)
 
     # Status
 
@@ -304,7 +304,7 @@ class Reshaper:
             "mode": str(self._mode.current),
             "max": self.shards_max,
             "on_demand": self.shards_on_demand,
-            "target": self._target or self._growth.wanted,
+            "target": self._target or self._resizer.wanted,
             "resizing": int(self._is_resizing or bool(self._target)),
             "reason": reason,
             "outlook": outlook,

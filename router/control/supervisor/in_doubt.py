@@ -33,7 +33,7 @@ JOURNAL_BYTES: Final = 1 << 20
 """The size of a worker's intent log of unanswered one-phase commits. If full, locks are used."""
 
 
-class Settlement:
+class InDoubtResolver:
     """Resolves in-doubt transactions after a worker or shard dies.
 
     workers, shards: the supervisor's live lists.

@@ -39,7 +39,7 @@ from router.common.log import logger
 from router.control.supervisor import requests
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.forking import fork_child
-from router.control.supervisor.in_doubt import Settlement
+from router.control.supervisor.in_doubt import InDoubtResolver
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.relinking import Relinker
 
@@ -86,7 +86,7 @@ class Supervisor:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._orders: set[asyncio.Task[Any]] = set()  # the tasks requested by children
         self.relinker = Relinker(self.coordinators, self.shards, plan.directory)
-        self.settlement = Settlement(
+        self.settlement = InDoubtResolver(
             self.coordinators,
             self.shards,
             kill=self.kill_child,

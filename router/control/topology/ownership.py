@@ -23,12 +23,12 @@ from persistence.files.mode_file import remember_mode
 from protocol.slots import SLOTS
 from router.common.log import logger
 from router.config import Config
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import Again, MoveError, ask, in_time, insist
-from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds, PauseBudget
+from router.control.topology.slot_pauses import HELD_SECONDS_MAX, PauseBudget, SlotPauses
 from sessions.core.dispatcher import SHARD_AWAY
 
 SYNC_SECONDS_MAX: Final = 2.0
@@ -44,8 +44,8 @@ class Ownership:
     _config: Config
     _supervisor: Supervisor
     _scheduler: Scheduler
-    _place: LogPlace
-    _holds: Holds
+    _place: AofLocation
+    _holds: SlotPauses
 
     def __post_init__(self) -> None:
         self.is_open: Callable[[int], bool] = lambda slot: False  # set by OpenSlots
@@ -78,7 +78,7 @@ class Ownership:
         """
         await self._change(partial(self._try_to_assign, slots, shard, require))
 
-    async def undisturbed(self, slots: list[int], action: Callable[[], Awaitable[None]]) -> None:
+    async def while_paused(self, slots: list[int], action: Callable[[], Awaitable[None]]) -> None:
         """Run `action` while these slots are paused. Raises MoveError if it could not be run."""
 
         async def attempt() -> None:

@@ -48,7 +48,7 @@ class PauseBudget:
         self.seconds = max(self.seconds * 0.9, self.SECONDS_MIN)
 
 
-class Holds:
+class SlotPauses:
     """The paused slots. Callers hold the scheduler's SLOT_MAP, so there is one pause at a time."""
 
     def __init__(self, supervisor: Supervisor) -> None:

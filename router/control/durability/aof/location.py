@@ -48,7 +48,7 @@ TAKE_BACK_SECONDS_MAX: Final = 3.0
 """How long to wait for a failed successor to exit, which releases its locks."""
 
 
-class LogPlace:
+class AofLocation:
     """The directory that holds all shards' AOFs and their slot map."""
 
     def __init__(self, config: Config, *, is_successor: bool = False) -> None:

@@ -21,7 +21,7 @@ from actors.ipc.aof_board import AofBoard
 from persistence.aof.annotations import Generation
 from persistence.commit.debts import Owed
 from router.control.supervisor.child import Child
-from router.control.supervisor.in_doubt import Settlement
+from router.control.supervisor.in_doubt import InDoubtResolver
 
 OPERATIONS: Final = frozenset({"recover", "recovered", "together"})
 LEADER: Final = 0
@@ -32,7 +32,7 @@ class Recovery:
     """The state of one recovery, at server startup or after all shards have restarted."""
 
     shards: int  # the shard count
-    settlement: Settlement | None = None  # None if no process can have died
+    settlement: InDoubtResolver | None = None  # None if no process can have died
     board: AofBoard = field(default_factory=AofBoard)
     skip_serials: Callable[[int], object] = lambda used: None  # see SharedPage
 

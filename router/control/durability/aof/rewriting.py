@@ -19,7 +19,7 @@ it succeeds.
 
 After CONFIG SET dir, the new incr and base files are created in the new directory. Until all bases
 are complete, the old AOFs remain authoritative and link to the new incr files (`_move`). If the
-rewrite fails, another one is scheduled to bring the files back into one directory (`_gather`).
+rewrite fails, another one is scheduled to bring the files back into one directory.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from persistence.files.slot_files import (
 )
 from router.common.log import logger
 from router.config import Config
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.respawns import Respawns
 from router.control.durability.errors import SaveError
@@ -92,7 +92,7 @@ class Rewriter:
     _scheduler: Scheduler
     _saver: Saver
     _recovery: Recovery
-    place: LogPlace
+    place: AofLocation
 
     def __post_init__(self) -> None:
         self._barrier = self._saver.barrier
@@ -119,7 +119,7 @@ class Rewriter:
         for left in (self.place.base / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
             shutil.rmtree(left, ignore_errors=True)
         if self.is_on and not self.place.is_loaded:
-            self._begin_anew()
+            self._require_new_base()
             self.scheduled = True
         return self.place.is_loaded
 
@@ -136,7 +136,7 @@ class Rewriter:
     def begin_serving(self) -> None:
         """Call once the dataset is loaded."""
         self._recovery.begin_serving()
-        self._gather()
+        self._schedule_if_split()
 
     @property
     def is_on(self) -> bool:
@@ -168,14 +168,14 @@ class Rewriter:
                 await self.nest(is_required=False)
             directory = self._target = self.place.home if self.has_base else self._directory
             if not self.has_base or directory != self._directory:
-                await self._note_beginning(directory)
+                await self._mark_pending(directory)
             elif not self.is_on:
                 # A shard may have died during the last commit, which must not cover this rewrite.
                 await _on_disk(log_layout.finish_beginning, directory)
             self._require_unswitched(switched)
             epochs = await self._cut(self._target, base=True)
         except BaseException:
-            self._barrier.let_go(abandon=True)
+            self._barrier.release(abandon=True)
             self._end(None)
             raise
         logger.info("Background append only file rewriting started")
@@ -221,7 +221,9 @@ class Rewriter:
             # Fsync first: later writes must never be on disk without the earlier ones. Even a
             # read-only transaction logs parts, which must all be on one side of the cut.
             alone = len(self._supervisor.shards) > 1
-            await self._barrier.at_one_moment({"op": "settle-log"}, cut, alone=alone, epochs=epochs)
+            await self._barrier.ask_while_paused(
+                {"op": "settle-log"}, cut, alone=alone, epochs=epochs
+            )
             return epochs
 
         return switch
@@ -252,7 +254,7 @@ class Rewriter:
                 message = {"op": "log-renamed", "old": str(before), "new": str(self._directory)}
                 self._supervisor.notify(self._supervisor.shards, message)
 
-    async def prepare_era(self) -> Callable[[], Awaitable[None]]:
+    async def prepare_generation(self) -> Callable[[], Awaitable[None]]:
         """Create the files of a new AOF generation, if the AOF is on, and return what starts it.
 
         Both steps need DATASET, and raise SaveError. Only the second pauses clients.
@@ -330,7 +332,7 @@ class Rewriter:
             await self._barrier.ask_all({"op": "rewrite-finish"})
             counts = True
             if not self.has_base:
-                await self._let_begin(switched)
+                await self._commit_first(switched)
             elif self._target != self._directory:
                 await self._move(self._target, switched, epochs)
             elif not self.is_on:
@@ -374,11 +376,11 @@ class Rewriter:
 
     async def _give_up(self) -> None:
         """Abort the rewrite, and wait until its files are deleted, as the disk may be full."""
-        self._barrier.let_go(abandon=True)
+        self._barrier.release(abandon=True)
         with contextlib.suppress(SaveError):
             await self._barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
 
-    async def _let_begin(self, switched: int) -> None:
+    async def _commit_first(self, switched: int) -> None:
         """Commit the first rewrite, making every shard's previous AOF obsolete.
 
         Raises SaveError.
@@ -423,10 +425,10 @@ class Rewriter:
             )
         self.scheduled = self.scheduled or not self.is_whole.is_set()
         if not seconds:
-            self._gather()
+            self._schedule_if_split()
         self._scheduler.end(Operation.REWRITE)
 
-    def _gather(self) -> None:
+    def _schedule_if_split(self) -> None:
         """Schedule another rewrite if the last one left AOF files in two directories."""
         if not (self.is_on and self.has_base):
             return
@@ -454,7 +456,7 @@ class Rewriter:
         name = str(self._config["appendfilename"])
         return [manifests.path_of(log, name) for log in self._logs(directory)]
 
-    def _begin_anew(self) -> None:
+    def _require_new_base(self) -> None:
         self._switched += 1
         self.has_base = False
         self._has_stale_aof = True
@@ -463,7 +465,7 @@ class Rewriter:
     def switched(self, on: bool) -> None:
         """Call just before `appendonly` changes."""
         if on:
-            self._begin_anew()
+            self._require_new_base()
             return
         self._switched += 1
         if self.has_base:
@@ -474,23 +476,23 @@ class Rewriter:
         self.scheduled = False
         if self.in_background:
             logger.info("Killing running AOF rewrite child: %d", self._supervisor.shards[0].pid)
-            self._barrier.let_go(abandon=True)
+            self._barrier.release(abandon=True)
 
     def abandon(self) -> None:
         """At shutdown, abort a running rewrite, unless the AOF is incomplete without it."""
         if self._tasks and self.is_whole.is_set():
             logger.warning("There is a child rewriting the AOF. Killing it!")
             self._switched += 1
-            self._barrier.let_go(abandon=True)
+            self._barrier.release(abandon=True)
 
-    def distrust(self) -> None:
+    def fsync_failed(self) -> None:
         """Schedule a rewrite after a failed fsync, as earlier writes may be lost."""
         if self._config["appendonly"]:
             self._switched += 1  # a running rewrite may predate the failure
             self.is_whole.clear()
             self.scheduled = True
 
-    async def _note_beginning(self, directory: Path) -> None:
+    async def _mark_pending(self, directory: Path) -> None:
         """Mark the AOF in `directory` as not yet valid, for the next start. Raises SaveError."""
 
         def note(paths: list[Path], has_stale_aof: bool) -> None:
@@ -548,7 +550,7 @@ class Rewriter:
         the EXEC's own. Raises SaveError.
         """
         if in_exec or self._scheduler.in_use(Resource.DATASET):
-            await self._note_beginning(self._directory)
+            await self._mark_pending(self._directory)
             self.scheduled = True
             logger.info(
                 "AOF was enabled %s. An AOF background was scheduled to start when possible.",
@@ -562,7 +564,7 @@ class Rewriter:
     async def reload(self) -> None:
         """Run DEBUG LOADAOF: flush the dataset, and load it from the AOF. Raises SaveError."""
         async with self._scheduler.run(Operation.RELOAD):
-            await self._barrier.at_one_moment({"op": "reload-log"}, alone=True)
+            await self._barrier.ask_while_paused({"op": "reload-log"}, alone=True)
         logger.info("Append Only File loaded by DEBUG LOADAOF")
 
     async def run(self) -> None:

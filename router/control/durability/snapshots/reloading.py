@@ -64,7 +64,7 @@ async def reload(
         except (OSError, layout.LayoutError) as error:
             raise file_failure(str(error)) from None
         finally:
-            saver.barrier.let_go()
+            saver.barrier.release()
     errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
     if errors:
         raise SaveError(errors[0])

@@ -35,10 +35,10 @@ class SavePoints:
             await self._saver.barrier.client_pause.after_block()  # which may schedule a save
             is_busy = self._scheduler.in_use(Resource.DATASET) or self._scheduler.is_ending
             await self._saver.files.copy.tick(may_merge=not is_busy)
-            if not self._why_now():
+            if not self._reason_to_save():
                 continue
             await self._scheduler.begin(Operation.SAVE)  # queue up between batches of slots
-            reason = self._why_now()  # another save may have run meanwhile
+            reason = self._reason_to_save()  # another save may have run meanwhile
             if not reason:
                 self._scheduler.end(Operation.SAVE)
                 continue
@@ -46,7 +46,7 @@ class SavePoints:
             with contextlib.suppress(SaveError):
                 await self._saver.begin_background()
 
-    def _why_now(self) -> str:
+    def _reason_to_save(self) -> str:
         """Return the reason to save now, or "" if there is none."""
         if (
             self._saver.in_background

@@ -114,7 +114,7 @@ class Saver:
     async def save(self, *, keep: bool = False) -> str:
         """Save the dataset, and wait until it is on disk. Raises SaveError.
 
-        With `keep`, the shards stay paused until `let_go`. Return why the merged copy is out of
+        With `keep`, the shards stay paused until `release`. Return why the merged copy is out of
         date, or "" if it is current.
         """
         async with self._scheduler.run(Operation.SAVE):
@@ -127,7 +127,7 @@ class Saver:
         try:
             not_merged = await self._finish(number)
         except BaseException:
-            self.barrier.let_go()
+            self.barrier.release()
             raise
         self._failed = self._refuses = False
         await self.apply()
@@ -137,7 +137,7 @@ class Saver:
         """Save with reads blocked too, and keep the shards paused. Needs DATASET."""
         await self._finish(await self._cut(keep=True, alone=True))
 
-    async def save_at_the_end(self, stop_others: Callable[[], Awaitable[None]]) -> None:
+    async def save_final(self, stop_others: Callable[[], Awaitable[None]]) -> None:
         """Take the final snapshot, and leave writes paused. On SaveError, the server continues."""
         self._scheduler.is_ending = True
         try:
@@ -156,7 +156,7 @@ class Saver:
             logger.warning("There is a child saving an .rdb. Killing it!")
             self._given_up = True
             self.files.copy.cancel()
-            self.barrier.let_go(abandon=True)
+            self.barrier.release(abandon=True)
 
     async def save_in_background(self) -> None:
         """Start a background save, and return after the cut. Raises SaveError."""
@@ -311,7 +311,7 @@ class Saver:
                 )
             )
         except BaseException:
-            self.barrier.let_go(abandon=True)
+            self.barrier.release(abandon=True)
             raise
         finally:
             await self.barrier.pause(False)

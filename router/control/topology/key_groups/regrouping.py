@@ -27,7 +27,7 @@ from protocol.slots import active_groups
 from router.common.log import logger
 from router.config import Config
 from router.config.key_groups import DIRECTIVE, IN_CLUSTER_MODE
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import Lost, MoveError, ask, insist
@@ -50,7 +50,7 @@ class Regrouping:
     _config: Config
     _supervisor: Supervisor
     _scheduler: Scheduler
-    _place: LogPlace
+    _place: AofLocation
     _shutdown_begun: asyncio.Event
 
     def __post_init__(self) -> None:

@@ -18,10 +18,10 @@ from protocol.slots import use_groups
 from router.common.log import logger
 from router.config import Config
 from router.config.key_groups import DIRECTIVE, configured_groups
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 
 
-def choose_key_groups(config: Config, place: LogPlace) -> None:
+def choose_key_groups(config: Config, place: AofLocation) -> None:
     """Choose and activate the key groups, before any fork. Raises LayoutError, OSError."""
     directory = Path(config["dir"])
     log_layout.settle(place.path)  # an interrupted conversion has manifests in transit
@@ -58,7 +58,7 @@ def _default_groups(config: Config, stored: KeyGroups | None) -> KeyGroups:
     return NO_GROUPS
 
 
-def _groups_of_data(config: Config, place: LogPlace) -> KeyGroups | None:
+def _groups_of_data(config: Config, place: AofLocation) -> KeyGroups | None:
     """The rules of the data to load, or else of the data that is skipped; None if there is none."""
     sources = (_from_aof, _from_snapshot) if place.is_loaded else (_from_snapshot, _from_aof)
     for source in sources:
@@ -67,7 +67,7 @@ def _groups_of_data(config: Config, place: LogPlace) -> KeyGroups | None:
     return None
 
 
-def _from_aof(config: Config, place: LogPlace) -> KeyGroups | None:
+def _from_aof(config: Config, place: AofLocation) -> KeyGroups | None:
     if not place.has_aof:
         return None
     # Damaged files are reported by the code that loads them.
@@ -81,7 +81,7 @@ def _from_aof(config: Config, place: LogPlace) -> KeyGroups | None:
     return NO_GROUPS
 
 
-def _from_snapshot(config: Config, place: LogPlace) -> KeyGroups | None:
+def _from_snapshot(config: Config, place: AofLocation) -> KeyGroups | None:
     """A plain RDB file loads under any rules, so it has none of its own."""
     with contextlib.suppress(OSError, layout.LayoutError):
         snapshot = layout.read_manifest(Path(config["dir"]))

@@ -46,9 +46,9 @@ from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
 from router.control.topology.ownership import Step
 from router.control.topology.retry import Again, MoveError
-from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from router.control.topology.slot_migration.move_job import Job
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import PauseBudget
 
 LOOK_SECONDS: Final = 0.05
@@ -59,16 +59,16 @@ RETRY_SECONDS: Final = 5.0
 T = TypeVar("T")
 
 
-class GrowthError(Exception):
+class ResizeError(Exception):
     """The shard count could not be changed. The message says why."""
 
 
-class GivenUp(Exception):
+class ResizeCancelled(Exception):
     """The resize was superseded by another, or one of its moves was cancelled."""
 
 
 @dataclass(eq=False, repr=False)
-class Growth:
+class Resizer:
     """Changes the number of shards in a running server."""
 
     _config: Config
@@ -77,8 +77,8 @@ class Growth:
     _saver: Saver
     _rewriter: Rewriter
     _recovery: Recovery
-    _moves: Moves
-    _members: Members
+    _moves: SlotMover
+    _members: ShardNodes
     _before_exit: Callable[[Child], Awaitable[None]]  # of a removed shard
 
     def __post_init__(self) -> None:
@@ -122,12 +122,12 @@ class Growth:
         return adds and self._scheduler.in_use(Resource.DATASET)
 
     def choose(self, number: int) -> int:
-        """Choose the next shard to remove, and return the resulting count. Raises GrowthError."""
+        """Choose the next shard to remove, and return the resulting count. Raises ResizeError."""
         count = self._wanted or len(self._supervisor.shards)
         if not 0 <= number < count:
-            raise GrowthError(f"there is no shard {number}")
+            raise ResizeError(f"there is no shard {number}")
         if count == 1:
-            raise GrowthError("can't remove the only shard")
+            raise ResizeError("can't remove the only shard")
         self._chosen.append(number)
         return count - 1
 
@@ -164,7 +164,7 @@ class Growth:
         }
 
     async def resize(self, count: int, *, is_automatic: bool = False) -> None:
-        """Start any shards needed to reach `count`. Raises GrowthError.
+        """Start any shards needed to reach `count`. Raises ResizeError.
 
         Slots then move, and surplus shards are removed, in the background. A failed move ends the
         resize if it `is_automatic`.
@@ -182,10 +182,10 @@ class Growth:
         ):  # SCHED_BATCH lengthens the pauses, so it starts last and ends first
             follow_process_count(self._config, self._supervisor)
         self._ended.clear()
-        self._task = asyncio.get_running_loop().create_task(self._deal_out(count))
+        self._task = asyncio.get_running_loop().create_task(self._rebalance(count))
 
     async def start_shards(self, count: int) -> None:
-        """Add shards without slots until there are `count`. Raises GrowthError."""
+        """Add shards without slots until there are `count`. Raises ResizeError."""
         self._budget = None
         await self._add_shards(count)
         follow_process_count(self._config, self._supervisor)
@@ -203,7 +203,7 @@ class Growth:
                 if is_port
                 else str(error)
             )
-            raise GrowthError(reason) from None
+            raise ResizeError(reason) from None
         self._set_count(count)
 
     def _set_count(self, count: int) -> None:
@@ -264,13 +264,13 @@ class Growth:
         async def start_log() -> Step:
             if not await self._ask_new(shard, "join"):
                 raise StartError(f"{shard.name} can't create its AOF. Check server logs")
-            return await self._prepare_era()
+            return await self._prepare_generation()
 
-        begin_era = await start_log()
+        begin_generation = await start_log()
 
         async def join() -> None:
             is_current = await self._ask_new(shard, "has-definitions")
-            await (begin_era if is_current else await start_log())()
+            await (begin_generation if is_current else await start_log())()
             self._require_ready(shard)
 
         return join
@@ -286,18 +286,18 @@ class Growth:
         if not shard.ready:  # a shard is not restarted until it has joined
             raise StartError(f"{shard.name} exited during startup")
 
-    async def _prepare_era(self) -> Step:
+    async def _prepare_generation(self) -> Step:
         async def retriable(step: Callable[[], Awaitable[T]]) -> T:
             try:
                 return await step()
             except SaveError as error:
                 raise Again(str(error)) from None
 
-        return partial(retriable, await retriable(self._rewriter.prepare_era))
+        return partial(retriable, await retriable(self._rewriter.prepare_generation))
 
     # Rebalancing and removing shards
 
-    async def _deal_out(self, count: int) -> None:
+    async def _rebalance(self, count: int) -> None:
         """Spread the slots over the first `count` shards, and remove the others."""
         shards = self._supervisor.shards
         try:
@@ -308,7 +308,7 @@ class Growth:
             while len(shards) > count:
                 await self._rest(0)
                 await self._remove()
-        except GivenUp:
+        except ResizeCancelled:
             self._error = "cancelled; the remaining slots were not moved"
         except (MoveError, OSError) as error:
             self._error = str(error)
@@ -321,17 +321,17 @@ class Growth:
         follow_process_count(self._config, self._supervisor)
 
     async def _rest(self, seconds: float) -> None:
-        """Sleep, and raise GivenUp if the resize is stopped."""
+        """Sleep, and raise ResizeCancelled if the resize is stopped."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._ended.wait()
         if self._ended.is_set():
-            raise GivenUp
+            raise ResizeCancelled
 
     async def _move(self, count: int) -> bool:
         """Rebalance once; return whether only `count` shards own slots.
 
-        Raises GivenUp, MoveError.
+        Raises ResizeCancelled, MoveError.
         """
         shards = len(self._supervisor.shards)
         loads = mixed_loads(await self._moves.keys())
@@ -345,7 +345,7 @@ class Growth:
         while any(job.is_under_way for job in self._jobs):
             await self._rest(LOOK_SECONDS)
         if any(job.state == "cancelled" for job in self._jobs):
-            raise GivenUp
+            raise ResizeCancelled
         for job in self._jobs:
             if job.too_large:
                 raise MoveError(job.error)
@@ -353,13 +353,13 @@ class Growth:
 
     async def _prepare_exit(self, shard: Child) -> Step:
         """Return the step that makes a shard without slots dispensable. Both raise Again."""
-        begin_era, supervisor = await self._prepare_era(), self._supervisor
+        begin_generation, supervisor = await self._prepare_generation(), self._supervisor
 
         async def leave() -> None:
             message = {"op": "handover", "step": "leave", "shard": shard.index}
             await self._moves.holds.settle(message)
             await pass_on_scripts(supervisor, shard)
-            await begin_era()
+            await begin_generation()
 
         return leave
 

@@ -12,10 +12,10 @@ from persistence.aof import log_layout, manifest
 from persistence.files import layout, slot_files
 from protocol.cluster_mode import has_shard_ports
 from router.config import Config
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 
 
-def stored_shards(config: Config, place: LogPlace, *, plain_is_one: bool = False) -> int:
+def stored_shards(config: Config, place: AofLocation, *, plain_is_one: bool = False) -> int:
     """The count recorded on disk, or 0 if there is none.
 
     A plain RDB or AOF records no count: it may come from Redis. With `plain_is_one`, such an AOF
@@ -33,7 +33,7 @@ def stored_shards(config: Config, place: LogPlace, *, plain_is_one: bool = False
     return 0
 
 
-def _from_aof(config: Config, place: LogPlace, *, plain_is_one: bool) -> int:
+def _from_aof(config: Config, place: AofLocation, *, plain_is_one: bool) -> int:
     if not place.is_loaded:
         return 0
     if slot_files.read_began(place.path):  # resized online: the AOF manifests have the old count
@@ -43,16 +43,16 @@ def _from_aof(config: Config, place: LogPlace, *, plain_is_one: bool) -> int:
     return count if count > 1 or plain_is_one else 0
 
 
-def _from_nodes_file(config: Config, place: LogPlace) -> int:
+def _from_nodes_file(config: Config, place: AofLocation) -> int:
     if not has_shard_ports(config.values):
         return 0
     return len(nodes.parse(Path(config["cluster-config-file"]).read_text("utf-8", "replace")))
 
 
-def _from_snapshot(config: Config, place: LogPlace) -> int:
+def _from_snapshot(config: Config, place: AofLocation) -> int:
     snapshot = layout.read_manifest(Path(config["dir"]))
     return len(snapshot.shards) if snapshot else 0
 
 
-def _from_slot_map(config: Config, place: LogPlace) -> int:
+def _from_slot_map(config: Config, place: AofLocation) -> int:
     return len(slot_files.read_slot_map(place.path) or ())

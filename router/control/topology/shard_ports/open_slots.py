@@ -41,7 +41,7 @@ from cluster.slot_map import Slots
 from protocol.errors import CommandError
 from router.common.log import logger
 from router.control.topology.retry import MoveError, in_time
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ OPERATION: Final = "open-slots"
 class OpenSlots:
     """The router's record of the migrating and importing slots of all nodes."""
 
-    def __init__(self, supervisor: Supervisor, moves: Moves) -> None:
+    def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
         self._supervisor = supervisor
         self._moves = moves
         moves.ownership.is_open = self.is_open
@@ -238,7 +238,7 @@ class OpenSlots:
             await self._tell_shards()
             count = (await self._sizes(slot))[taker]
             await self._gather(slot, taker, owner, count)  # unpaused, so more may arrive
-            await self._moves.ownership.undisturbed(
+            await self._moves.ownership.while_paused(
                 [slot], partial(self._end_gathered, node, slot, taker)
             )
         except MoveError as error:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Members:
+class ShardNodes:
     """The shards' nodes, listeners and nodes file. Empty without shard ports."""
 
     nodes: list[list[Any]] = field(default_factory=list)  # fields of sessions.cluster.cluster.Node

@@ -36,7 +36,7 @@ HEARD_SECONDS: Final = 1.0
 """The delay after which a node relearns the owner of another node's slot, as if by gossip."""
 
 
-class Claims:
+class SlotAssignment:
     """Tracks the slots that each node has dropped."""
 
     def __init__(self, supervisor: Supervisor, open_slots: OpenSlots) -> None:
@@ -156,7 +156,7 @@ class Claims:
             await self._open_slots.save()
             await self._tell(node)
 
-    async def heed_owners(self) -> None:
+    async def owners_changed(self) -> None:
         """Clear the dropped slots that have changed owner, so they stay known if they move back."""
         heard = [node for node, known in self._dropped.items() if self._unknown(node) != known]
         if heard:

@@ -20,7 +20,7 @@ from router.control.topology.slot_migration.move_job import Job
 
 if TYPE_CHECKING:
     from router.config import Config
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.slot_migration.mover import SlotMover
 
 STAYS_SECONDS: Final = 600.0
 BACKOFF_SECONDS: Final = 2.0
@@ -31,10 +31,10 @@ BYTES_MAX: Final = 64 << 20
 """Larger slots stay where they are, and the rest of their group moves to them instead."""
 
 
-class Uniting:
+class Colocator:
     """Applies the auto-unite policy."""
 
-    def __init__(self, config: Config, moves: Moves) -> None:
+    def __init__(self, config: Config, moves: SlotMover) -> None:
         self._config = config
         self._moves = moves
         self._backoff_seconds = 0.0

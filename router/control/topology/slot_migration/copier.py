@@ -14,7 +14,7 @@ from protocol.knobs import knob
 from router.control.supervisor.child import Child
 from router.control.topology.retry import Again, Lost, MoveError, ask
 from router.control.topology.slot_migration.move_job import Job
-from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds
+from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
 LATE_SECONDS: Final = 0.01
 """The grace period for a reply after a request's deadline, past which a shard won't start it."""
@@ -37,7 +37,7 @@ EMPTIED: Final = "a database was flushed or swapped"
 class Copier:
     """Copies at the job's rate, or at full speed while commands are paused."""
 
-    def __init__(self, holds: Holds) -> None:
+    def __init__(self, holds: SlotPauses) -> None:
         self._holds = holds
 
     async def copy(

@@ -24,7 +24,7 @@ from router.control.topology.retry import (
 )
 from router.control.topology.slot_migration.copier import LOCKED_BYTES_MAX, REST_BYTES_MAX, Copier
 from router.control.topology.slot_migration.move_job import Job
-from router.control.topology.slot_pauses import HELD_SECONDS_MAX, Holds
+from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
 PAUSE_BYTES_MAX: Final = knob("move-pause-bytes", 16 << 20, lowest=0)
 """If more than this remains to be copied, pause only writes first, and copy again."""
@@ -52,7 +52,7 @@ class Cutover:
     _config: Config
     _supervisor: Supervisor
     _scheduler: Scheduler
-    _holds: Holds
+    _holds: SlotPauses
     _copier: Copier
     _ownership: Ownership
 

@@ -17,7 +17,7 @@ from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
     from router.control.topology.slot_migration.move_job import Job
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.slot_migration.mover import SlotMover
 
 KEPT: Final = 100
 """The number of migrations listed. Unfinished ones are kept even beyond it."""
@@ -57,7 +57,7 @@ class Migration:
 class Migrations:
     """The migrations of all nodes, newest first."""
 
-    def __init__(self, moves: Moves) -> None:
+    def __init__(self, moves: SlotMover) -> None:
         self._moves = moves
         self._all: list[Migration] = []
 

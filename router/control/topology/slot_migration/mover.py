@@ -35,7 +35,7 @@ from protocol.slots import SLOTS
 from protocol.transit import transit_budget
 from router.common.log import logger
 from router.config import Config
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -52,7 +52,7 @@ from router.control.topology.retry import (
 from router.control.topology.slot_migration.copier import Copier
 from router.control.topology.slot_migration.cutover import Cutover
 from router.control.topology.slot_migration.move_job import Job
-from router.control.topology.slot_pauses import Holds
+from router.control.topology.slot_pauses import SlotPauses
 
 SLOTS_AT_ONCE: Final = 512
 """The slots per batch. They share one pause, so that many small slots don't need one each."""
@@ -77,11 +77,11 @@ WAITING_MAX: Final = 1000
 """The limit on queued jobs, which CLUSTER SETSLOT has to search."""
 
 
-class Moves:
+class SlotMover:
     """Queues the server's slot moves, and runs them one batch at a time."""
 
     def __init__(
-        self, config: Config, supervisor: Supervisor, scheduler: Scheduler, place: LogPlace
+        self, config: Config, supervisor: Supervisor, scheduler: Scheduler, place: AofLocation
     ) -> None:
         self._config = config
         self._supervisor = supervisor
@@ -89,7 +89,7 @@ class Moves:
         self._waiting: deque[Job] = deque()
         self._task: asyncio.Task[None] | None = None
         self.jobs: list[Job] = []  # in the order of their ids
-        self.holds = Holds(supervisor)
+        self.holds = SlotPauses(supervisor)
         self.ownership = Ownership(config, supervisor, scheduler, place, self.holds)
         self._copier = Copier(self.holds)
         self._cutover = Cutover(

@@ -24,7 +24,7 @@ from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE
 if TYPE_CHECKING:
     from router.config import Config
     from router.control.supervisor.supervisor import Supervisor
-    from router.control.topology.slot_migration.mover import Moves
+    from router.control.topology.slot_migration.mover import SlotMover
 
 LOOK_SECONDS_MAX: Final = 5.0
 LOOK_SECONDS_MIN: Final = 0.2
@@ -77,7 +77,7 @@ def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
 class Rebalancing:
     """Applies the auto-rebalance policy."""
 
-    def __init__(self, config: Config, supervisor: Supervisor, moves: Moves) -> None:
+    def __init__(self, config: Config, supervisor: Supervisor, moves: SlotMover) -> None:
         self._config = config
         self._supervisor = supervisor
         self._moves = moves

@@ -6,7 +6,7 @@ import os
 from unittest.mock import Mock
 
 from persistence.commit.debts import Debts, Owed
-from router.control.supervisor.in_doubt import Settlement
+from router.control.supervisor.in_doubt import InDoubtResolver
 
 
 def test_what_is_noted_is_there_until_the_shard_has_paid() -> None:
@@ -39,7 +39,7 @@ def test_what_a_process_noted_before_its_death_is_there_and_nothing_half_noted()
 
 def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_not() -> None:
     """It ran a part twice when it died again after a rewrite, while a worker was stopped."""
-    settlement = Settlement([], [], kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
+    settlement = InDoubtResolver([], [], kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
     debts = settlement.debts[0]
     debts.owe(1, 77, 5, 0, b"PING")
     debts.owe(2, 78, 5, 0, b"PING")
@@ -56,7 +56,9 @@ def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_no
 
 def test_the_aofs_are_needed_while_a_dead_shard_has_a_transaction_in_doubt() -> None:
     shards = [Mock(index=0, ready=True), Mock(index=1, ready=False)]
-    settlement = Settlement([], shards, kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
+    settlement = InDoubtResolver(
+        [], shards, kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock()
+    )
     settlement.debts[0].owe(1, 77, 5, 0, b"PING")
     assert not settlement.needs_logs()
     settlement.debts[0].doubt(1, 78)

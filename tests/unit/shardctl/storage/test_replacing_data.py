@@ -15,7 +15,7 @@ from persistence.files import replacement
 from persistence.files.layout import LayoutError
 from router.config import Config
 from router.control.durability import startup
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from shardctl.main import main
 from tests.support.rdb_writer import LIBRARY
 from tests.unit.persistence.aof.test_backup import ERA, NAME, A, B, C, logs
@@ -43,11 +43,11 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {name: data for name, data in found.items() if not name.startswith(replacement.STAGED)}
 
 
-def start(directory: Path, *, appendonly: bool, shards: int = 2) -> LogPlace:
+def start(directory: Path, *, appendonly: bool, shards: int = 2) -> AofLocation:
     """Do what the router does before it forks the shards."""
     config = Config()
     config.values.update(dir=str(directory), appendonly=appendonly, shards=shards)
-    place = LogPlace(config)
+    place = AofLocation(config)
     place.find()
     place.let_go()
     startup.settle(config, place.path, logged=place.is_loaded)

@@ -52,7 +52,7 @@ def cannot_write(rewriter: Rewriter) -> None:
 
 def cannot_sync(rewriter: Rewriter) -> None:
     """The shard says so before it answers."""
-    rewriter.distrust()
+    rewriter.fsync_failed()
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_a_shard_that_never_returns_does_not_block_nosave(crashes: bool) -> None
     async def scenario() -> None:
         config = {**CONFIG, "appendonly": False}
         shutdown = Shutdown(
-            config, Mock(save_at_the_end=save), Mock(), no_replicas(), Mock(), Mock(), None
+            config, Mock(save_final=save), Mock(), no_replicas(), Mock(), Mock(), None
         )  # type: ignore[arg-type]
         first, second = await asyncio.gather(
             shutdown.begin(["save"]), shutdown.begin(["nosave"]), return_exceptions=True

@@ -17,13 +17,13 @@ from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.restarting import Job, Restarts
 from router.control.lifecycle.upgrade_old import Upgrade
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
-from router.control.replication.sync_source import Exporter
-from router.control.replication.sync_target import Resync
+from router.control.replication.sync_source import SyncSource
+from router.control.replication.sync_target import SyncTarget
 from router.control.shape.reshaper import Reshaper
 from router.control.supervisor.child import Child, Role
 from router.control.topology.key_groups.regrouping import Regrouping
-from router.control.topology.resizing.resizer import Growth
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.resizing.resizer import Resizer
+from router.control.topology.slot_migration.mover import SlotMover
 
 EXCLUSIVE = {
     "a drained worker must not accept again": "RESTART UPGRADE SET_PRIMARY_PORT",
@@ -145,7 +145,7 @@ def components(scheduler, monkeypatch):
     first = config, supervisor, scheduler
     saver = Saver(*first, Mock(), Mock())
     rewriter = Rewriter(*first, saver, Mock(), MagicMock())
-    moves = Moves(*first, Mock())
+    moves = SlotMover(*first, Mock())
     moves.ownership.map_is_kept = True
     monkeypatch.setattr(moves, "_fitting", AsyncMock(return_value=[0]))
     monkeypatch.setattr(moves, "_copier", AsyncMock())
@@ -161,10 +161,10 @@ def components(scheduler, monkeypatch):
         rewriter=rewriter,
         moves=moves,
         restarts=restarts,
-        resizer=Growth(*first, saver, rewriter, Mock(), moves, AsyncMock(), AsyncMock()),
+        resizer=Resizer(*first, saver, rewriter, Mock(), moves, AsyncMock(), AsyncMock()),
         regrouping=Regrouping(*first, Mock(), asyncio.Event()),
-        source=Exporter(*first, saver, Mock()),
-        target=Resync(*first, saver, rewriter, Mock(), Mock(), Mock()),
+        source=SyncSource(*first, saver, Mock()),
+        target=SyncTarget(*first, saver, rewriter, Mock(), Mock(), Mock()),
         upgrade=Upgrade(*first, saver, rewriter, *[Mock()] * 9),
         reshaper=Reshaper(*first, *[Mock()] * 4),
         configurator=Configurator(**{**fields, "scheduler": scheduler}),

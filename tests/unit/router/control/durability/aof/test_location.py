@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from persistence.files.layout import LayoutError
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def config(directory: Path, appendonly: bool = True) -> Any:
 
 def found_from(directory: Path, appendonly: bool = True) -> Path:
     """Where a server that starts there looks for its logs."""
-    place = LogPlace(config(directory, appendonly))
+    place = AofLocation(config(directory, appendonly))
     try:
         place.find()
     finally:
@@ -41,15 +41,15 @@ def found_from(directory: Path, appendonly: bool = True) -> Path:
     return place.path
 
 
-def started_in(directory: Path) -> tuple[LogPlace, Any]:
+def started_in(directory: Path) -> tuple[AofLocation, Any]:
     """The place of a server that has started there, and its configuration."""
     values = config(directory)
-    place = LogPlace(values)
+    place = AofLocation(values)
     place.find()
     return place, values
 
 
-def change_dir(place: LogPlace, values: Any, directory: Path) -> None:
+def change_dir(place: AofLocation, values: Any, directory: Path) -> None:
     place.stay(directory)
     values["dir"] = str(directory)
 
@@ -88,7 +88,7 @@ def test_old_logs_go_on_leading_to_the_new_ones(directories: list[Path]) -> None
     """A server that started there would have old data."""
     a, b, c = directories
     values = config(a)
-    place = LogPlace(values)
+    place = AofLocation(values)
     change_dir(place, values, b)
     (b / "log").mkdir()
     (b / "log" / "appendonly.aof.manifest").touch()
@@ -126,7 +126,7 @@ def test_logs_that_are_in_use_are_followed_by_nobody(directories: list[Path]) ->
     with pytest.raises(LayoutError, match="is in use by another server"):
         found_from(a)
     place.let_go()
-    follower = LogPlace(config(b))
+    follower = AofLocation(config(b))
     follower.find()
     assert follower.path == a
     for directory in (a, b):
@@ -137,7 +137,7 @@ def test_logs_that_are_in_use_are_followed_by_nobody(directories: list[Path]) ->
 
 def test_without_logs_nothing_leads_elsewhere(directories: list[Path]) -> None:
     a, b, _ = directories
-    LogPlace(config(a)).stay(b)
+    AofLocation(config(a)).stay(b)
     assert found_from(b, appendonly=False) == b
 
 
@@ -149,7 +149,7 @@ def test_a_start_without_the_log_warns_if_that_is_newer(
     log.mkdir()
     (log / "x.aof.manifest").write_text("file x.aof.1.incr.aof seq 1 type i\n")
     (log / "x.aof.1.incr.aof").touch()
-    place = LogPlace(
+    place = AofLocation(
         {**config(directories[0], appendonly=False), "appendfilename": "x.aof", "dbfilename": "d"}
     )
     place.find()
@@ -159,7 +159,7 @@ def test_a_start_without_the_log_warns_if_that_is_newer(
 
 def test_a_copy_does_not_write_to_the_logs_of_the_original(directories: list[Path]) -> None:
     a, b, c = directories
-    LogPlace(config(a)).stay(b)
+    AofLocation(config(a)).stay(b)
     shutil.copy(b / "log-elsewhere", c)
     with pytest.raises(LayoutError, match="is a copy"):
         found_from(c)
@@ -168,7 +168,7 @@ def test_a_copy_does_not_write_to_the_logs_of_the_original(directories: list[Pat
 def test_logs_that_have_gone_are_missed(directories: list[Path]) -> None:
     """An empty server would look as if all were well."""
     a, b, _ = directories
-    LogPlace(config(a)).stay(b)
+    AofLocation(config(a)).stay(b)
     a.rmdir()
     with pytest.raises(LayoutError, match="does not exist"):
         found_from(b)

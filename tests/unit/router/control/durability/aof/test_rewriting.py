@@ -18,7 +18,7 @@ from protocol.errors import CommandError
 from router.control.admin import Call
 from router.control.clients.refusals import Refusals
 from router.control.commands.shardis import shardis_backup
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.barrier import Barrier
@@ -32,8 +32,8 @@ def make_directory(path: object) -> None:
     Path(str(path)).mkdir(parents=True)
 
 
-async def begin_era(rewriter: Rewriter) -> None:
-    await (await rewriter.prepare_era())()
+async def begin_generation(rewriter: Rewriter) -> None:
+    await (await rewriter.prepare_generation())()
 
 
 def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) -> None:
@@ -49,16 +49,16 @@ def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) ->
                 await linked.wait()
 
         scheduler = Scheduler()
-        saver = Mock(barrier=Mock(ask_all=ask_all, at_one_moment=AsyncMock()))
+        saver = Mock(barrier=Mock(ask_all=ask_all, ask_while_paused=AsyncMock()))
         supervisor = Mock(shards=[Mock()])
         supervisor.plan.slots = [(0, 16383, 0)]
         config = {"appendonly": True, "dir": str(tmp_path)}
-        place = LogPlace(config)  # type: ignore[arg-type]
+        place = AofLocation(config)  # type: ignore[arg-type]
         rewriter = Rewriter(config, supervisor, scheduler, saver, Mock(), place)  # type: ignore[arg-type]
         async with scheduler.run(Operation.CHANGE_SLOTS):
             backup = asyncio.create_task(rewriter.back_up())
             await asyncio.sleep(0)
-            saver.barrier.at_one_moment.assert_not_called()
+            saver.barrier.ask_while_paused.assert_not_called()
         await begun.wait()
         assert scheduler.in_use(Resource.SLOT_MAP)
         linked.set()
@@ -93,7 +93,7 @@ class Shards:
         self.recovery = Recovery(2)
         self.scheduler = Scheduler()
         self.saver = Saver(config, supervisor, self.scheduler, Refusals(), Barrier(supervisor))
-        place = LogPlace(config)
+        place = AofLocation(config)
         self.rewriter = Rewriter(
             config, supervisor, self.scheduler, self.saver, self.recovery, place
         )
@@ -122,7 +122,7 @@ def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> No
     shards = Shards()
     shards.dies_at, shards.is_back = at, is_back
     with pytest.raises(SaveError):
-        asyncio.run(begin_era(shards.rewriter))
+        asyncio.run(begin_generation(shards.rewriter))
     assert shards.recovery.generation is None
     assert not [told for told in shards.told if told[1] == "rewrite-cut"]
 
@@ -157,7 +157,7 @@ def test_a_scheduled_rewrite_runs_between_back_to_back_saves(monkeypatch) -> Non
 
 def test_a_cut_begins_an_era() -> None:
     shards = Shards()
-    asyncio.run(begin_era(shards.rewriter))
+    asyncio.run(begin_generation(shards.rewriter))
     assert shards.recovery.generation.checkpoint == ((7, 10), (7, 11))
     assert [told for told in shards.told if told[1] == "rewrite-cut"] == [
         (0, "rewrite-cut"),
@@ -279,7 +279,7 @@ def loads_log(directory: Path) -> bool:
         "appendfilename": "appendonly.aof",
         "appenddirname": "appendonlydir",
     }
-    place = LogPlace(config)
+    place = AofLocation(config)
     place.find()
     return place.is_loaded
 

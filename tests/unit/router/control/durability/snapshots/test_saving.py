@@ -15,7 +15,7 @@ from actors.ipc.control import ControlClosed
 from actors.ipc.rounds import Rounds
 from router.control.clients.refusals import Refusals
 from router.control.durability.aof import rewriting
-from router.control.durability.aof.location import LogPlace
+from router.control.durability.aof.location import AofLocation
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.barrier import Barrier
 from router.control.durability.errors import NotNow, SaveError
@@ -113,7 +113,7 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
         }
         saver = Saver(config, supervisor, Scheduler(), Refusals(), Barrier(supervisor))
         rewriter = Rewriter(
-            config, supervisor, saver._scheduler, saver, Mock(era=1), LogPlace(config)
+            config, supervisor, saver._scheduler, saver, Mock(era=1), AofLocation(config)
         )
         begin = {
             "save": saver.save,
@@ -228,7 +228,7 @@ class Moving:
         supervisor = Mock(replicator=None, shards=[Mock(pid=1)], is_loading=False)
         supervisor.plan.shards = 1
         self.saver = Saver(config, supervisor, Scheduler(), Refusals(), Barrier(supervisor))
-        place = LogPlace(config)
+        place = AofLocation(config)
         self.rewriter = Rewriter(
             config, supervisor, self.saver._scheduler, self.saver, Mock(), place
         )
@@ -277,7 +277,7 @@ def test_the_last_save_does_not_wait_for_one_that_was_due(
             writer.scheduled = True
             running = asyncio.create_task((timer_of(writer) if what == "saver" else writer).run())
             await pass_on()  # it waits for its turn
-            ending = asyncio.create_task(moving.saver.save_at_the_end(AsyncMock()))
+            ending = asyncio.create_task(moving.saver.save_final(AsyncMock()))
             await asyncio.sleep(0)
         await ending
         await pass_on()
@@ -425,4 +425,4 @@ def test_save_points_ignore_the_wall_clock(
     saver = OneIsDown(tmp_path, dies_at="never").saver
     asyncio.run(saver.begin())
     monkeypatch.setattr(f"time.{clock}", lambda: 1e12)
-    assert bool(timer_of(saver)._why_now()) is is_due
+    assert bool(timer_of(saver)._reason_to_save()) is is_due

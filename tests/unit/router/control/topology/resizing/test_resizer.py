@@ -14,7 +14,7 @@ from router.control.configurator import Configurator
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.resizing.resizer import Growth, GrowthError
+from router.control.topology.resizing.resizer import ResizeError, Resizer
 
 
 def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
@@ -22,7 +22,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
     shard = Child(Role.SHARD, 2, ready=True, joined=False)
     told: list[str] = []
 
-    async def begin_era() -> None:
+    async def begin_generation() -> None:
         shard.ready = False
 
     async def resize(
@@ -45,19 +45,19 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         end_shard=AsyncMock(side_effect=lambda: told.append("end")),
     )
     members = AsyncMock(remove=AsyncMock(side_effect=lambda _: told.append("remove")))
-    growth = Growth(
+    resizer = Resizer(
         Config(values={"sched-batch": "no"}),
         supervisor,
         Scheduler(),
         Mock(),
-        AsyncMock(prepare_era=AsyncMock(return_value=begin_era)),
+        AsyncMock(prepare_generation=AsyncMock(return_value=begin_generation)),
         Mock(),
         Mock(ownership=Mock(resize=resize)),
         members,
         AsyncMock(),
     )
-    with pytest.raises(GrowthError, match="shard 2 exited"):
-        asyncio.run(growth.resize(3))
+    with pytest.raises(ResizeError, match="shard 2 exited"):
+        asyncio.run(resizer.resize(3))
     assert told == ["end", "remove"]
 
 
@@ -87,7 +87,7 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
     async def scenario() -> None:
         configurator: Any = Configurator.__new__(Configurator)
         scheduler = configurator.scheduler = Scheduler()
-        configurator.growth = Growth(Mock(), Mock(shards=[1, 2]), scheduler, *[Mock()] * 6)
+        configurator.resizer = Resizer(Mock(), Mock(shards=[1, 2]), scheduler, *[Mock()] * 6)
         configurator._check = lambda pairs, local, in_exec: dict(pairs)
         done: list[dict[str, int]] = []
 

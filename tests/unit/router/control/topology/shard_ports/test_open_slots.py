@@ -14,7 +14,7 @@ from cluster.nodes import NodesFile
 from cluster.slot_map import Slots, owners_of
 from protocol.errors import CommandError
 from router.control.topology.shard_ports.open_slots import OpenSlots
-from router.control.topology.shard_ports.slot_assignment import Claims
+from router.control.topology.shard_ports.slot_assignment import SlotAssignment
 
 PORTS = [(7001, 17001), (7002, 17002)]
 BEFORE: Slots = [(0, 8191, 0), (8192, 16383, 1)]
@@ -35,7 +35,7 @@ def test_a_slot_that_has_its_new_owner_is_not_open_after_a_crash(tmp_path: Path)
     file.open(PORTS, AFTER)
     supervisor: Any = Mock(plan=Mock(slots=AFTER))
     open_slots = OpenSlots(supervisor, Mock(owners=owners_of(AFTER)))
-    Claims(supervisor, open_slots).keep_in(file)
+    SlotAssignment(supervisor, open_slots).keep_in(file)
     file.close()
     assert open_slots.state == [[*STILL_OPEN]]
     assert not open_slots.is_open(5)
@@ -86,7 +86,7 @@ def test_shards_know_that_a_slot_closes_before_its_keys_go_back(ending: str) -> 
         told.append((message["op"], message.get("closing", -1)))
         return [0 if message["op"] == "slots-size" else True for _ in processes]
 
-    async def undisturbed(slots: list[int], action: Any) -> None:
+    async def while_paused(slots: list[int], action: Any) -> None:
         await action()
 
     shards = [SimpleNamespace(index=index, leaving=False) for index in range(2)]
@@ -95,7 +95,7 @@ def test_shards_know_that_a_slot_closes_before_its_keys_go_back(ending: str) -> 
     moves: Any = SimpleNamespace(
         owners=owners_of(BEFORE),
         target_of=lambda slot: None,
-        ownership=SimpleNamespace(undisturbed=undisturbed, sync_logs=AsyncMock()),
+        ownership=SimpleNamespace(while_paused=while_paused, sync_logs=AsyncMock()),
     )
 
     async def scenario() -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from cluster.locked_file import LockedFile
 from router.config import Config
-from router.control.topology.shard_ports.shard_nodes import Members
+from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from tests.support.servers import free_ports
 
 SHARDS = 2
@@ -42,7 +42,7 @@ def test_a_node_that_the_file_cannot_name_has_no_port(
     config = configured(tmp_path)
     port = config["port"]
     plan: Any = Mock(slots=[(0, 8191, 0), (8192, 16383, 1)], shard_listeners={})
-    members = Members()
+    members = ShardNodes()
 
     try:
         members.open(config, plan.slots)
@@ -68,7 +68,7 @@ def test_a_node_that_has_gone_is_no_member_though_the_disk_is_full(
     """What comes after it when a shard goes was skipped: workers still knew the shard."""
     config = configured(tmp_path)
     plan: Any = Mock(slots=[(0, 16383, 1)], shard_listeners={1: []})
-    members, successor = Members(), Members()
+    members, successor = ShardNodes(), ShardNodes()
     try:
         members.open(config, plan.slots)
         _, (last, *_) = members.nodes

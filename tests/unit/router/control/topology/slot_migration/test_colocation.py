@@ -12,7 +12,7 @@ from router.control.topology.retry import MoveError
 from router.control.topology.slot_migration.colocation import (
     BACKOFF_SECONDS,
     STAYS_SECONDS,
-    Uniting,
+    Colocator,
 )
 from router.control.topology.slot_migration.move_job import Job
 
@@ -32,9 +32,9 @@ class Moves:
         return Job(1, [], target, len(slots))
 
 
-def uniting(moves: Moves, **changes: bool) -> Uniting:
+def uniting(moves: Moves, **changes: bool) -> Colocator:
     config: Any = {"auto-unite": True, "cluster-enabled": False} | changes
-    return Uniting(config, moves)  # type: ignore[arg-type]
+    return Colocator(config, moves)  # type: ignore[arg-type]
 
 
 def test_a_slot_that_was_brought_somewhere_stays_for_a_while() -> None:

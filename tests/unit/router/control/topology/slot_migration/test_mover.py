@@ -14,10 +14,10 @@ from protocol.slots import SLOTS
 from router.control.topology.retry import Again, MoveError
 from router.control.topology.slot_migration import copier, mover
 from router.control.topology.slot_migration.move_job import Job
-from router.control.topology.slot_migration.mover import Moves
+from router.control.topology.slot_migration.mover import SlotMover
 
 
-class Idle(Moves):
+class Idle(SlotMover):
     """One that never comes to move anything."""
 
     def __init__(self) -> None:
