@@ -77,9 +77,9 @@ from shards.lane.handler cimport Arg
 
 cdef enum:
     SPARE_STEP = 16                 # bytes
-    SPARE_BYTES_MAX = 256           # of a small block
-    SPARE_CLASSES = 17              # 1 + SPARE_BYTES_MAX / SPARE_STEP
-    SPARE_BYTES_KEPT = 512 << 10    # of all that are kept: garbage is freed all at once
+    SPARE_BYTES_MAX = 640           # of a small block: a table of 16 fields, but no stack
+    SPARE_CLASSES = 41              # 1 + SPARE_BYTES_MAX / SPARE_STEP
+    SPARE_BYTES_KEPT = 2 << 20      # of all that are kept: garbage is freed all at once
     HOOK_INSTRUCTIONS = 100000      # between two calls of Caller.interrupt
     BUFFER_KEEP_BYTES = 64 << 10
     SPANS_KEEP = 4096
