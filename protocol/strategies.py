@@ -129,6 +129,20 @@ class Selection(Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class Summary:
+    """Answers a read without locks or copies. Its arguments are keys, which it looks up in order.
+
+    Only the replies tell at which key it fails, if any. So a second round counts the lookups.
+    """
+
+    partial: bytes
+    """Takes a shard's keys and leaves no trace. It replies with two elements: the number of valid
+    keys, then their summary or the error for the next key."""
+    merge: Callable[[list[bytes]], bytes]
+    """Builds the raw reply from the summaries."""
+
+
+@dataclass(frozen=True, slots=True)
 class Compute:
     """Runs the ordinary handler on one shard, with copies of the other keys (SUNIONSTORE, SORT).
 
@@ -156,6 +170,7 @@ class Compute:
     """If reading a source changes it: a read that does so to the original. Implies `Stepwise`."""
     reduce: Callable[[Args, int], Reduction | None] | None = None
     """Given the position of the first source: how each shard can combine its own sources."""
+    summary: Summary | None = None
 
 
 @dataclass(frozen=True, slots=True)

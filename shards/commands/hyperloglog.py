@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from protocol import reductions
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, quoted
-from protocol.strategies import Compute
+from protocol.strategies import Compute, Summary
 from shards.arguments.options import word
-from shards.kernels.hll import self_test
+from shards.kernels.hll import estimate_union, self_test
 from shards.lane.effects import NO_EVENT
 from shards.lane.native_only import native_only
 from shards.views.hll import Hll
@@ -44,7 +44,10 @@ def pfadd() -> None:
         notes="RW because it may change the internal representation of the key,"
         " and propagate to replicas",
     ),
-    cross=Compute(reduce=partial(reductions.sketches, store=b"SHARDIS.PFUNION")),
+    cross=Compute(
+        reduce=partial(reductions.sketches, store=b"SHARDIS.PFUNION"),
+        summary=Summary(b"SHARDIS.PFSUMMARY", lambda parts: b":%d\r\n" % estimate_union(parts)),
+    ),
 )
 @native_only
 def pfcount() -> None:

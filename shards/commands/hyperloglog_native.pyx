@@ -8,21 +8,22 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
-from protocol.buffer cimport Buffer, buffer_append
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport load64, store64
-from protocol.reply cimport reply_integer
+from protocol.reply cimport reply_bulk, reply_header, reply_integer
 from shards.commands.arguments_native cimport fail
 from shards.commands.common_native cimport reply_wrong_type
 from shards.kernels.hll cimport (
-    DENSE, DENSE_BYTES, ESTIMATE_AT, HEADER_BYTES, REGISTER_COUNT, SPARSE, Sketch, dense_get,
-    dense_pack, estimate_of, register_of, sketch_maxima, sketch_new, sketch_raise, sketch_resize,
-    sketch_to_dense,
+    DENSE, DENSE_BYTES, ESTIMATE_AT, HEADER_BYTES, PADDING, REGISTER_COUNT, SPARSE, Sketch,
+    dense_get, dense_pack, estimate_of, register_of, sketch_maxima, sketch_new, sketch_raise,
+    sketch_resize, sketch_to_dense,
 )
 from shards.keyspace.entry cimport (
     EXPIRE_KEEP, TYPE_STRING, Entry, entry_encoding, entry_string, entry_type,
 )
 from shards.keyspace.store cimport (
-    FORM_RAW, Key, store_open_string, store_read, store_set_string, store_write,
+    FORM_RAW, Key, store_find, store_is_expired, store_open_string, store_read, store_set_string,
+    store_write,
 )
 from shards.lane.events cimport EVENT_NONE, EVENT_PFADD
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed
@@ -197,6 +198,35 @@ cdef int pfcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef int pfsummary(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef uint8_t maxima[REGISTER_COUNT]
+    cdef uint8_t packed[DENSE_BYTES + PADDING]
+    cdef Buffer error = Buffer(NULL, 0, 0)
+    cdef const Entry *entry
+    cdef Sketch sketch
+    cdef Key key
+    cdef uint32_t valid = 0
+    memset(maxima, 0, REGISTER_COUNT)
+    while valid < argv.argc - 1:
+        key_at(shard, &argv.args[1 + valid], &key)
+        entry = store_find(shard.store, &key)
+        if entry != NULL and not store_is_expired(shard.store, entry):
+            if borrow(shard, entry, &sketch, &error) and not raise_maxima(&sketch, maxima):
+                fail_corrupted(&error)
+            if error.used:
+                break
+        valid += 1
+    reply_header(out, c"*", 2)
+    reply_integer(out, valid)
+    if error.used:
+        buffer_append(out, error.data, error.used)
+        buffer_free(&error)
+    else:
+        dense_pack(packed, maxima)
+        reply_bulk(out, <const char *>packed, DENSE_BYTES - HEADER_BYTES)
+    return NATIVE_DONE
+
+
 cdef bint merge(Sketch *sketch, const uint8_t *maxima) noexcept nogil:
     """`maxima` includes the sketch's own registers. False: the sketch is corrupted."""
     cdef int first, index
@@ -242,4 +272,5 @@ def register(NativeLane lane):
     lane.add("PFADD", pfadd)
     lane.add("PFCOUNT", pfcount)
     lane.add("PFMERGE", pfmerge)
+    lane.add("SHARDIS.PFSUMMARY", pfsummary)
     lane.add("SHARDIS.PFUNION", pfunion)

@@ -36,6 +36,12 @@ def pfunion() -> None:
     """PFMERGE with a dense result, which is faster to build. O(keys)"""
 
 
+@command("SHARDIS.PFSUMMARY", arity=-2, flags=READS, keys=SOURCES)
+@native_only
+def pfsummary() -> None:
+    """Return the packed registers of the keys' union, as strategies.Summary specifies. O(keys)"""
+
+
 @command("SHARDIS.REDUCE", arity=-2, flags=READS)
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Inside INTO, run commands that store into its key, and reply as LEND does for each result.

@@ -369,6 +369,18 @@ cdef int64_t estimate_of(const uint8_t *maxima) noexcept nogil:
     return llroundl(<long double>(0.721347520444481703680 * m * m / z))
 
 
+def estimate_union(list parts not None):
+    """Estimate the union of dense sketches, given without their headers. Raises ValueError."""
+    cdef uint8_t maxima[REGISTER_COUNT]
+    cdef bytes part
+    memset(maxima, 0, REGISTER_COUNT)
+    for part in parts:
+        if len(part) != DENSE_BYTES - HEADER_BYTES:
+            raise ValueError(f"{len(part)} bytes are not the registers of a sketch")
+        dense_maxima(part, maxima)
+    return estimate_of(maxima)
+
+
 def self_test(uint64_t seed):
     """What is wrong with the registers or the estimates; None: nothing. A million elements."""
     cdef Sketch dense, sparse

@@ -6,6 +6,7 @@ What test_differential.py prints on a failure is pasted here, with a name that s
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import permutations
 
 import pytest
 
@@ -193,3 +194,18 @@ def test_scan_with_a_type_counts_each_key_as_one_hit(
         Step(0, (command(b"SCAN", b"TYPE", b"string", b"MATCH", b"key1*"),), iterate=True),
     )
     assert machine_for(Configuration(shards=shards), 2, accounts=True).run(case) is None
+
+
+@pytest.mark.parametrize("resp", [2, 3])
+def test_a_count_of_many_sketches_fails_at_its_first_invalid_key(replay: Replay, resp: int) -> None:
+    days = [b"day%d" % number for number in range(12)]
+    members = [b"%d" % number for number in range(3000)]
+    loads = [command(b"PFADD", day, day, *members[: 3000 >> at]) for at, day in enumerate(days)]
+    loads += command(b"SET", b"text", b"x"), command(b"RPUSH", b"list", b"x")
+    loads += command(b"PFADD", b"broken", b"x"), command(b"APPEND", b"broken", b"\x7f")
+    extras = [(b"none",), *permutations((b"text", b"list", b"broken"))]
+    replay(
+        resp,
+        Step(0, tuple(loads)),
+        *(Step(0, (command(b"PFCOUNT", *days[:6], *extra, *days[6:]),)) for extra in extras),
+    )

@@ -123,7 +123,8 @@ def test_a_temporary_key_fails_a_watch():
 def test_each_shard_sends_one_value_for_a_union(head, form, count):
     pair = month()
     pair.check([(*head, *DAYS)] * count, [B, *DAYS], form)
-    assert stats(pair.world)["batched"] == (1 if form == "exec" else count)
+    is_summarized = head == ("PFCOUNT",) and count == 1
+    assert stats(pair.world)["batched"] == (0 if is_summarized else 1 if form == "exec" else count)
     assert pair.world.network.bytes < (10 + 3 * count) * SKETCH_BYTES
 
 
@@ -154,9 +155,9 @@ def test_a_source_that_expires_while_the_batch_waits_is_not_counted(ttl_ms):
         direct(world, "PEXPIRE", key, ttl_ms)
         pair.reference.run("DEL", key)
     client, holder = Connection(world, 7), world.shards[1]
-    client.send(("PFCOUNT", *DAYS))
+    client.send(("PFCOUNT", *DAYS), ("PING",))  # alone, it would need no batch
     while not holder.executor.locks.tickets:
         assert world.clock.step()
     world.workers[0].stop(world.clock.now_us + (ttl_ms + 1) * 1000)  # after the keys were copied
     live(world, [])
-    assert client.replies == pair.reference.run("PFCOUNT", *DAYS)
+    assert client.replies == pair.reference.run("PFCOUNT", *DAYS) + b"+PONG\r\n"

@@ -4,7 +4,7 @@ from collections import deque
 
 from persistence.commit.debts import release_command
 from protocol.commands import F, Response
-from protocol.strategies import PerKey
+from protocol.strategies import Compute, PerKey
 from protocol.errors import LOADING
 from protocol.instants import instant_us, time_reply
 from sessions.stats.disconnections import close_for_output
@@ -27,7 +27,7 @@ from protocol.envelope cimport (
 from protocol.histogram cimport histogram_record
 from protocol.links cimport needs_links
 from protocol.marks cimport SHARE_TAG, Share
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns, prefetch, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
 from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE, RUN_FOR_CLIENT
@@ -64,6 +64,8 @@ cdef enum:
     NUMBERS_RESERVED = 1024             # transaction numbers taken from the shared page at a time
     SHORT_TTL_MS_MAX = 30_000           # an EXEC that starts such a TTL always locks
     SILENT_MS_MAX = 20                  # a shard that has not answered for longer may be busy
+    SUMMARIZED_KEYS_MIN = 5             # fewer are cheaper to copy
+    SUMMARY_OPEN_MAX = 4                # with more open transactions, a batch is cheaper
     CACHE_LINE = 64
     PREFETCH_BYTES_MAX = 1024           # of one buffer
 
@@ -81,6 +83,7 @@ cdef enum Policy:               # how the participants' replies are merged
     POLICY_SUCCEEDED            # the first reply, as all are alike
     POLICY_EXEC                 # replies in the order of the commands
     POLICY_FAN_OUT              # as the command declares: see keyless.pxd
+    POLICY_SUMMARY              # likewise: see strategies.Summary
 
 cdef enum Phase:
     PHASE_LOCK
@@ -126,6 +129,11 @@ class EnvelopeError(Exception):
 cdef inline bint has_commands(uint8_t policy) noexcept:
     """Whether the items are whole commands."""
     return policy == POLICY_EXEC or policy == POLICY_FAN_OUT
+
+
+cdef inline bint is_merged(uint8_t policy) noexcept:
+    """Whether a function of the command builds the reply."""
+    return policy == POLICY_FAN_OUT or policy == POLICY_SUMMARY
 
 
 cdef inline bint reads_values(uint8_t policy) noexcept:
@@ -199,6 +207,7 @@ cdef class Transaction:
     cdef uint8_t is_oversize        # a reply was dropped: see protocol/oversize
     cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
     cdef uint8_t is_merging         # all shards have answered, and a task will finish it
+    cdef uint8_t is_summarized      # `merged` is the reply, and the shards count the lookups
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
     cdef object merged              # owns the replies that no shard has sent as they are
@@ -208,7 +217,7 @@ cdef class Transaction:
     cdef uint64_t executed_ns       # by all shards, and merging here
     cdef dict slow                  # offset in `request` -> nanoseconds; or None
     cdef int64_t watched_until_ms   # the earliest deadline of a watched key
-    cdef uint64_t total             # POLICY_SUM; with POLICY_STREAMS, those that have entries
+    cdef uint64_t total             # the sum, the streams with entries, or the keys up to an error
     cdef uint64_t reply_bytes       # from all shards, if the client has a hard output limit
     cdef RunHeader run              # what all its runs have in common
     cdef TransactionHeader label
@@ -259,13 +268,14 @@ cdef class Transaction:
         self.client = session.slot
         self.count = self.total = self.reply_bytes = self.request.used = 0
         self.journaled = self.watch_failed = self.is_planned = self.is_oversize = False
+        self.is_summarized = False
         self.watched_until_ms = INT64_MAX
         self.error = self.slow = None
         self.executed_ns = 0
         describe_client(&self.run, session)
         self.run.client = self.slot
         self.run.flags = RUN_INTERNAL | session.run_flags & RUN_NO_TOUCH
-        if unlikely(session.rules.output_hard[session.output_class]) and policy != POLICY_FAN_OUT:
+        if unlikely(session.rules.output_hard[session.output_class]) and not is_merged(policy):
             self.run.flags |= RUN_FOR_CLIENT
         return 0
 
@@ -446,7 +456,7 @@ cdef class Transaction:
         session.open_pending(COORDINATED, 1, <uint32_t>length, False)
         buffer_append(&self.request, raw, length)
         self.launch(locks)
-        if unlikely(self.is_planned) and self.plan.stops:
+        if unlikely(self.is_planned and self.plan.stops or self.policy == POLICY_SUMMARY):
             await_replies(session)
         return TAKEN
 
@@ -615,7 +625,7 @@ cdef class Transaction:
     cdef int parse(self, Participant *participant) except -1:
         """Validate a reply while its sender is known, and locate its elements. O(elements)"""
         cdef Slice rest = flatten(
-            &participant.output, self.phase == PHASE_ONLY and self.policy != POLICY_FAN_OUT)
+            &participant.output, self.phase == PHASE_ONLY and not is_merged(self.policy))
         cdef Item *item = participant.first
         cdef int64_t time_ms, found
         cdef uint16_t database = self.run.database
@@ -644,7 +654,9 @@ cdef class Transaction:
                     read_reply(&rest)       # of the subtransaction's SELECT
                 item.reply = read_reply(&rest)
                 item = item.next
-        elif self.policy == POLICY_SUCCEEDED or is_error(rest):
+        elif self.policy == POLICY_SUMMARY and not self.is_summarized:
+            self.parse_summary(participant, &rest)
+        elif self.policy in (POLICY_SUCCEEDED, POLICY_SUMMARY) or is_error(rest):
             read_reply(&rest)
         elif self.policy == POLICY_SUM:
             self.total += read_number(&rest, c":")
@@ -666,6 +678,59 @@ cdef class Transaction:
             raise EnvelopeError("more replies than commands")
         return 0
 
+    cdef int parse_summary(self, Participant *participant, Slice *rest) except -1:
+        """Keep the summary in `participant.reply`, or the earliest error in `merged`."""
+        cdef Item *item = participant.first
+        cdef uint64_t looked_up = 0
+        if not is_error(rest[0]):
+            read_number(rest, c"*")
+            for _ in range(min(read_number(rest, c":"), <int64_t>participant.item_count)):
+                item = item.next
+            if (item != NULL) != is_error(rest[0]):
+                raise EnvelopeError("summary does not match the key count")
+            looked_up = 0 if item == NULL else item - self.items + 1
+        cdef Slice reply = read_reply(rest)
+        if not is_error(reply):
+            read_number(&reply, c"$")
+            participant.reply = Slice(reply.data, max(reply.size, <size_t>2) - 2)
+        elif self.merged is None or looked_up < self.total:
+            self.merged, self.total = reply.data[:reply.size], looked_up
+        return 0
+
+    cdef bint merge_summaries(self) except -1:
+        """Put the reply into `merged`. False: the shards have to count the lookups first."""
+        cdef Item *item
+        if self.is_summarized:
+            return True
+        self.is_summarized = True
+        if self.merged is not None:
+            self.item_count = self.total
+        else:
+            self.merged = self.coordinator.planner.strategies[self.command].summary.merge([
+                self.participants[i].reply.data[:self.participants[i].reply.size]
+                for i in range(self.count)])
+        cdef bytes name = b"EXISTS" if self.run.flags & RUN_NO_TOUCH else b"TOUCH"
+        cdef uint16_t id = <uint16_t>self.batches.table.find(name, len(name))
+        for item in self.items[:self.item_count]:
+            item.header.id = id
+        return self.item_count == 0 or not self.relaunch()
+
+    cdef bint relaunch(self) except -1:
+        """Start another round with the current items. False: a shard is unavailable."""
+        cdef Participant *participant
+        for participant in self.participants[:self.count]:
+            participant.output.tail.used = 0
+        self.serial += 1
+        self.count = 0
+        self.run.flags &= ~RUN_AT_ONCE
+        self.split(0, None)
+        for participant in self.participants[:self.count]:
+            participant.locked = False
+            self.error = self.error or self.batches.absence(participant.shard)
+        if likely(self.error is None):
+            self.launch(self.needs_locks())
+        return self.error is None
+
     cdef int advance(self) except -1:
         """Enter the next phase once no participant is pending."""
         cdef Participant *participant
@@ -686,7 +751,8 @@ cdef class Transaction:
                 if participant.prepared:
                     participant.output.tail.used = 0
                     self.send(participant, RUN_COMMIT, self.commit_command(participant))
-        elif self.policy != POLICY_FAN_OUT or self.error is not None or self.merge_fan_out():
+        elif not is_merged(self.policy) or self.error is not None or (
+                self.merge_fan_out() if self.policy == POLICY_FAN_OUT else self.merge_summaries()):
             self.finish()
         return 0
 
@@ -706,20 +772,8 @@ cdef class Transaction:
         self.merged = self.merge_command()
         if not (self.plan.stops and self.plan.window.is_short and planner.widen(&self.plan)):
             return True
-        for participant in self.participants[:self.count]:
-            participant.output.tail.used = 0
-        self.serial += 1
-        self.count = 0
-        self.run.flags &= ~RUN_AT_ONCE
         self.adopt_plan()
-        self.split(0, None)
-        for participant in self.participants[:self.count]:
-            participant.locked = False
-            self.error = self.error or self.batches.absence(participant.shard)
-        if unlikely(self.error is not None):
-            return True
-        self.launch(self.needs_locks())
-        return False
+        return not self.relaunch()
 
     cdef object merge_command(self):
         cdef int64_t began_ns = clock_ns(CLOCK_MONOTONIC)
@@ -883,7 +937,7 @@ cdef class Transaction:
             else:
                 self.batches.counts.count_call(self.command, 0)
             self.batches.counts.count_failure(self.command, self.error)
-        elif self.policy == POLICY_FAN_OUT:
+        elif is_merged(self.policy):
             reply = Slice(<bytes>self.merged, len(<bytes>self.merged))
             self.record(session, reply, elapsed)
         elif not is_exec:
@@ -909,7 +963,8 @@ cdef class Transaction:
             reply_error(&output.tail, self.error, len(self.error))
         elif self.watch_failed:
             reply_null_array(&output.tail, self.run.resp)
-        elif self.policy in (POLICY_SUCCEEDED, POLICY_FAN_OUT) or (not is_exec and is_error(reply)):
+        elif self.policy == POLICY_SUCCEEDED or is_merged(self.policy) or (
+                not is_exec and is_error(reply)):
             buffer_append(&output.tail, reply.data, reply.size)
         elif self.policy == POLICY_SUM:
             reply_integer(&output.tail, <int64_t>self.total)
@@ -970,6 +1025,15 @@ cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy,
         coordinator.transactions += [None] * (transaction.slot + 1 - len(coordinator.transactions))
         coordinator.transactions[transaction.slot] = transaction
     return <Transaction>coordinator.idle
+
+
+cdef bint may_summarize(Coordinator coordinator, Session session, uint32_t keys) noexcept:
+    """A summary stops its pipeline, and its second round may find other keys than the first."""
+    return (
+        keys >= SUMMARIZED_KEYS_MIN and coordinator.open < SUMMARY_OPEN_MAX
+        and coordinator.orders_all and session.unparsed == 0 and not session.tracking
+        and not (coordinator.orders_events and is_observed(coordinator.batches, OBSERVES_EVENTS))
+    )
 
 
 cdef int resume_waiting(Session session) except -1:
@@ -1050,6 +1114,8 @@ cdef class Coordinator:
         for command in batches.table.table:
             if isinstance(command.cross, PerKey) and len(command.keys) == 1:
                 policies[command.id] = POLICIES.get(command.response, POLICY_NONE)
+            elif isinstance(command.cross, Compute) and command.cross.summary is not None:
+                policies[command.id] = POLICY_SUMMARY
         self.policies = bytes(policies)
         self.ttl_syntaxes = ttl_syntaxes(batches.table)
 
@@ -1097,8 +1163,13 @@ cdef class Coordinator:
                 and is_observed(self.batches, OBSERVES_EVENTS))
             or self.batches.scan.length > <size_t>self.part_bytes_max * self.batches.shard_count
             or (spec.flags & FLAG_LINKED and needs_links(spec, raw))
+            or (policy == POLICY_SUMMARY and not may_summarize(self, session, arguments))
         ):
             return HOLD
+        cdef uint16_t id = spec.id      # a shard goes by this, and not by the name
+        if unlikely(policy == POLICY_SUMMARY):
+            partial = <bytes>self.planner.strategies[id].summary.partial
+            id = <uint16_t>self.batches.table.find(partial, len(partial))
         cdef Transaction transaction = admit(self, session, policy, False)
         if transaction is None:
             return WAIT
@@ -1108,7 +1179,7 @@ cdef class Coordinator:
         cdef size_t end = span.offset + span.length + 2
         for item in transaction.items[:transaction.item_count]:
             item.offset = end
-            item.header.id = spec.id
+            item.header.id = id
             item.header.slot = key_slot(raw + span[1].offset, span[1].length)
             item.header.key_offset = span[1].offset - end
             item.header.key_length = span[1].length
