@@ -3,7 +3,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t
-from libc.string cimport memcpy
+from libc.string cimport memchr, memcpy
 from posix.mman cimport (
     MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap,
 )
@@ -127,8 +127,13 @@ cdef class Rounds:
 
     def workers(self):
         """The workers that have ever started."""
-        cdef int worker
-        return [worker for worker in range(<int>WORKERS_MAX) if self.joined[worker]]
+        cdef char *end = self.joined + <size_t>WORKERS_MAX
+        cdef char *at = <char *>memchr(self.joined, True, end - self.joined)
+        cdef list workers = []
+        while at != NULL:
+            workers.append(at - self.joined)
+            at = <char *>memchr(at + 1, True, end - at - 1)
+        return workers
 
     def last_of(self, int worker):
         """The position of a dead worker's latest round; 0 if that was incomplete."""

@@ -8,6 +8,7 @@ cdef class Replica:
     cdef object _transport
     cdef object _worker
     cdef object _scanner
+    cdef object _direct_input           # or None
     cdef bytes _unread
     cdef readonly object request
     cdef public str state

@@ -10,6 +10,7 @@ from protocol.errors import ProtocolError
 from protocol.resp import Scanner
 from replication.primary.request import enable_nagle
 from replication.status import ReplicaStatus
+from sessions.host.direct_input import DirectInput
 
 cimport cython
 from libc.string cimport strlen, strncasecmp
@@ -151,10 +152,16 @@ cdef class Replica:
         if not self.closed:
             self.closed, self.streams, self.cursor = True, False, None
             self._transport.abort()
+            if self._direct_input is not None:
+                self._direct_input.close()
             if self._worker is not None:
                 asyncio.get_running_loop().remove_reader(self._worker.fileno())
                 self._worker.close()
             self._owner.detach(self)
+
+    def read_directly(self, poller):
+        if self._direct_input is None:
+            self._direct_input = DirectInput(poller, self._transport, self.data_received)
 
     def report_activity(self, since):
         """Reset `idle` in CLIENT LIST if there was input that the worker has not seen."""

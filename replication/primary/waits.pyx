@@ -92,6 +92,8 @@ cdef class Waits:
         cdef Wait wait
         cdef int64_t count
         for link in self.links:
+            if not link.waits:
+                continue
             if len(link.waits) > 1:
                 link.cork()
             for wait in list(link.waits.values()):

@@ -59,7 +59,8 @@ class Replicator(Worker):
         self.stream = Stream(boot, self.loop, self._emit, self._stream_broken, self._ask)
         self._checkpoint: Checkpoint = self.settings.pop("replication-checkpoint")
         self._has_taken_over = asyncio.Event()
-        if not self._checkpoint.is_used:
+        self._is_taking_over = self._checkpoint.is_used
+        if not self._is_taking_over:
             self._has_taken_over.set()
         self.history.on_record = self.stream.on_cursors = self._save_checkpoint
         self.lag = WriteLag(self.stream.after_drain, lambda: self.waits.write_offset)
@@ -77,7 +78,6 @@ class Replicator(Worker):
         self.replicas.backup_ms = before.backup_ms
         self.replicas.is_chained = bool(self.settings["replicaof"])
         self.waits: Waits = Waits(self.replicas, self.stream)
-        self.replicas.on_ack = self._acknowledged
         self.progress = Progress(self.stream)
         self.link: PrimaryLink | None = None
         self._primary: orders.Follow | None = None
@@ -89,9 +89,10 @@ class Replicator(Worker):
             self.replicas,
             self.stream,
             self.waits,
-            is_source=lambda: self._is_source and not self._changing.locked(),
+            is_changing=self._changing.locked,
             is_frozen=lambda: self.waits.is_frozen or self.clients.mode == EXCLUSIVE,
         )
+        self.replicas.on_ack = self.confirmer.acknowledged
         self.confirmer.counts_all = boot.health.has_old_members
         if not self._is_taking_over:
             self.confirmer.history_changed()
@@ -105,15 +106,12 @@ class Replicator(Worker):
         self.loop.call_later(TICK_SECONDS, self._tick)
 
     async def _start(self) -> None:
+        self.stream.poller = self.confirmer.poller = self.reactor
         with contextlib.suppress(OSError):  # workers ask the router instead
             await self._serve_status()
         await super()._start()
         if self._is_taking_over:
             await self._take_over()
-
-    @property
-    def _is_taking_over(self) -> bool:
-        return not self._has_taken_over.is_set()
 
     async def _take_over(self) -> None:
         """Continue the history of a predecessor that has crashed, if nothing of it is missing."""
@@ -127,6 +125,7 @@ class Replicator(Worker):
                 _log.warning("The replication history cannot be continued after the crash")
             self._checkpoint.use(False)
             self.confirmer.history_changed()
+        self._is_taking_over = False
         self._has_taken_over.set()
         self._configure_stream()
         self.stream.resume()
@@ -366,10 +365,6 @@ class Replicator(Worker):
         self.waits.fail_all()
         self.confirmer.history_changed()
         self.replicas.drop_all()
-
-    def _acknowledged(self) -> None:
-        self.confirmer.acknowledged()
-        self.waits.recount()
 
     def _replicas_changed(self) -> None:
         self.confirmer.refresh()

@@ -16,6 +16,8 @@ from typing import Any, Final, cast
 from protocol.knobs import knob
 from replication.replica.errors import LinkError
 from replication.status import LinkStatus
+from sessions.host.direct_input import DirectInput
+from sessions.net.poller import Poller
 from sessions.net.tls_context import TlsError, outgoing_context
 
 UNREAD_BYTES_MAX: Final = knob("replica-unread-bytes", 4 << 20, lowest=16 << 10)
@@ -41,6 +43,7 @@ class Connection(asyncio.Protocol):
         self._arrived = asyncio.Event()
         self.on_input: Callable[[], None] = self._arrived.set  # also called for its end
         self._paused = False
+        self._direct_input: DirectInput | None = None
         self._waiting_since: float | None = None
         self.unread_bytes = 0
         self.failure = ""
@@ -78,6 +81,16 @@ class Connection(asyncio.Protocol):
         self._status.local_address = _address(transport.get_extra_info("sockname"))
         self._status.last_io = time.monotonic()
 
+    def read_directly(self, poller: Poller) -> None:
+        """Bypass the event loop, until the connection is next paused."""
+        if self._direct_input is None and self._transport and not self._paused:
+            self._direct_input = DirectInput(poller, self._transport, self.data_received)
+
+    def _end_direct_input(self) -> None:
+        if self._direct_input is not None:
+            self._direct_input.close()
+            self._direct_input = None
+
     def data_received(self, data: bytes) -> None:
         self._chunks.append(data)
         self.unread_bytes += len(data)
@@ -87,6 +100,7 @@ class Connection(asyncio.Protocol):
             self._status.read_offset += len(data)
         if self.unread_bytes > UNREAD_BYTES_MAX and self._transport and not self._paused:
             self._paused = True
+            self._end_direct_input()
             self._transport.pause_reading()
         self._waiting_since = None
         self.on_input()
@@ -99,6 +113,7 @@ class Connection(asyncio.Protocol):
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.abort()
+        self._end_direct_input()
         asyncio.get_running_loop().call_soon(self.on_input)
 
     def check_timeout(self, seconds: float) -> None:

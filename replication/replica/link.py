@@ -228,6 +228,8 @@ class PrimaryLink:
         if self._acks is not None and self._applier is not None:
             self._host.spawn(self._applier.check_disk())
             self._acks.send(periodic=True)
+            if self._host.settings.get("min-sync-replicas"):
+                self._connection.read_directly(self._host.reactor)
         elif self.status.state == "sync":
             self._connection.send(b"\n")
 

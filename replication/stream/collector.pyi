@@ -6,6 +6,7 @@ from typing import final
 from actors.ipc.rounds import Rounds
 from replication.stream.merger import Merger
 from replication.stream.ring import Ring
+from sessions.net.poller import Poller
 
 POLL_SECONDS: float
 IDLE_POLL_SECONDS: float
@@ -29,6 +30,7 @@ class Collector:
         loop: asyncio.AbstractEventLoop,
         emit: Callable[[bytes], None],
         broken: Callable[[str], None],
+        poller: Poller | None = None,
     ) -> None: ...
     def keep_rings(self, on_merge: Callable[[bytes], None] | None) -> None: ...
     @property

@@ -7,8 +7,10 @@ calls. When the rings stay empty it asks for a wake-up instead.
 import contextlib
 import mmap
 import os
+import select
 import socket
 from collections import deque
+from functools import partial
 
 from replication.stream.endpoint import listen, read_wakeups
 from replication.stream.merger import Merger, StreamBroken
@@ -58,7 +60,9 @@ cdef class Collector:
     cdef public bint is_urgent  # acknowledged writes must reach the replicas before a failover
     cdef public bint is_suspended   # it takes rings, but reads nothing
     cdef public bint outlasts_shards
-    cdef public object on_poll  # called after each one; or None
+    cdef public object on_poll  # called after each one, and before one for a wake-up; or None
+    cdef object _poller         # watches the shards' connections; None: the loop does
+    cdef uint64_t _polls
     cdef readonly bint has_gap  # it has outlasted one, and takes no more rings
     cdef double _gap_ends_at
     cdef object _on_merge
@@ -76,7 +80,8 @@ cdef class Collector:
     cdef int64_t _emitted_bytes  # since then
     cdef double _paced_at, _level   # of the leaky bucket
 
-    def __init__(self, path, rounds, shards, loop, emit, broken):
+    def __init__(self, path, rounds, shards, loop, emit, broken, poller=None):
+        self._poller = poller
         self.merger = Merger()
         self.shards = shards
         self._rounds = rounds
@@ -110,7 +115,8 @@ cdef class Collector:
         if self._arrivals.fd >= 0:
             self._path.unlink(missing_ok=True)
             for connection in (self._listener, *self._accepted):
-                self._disconnect(connection)
+                self._loop.remove_reader(connection.fileno())
+                connection.close()
             self._arrivals.fd, self._accepted = -1, []
 
     def after_drain(self, callback):
@@ -145,14 +151,29 @@ cdef class Collector:
         for ring in self._rings.values():
             ring.request_wakeup()
 
-    cpdef _poll(self, readable=None):
+    def _on_wakeup(self, connection):
         cdef char wakeups[256]
+        cdef uint64_t polls = self._polls
+        if read(connection.fileno(), wakeups, sizeof(wakeups)) <= 0:
+            self._poll(connection)
+            return
+        if self.on_poll is not None and not self.is_suspended:
+            self.on_poll()      # it may begin a drain, for which a second poll would be needed
+        if polls == self._polls:
+            self._poll()
+        if not (self.closed or self.is_suspended):
+            self._request_spills()
+            self._stay_awake()
+
+    cpdef _poll(self, silent=None):
+        """`silent` is a connection that was readable, but had no wake-up."""
         if self.closed:
             return
+        self._polls += 1
         limit = self._watermark()  # first: a ring that arrives later has only later records
         try:
-            if readable is not None and read(readable.fileno(), wakeups, sizeof(wakeups)) <= 0:
-                self._check(readable)
+            if silent is not None:
+                self._check(silent)
             if self._accepted or poll(&self._arrivals, 1, 0):
                 self._accept()
             if self.is_suspended:
@@ -169,7 +190,7 @@ cdef class Collector:
             self._on_merge(data)
         elif data:
             self._emit(data)
-        if not self.merger.idle or self._accepted or readable is not None:
+        if not self.merger.idle or self._accepted or silent is not None:
             self._request_spills()
             self._stay_awake()
         self._end_drains()
@@ -268,7 +289,11 @@ cdef class Collector:
         self._has_new_ring = True
         ring.kept = self.is_suspended or self._on_merge is not None
         self.merger.add(ring)
-        self._loop.add_reader(connection.fileno(), self._poll, connection)
+        on_wakeup = partial(self._on_wakeup, connection)
+        if self._poller is None:
+            self._loop.add_reader(connection.fileno(), on_wakeup)
+        else:
+            self._poller.watch(connection.fileno(), select.EPOLLIN, on_wakeup)
         self._stay_awake()
 
     def _check(self, connection):
@@ -286,5 +311,8 @@ cdef class Collector:
         self._disconnect(connection)
 
     def _disconnect(self, connection):
-        self._loop.remove_reader(connection.fileno())
+        if self._poller is None:
+            self._loop.remove_reader(connection.fileno())
+        else:
+            self._poller.unwatch(connection.fileno())
         connection.close()

@@ -9,23 +9,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlFailure, Message
 from replication.stream.collector import Collector
 from replication.stream.endpoint import SnapshotReply, SnapshotRequest, Switch, listen, stream_path
 from replication.stream.snapshot import Rdb, SyncError, receive, spool
+from sessions.net.poller import Poller
 
 OnCut = Callable[[], Awaitable[tuple[str, int, int]]]
 """Yields the replication id, offset and selected database that a snapshot corresponds to."""
-
-
-class Cursors(NamedTuple):
-    """The state of a merger."""
-
-    rings: dict[int, int]  # by inode: how many of its bytes have been merged
-    split: dict[int, tuple[int, bool]]  # see Merger.cursors
+Cursors = tuple[dict[int, int], dict[int, tuple[int, bool]]]
+"""The state of a merger: each ring's merged bytes by inode, and the split transactions."""
 
 
 class Stream:
@@ -51,7 +47,8 @@ class Stream:
         self._emit = emit
         self._broken = broken
         self._ask = ask
-        self._collector: Collector | None = None
+        self.collector: Collector | None = None
+        self.poller: Poller | None = None  # gets the shards' wake-ups sooner than the loop
         self._is_urgent = self._outlasts_shards = False
         self.cursors: Cursors | None = None  # after all that has been emitted, while it is urgent
         self.on_cursors: Callable[[], None] = lambda: None  # called when `cursors` changes
@@ -61,17 +58,17 @@ class Stream:
 
     @property
     def running(self) -> bool:
-        return self._collector is not None
+        return self.collector is not None
 
     @property
     def has_gap(self) -> bool:
         """Whether a shard has crashed. The writes of its successor are not recorded."""
-        return self._collector is not None and self._collector.has_gap
+        return self.collector is not None and self.collector.has_gap
 
     async def start(self) -> None:
         """Record in all shards. No cross-shard write may commit until this returns."""
         try:
-            if self._collector is None:
+            if self.collector is None:
                 self._open()
             await self._ask({**Switch(op="stream-switch", on=True)})
         except (OSError, ControlFailure) as error:
@@ -96,26 +93,26 @@ class Stream:
         collector.is_suspended = True
         await self._ask({**Switch(op="stream-switch", on=True)})
         rings = collector.rings
-        if collector.closed or rings.keys() != cursors.rings.keys():
+        if collector.closed or rings.keys() != cursors[0].keys():
             return False
         collector.merger.rewind(*cursors)
         # After this round trip, a write that has overlapped with the copy is visible.
         await self._ask({**Switch(op="stream-switch", on=True)})
-        is_intact = all(rings[id].still_has(position) for id, position in cursors.rings.items())
+        is_intact = all(rings[id].still_has(position) for id, position in cursors[0].items())
         self.cursors = cursors
         return is_intact and not collector.closed
 
     def resume(self) -> None:
-        if self._collector is not None:
-            self._collector.resume()
+        if self.collector is not None:
+            self.collector.resume()
 
     def _open(self) -> Collector:
         path = stream_path(self._directory)
-        self._collector = Collector(
-            path, self._rounds, self._shards, self._loop, self._emit, self._break
+        self.collector = Collector(
+            path, self._rounds, self._shards, self._loop, self._emit, self._break, self.poller
         )
-        self._configure(self._collector)
-        return self._collector
+        self._configure(self.collector)
+        return self.collector
 
     def _configure(self, collector: Collector) -> None:
         collector.is_urgent, collector.outlasts_shards = self._is_urgent, self._outlasts_shards
@@ -123,9 +120,9 @@ class Stream:
         collector.keep_rings(self._merged if self._is_urgent else None)
 
     def _merged(self, data: bytes) -> None:
-        collector = self._collector
-        cursors = None if collector is None or self.has_gap else collector.merger.cursors()
-        self.cursors = None if cursors is None else Cursors(*cursors)
+        collector = self.collector
+        is_whole = collector is not None and not collector.has_gap
+        self.cursors = collector.merger.cursors() if collector and is_whole else None
         if data:
             self._emit(data)
         else:
@@ -142,10 +139,10 @@ class Stream:
 
     def after_drain(self, callback: Callable[[], None]) -> None:
         """Call back when every write so far has been emitted, or the stream has stopped."""
-        if self._collector is None:
+        if self.collector is None:
             callback()
         else:
-            self._collector.after_drain(callback)
+            self.collector.after_drain(callback)
 
     async def drain(self) -> None:
         drained = asyncio.Event()
@@ -154,19 +151,19 @@ class Stream:
 
     def poll(self) -> None:
         """Emit what can be merged now."""
-        if self._collector is not None:
-            self._collector.poll()
+        if self.collector is not None:
+            self.collector.poll()
 
     def set_on_poll(self, callback: Callable[[], None] | None) -> None:
         """Call back whenever the rings have been read."""
         self._on_poll = callback
-        if self._collector is not None:
-            self._collector.on_poll = callback
+        if self.collector is not None:
+            self.collector.on_poll = callback
 
     def expect_write(self) -> None:
         """Emit the next write at once, without batching it."""
-        if self._collector is not None:
-            self._collector.request_wakeups()
+        if self.collector is not None:
+            self.collector.request_wakeups()
 
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
         """Whether writes soon pass a stalled shard, and the stream can outlast this process.
@@ -176,8 +173,8 @@ class Stream:
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):
             return
         self._is_urgent, self._outlasts_shards = is_urgent, outlasts_shards
-        if self._collector is not None:
-            self._configure(self._collector)
+        if self.collector is not None:
+            self._configure(self.collector)
         if is_urgent:
             self._merged(b"")
         else:
@@ -189,22 +186,22 @@ class Stream:
 
     def reselect(self) -> None:
         """Put a SELECT before the next command."""
-        if self._collector is not None:
-            self._collector.merger.reselect()
+        if self.collector is not None:
+            self.collector.merger.reselect()
 
     def topology_changed(self, shards: int) -> None:
         self._shards = shards
-        if self._collector is None:
+        if self.collector is None:
             return
-        self._collector.shards = shards
+        self.collector.shards = shards
         if not (self.has_gap or stream_path(self._directory).exists()):  # a new shard needs it
             self._break("the socket of the replication stream was deleted")
 
     def _close(self) -> None:
-        if self._collector is not None:
+        if self.collector is not None:
             self._forget_cursors()
-            self._collector.close()
-            self._collector = None
+            self.collector.close()
+            self.collector = None
 
     def _break(self, reason: str) -> None:
         self._close()

@@ -4,6 +4,7 @@ from typing import Final, final
 
 from sessions.core.session import Session
 from sessions.host.wait_link import WaitLink
+from sessions.net.poller import Poller
 
 REPLICAS_AT: Final[dict[str, int]]
 HISTORY_ENDED: Final[bytes]
@@ -29,6 +30,9 @@ class Acks(WaitLink):
     def ensure_link(self) -> None: ...
     def report_confirmations(self, worker: int, on_confirmed: Callable[[bool], None]) -> None:
         """The callback's argument says whether the lease or the number of replicas has changed."""
+
+    def read_directly(self, poller: Poller) -> None:
+        """Bypass the event loop for the current link's input, if there is one."""
 
     def nudge(self) -> None:
         """Have the replicator look for unconfirmed writes."""

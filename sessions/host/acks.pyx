@@ -9,6 +9,7 @@ import asyncio
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from protocol.errors import UNBLOCKED
+from sessions.host.direct_input import DirectInput
 
 cimport cython
 from libc.stdint cimport int64_t
@@ -42,6 +43,7 @@ cdef class Acks(WaitLink):
     cdef object _loop, _locate, _flush, _connecting
     cdef int64_t _last_id, _worker
     cdef object _on_confirmed   # see `report_confirmations`
+    cdef object _direct_input   # or None
     cdef dict _waits            # by id
     cdef readonly dict blocked  # the same by session
 
@@ -147,6 +149,10 @@ cdef class Acks(WaitLink):
     def report_confirmations(self, int64_t worker, on_confirmed):
         self._worker, self._on_confirmed = worker, on_confirmed
 
+    def read_directly(self, poller):
+        if self._direct_input is None and self.transport is not None and self._connecting is None:
+            self._direct_input = DirectInput(poller, self.transport, self.data_received)
+
     def nudge(self):
         if self._on_confirmed is not None:
             self.send(HOLDER, self._worker, False)
@@ -195,5 +201,8 @@ cdef class Acks(WaitLink):
 
     def connection_lost(self, exc):
         self.transport = None
+        if self._direct_input is not None:
+            self._direct_input.close()
+            self._direct_input = None
         for wait in list(self._waits.values()):
             self.end((<Wait>wait).session, HISTORY_ENDED)

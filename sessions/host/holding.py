@@ -76,6 +76,7 @@ class Holding:
         was_primary, self._was_primary = self._was_primary, is_primary
         if is_wanted and (self._board.replicas or settings.get("has-replicator")):
             host.acks.ensure_link()
+            host.acks.read_directly(host.reactor)
         if is_wanted and is_primary and not replies.is_on:
             # After CONFIG SET, commands wait for the first lease instead of being refused.
             self._grace_until_us = self._board.now_us() + self._timeout_us if was_primary else 0

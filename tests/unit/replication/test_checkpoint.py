@@ -11,11 +11,10 @@ from replication.history import History
 from replication.stream.merger import Merger
 from replication.stream.producer import Producer
 from replication.stream.ring import HEADER_BYTES, Ring
-from replication.stream.source import Cursors
 from tests.differential.test_effects import split
 from tests.support.resp_client import encode
 
-NOWHERE = Cursors({}, {})
+NOWHERE = {}, {}
 
 
 def rings_of(count, size=1 << 16):
