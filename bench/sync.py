@@ -1,8 +1,10 @@
 """The cost of min-sync-replicas 1 on a primary with two replicas.
 
-python -m bench.sync                 about three minutes
-python -m bench.sync --seconds 0.5   a quick look
+python -m bench.sync                 about 90 seconds
+python -m bench.sync --failovers 0   without the pause after kill -9 of the primary
 python -m bench.sync --before DIR    also compare the group with it off to another built tree
+
+Redis's client sends WAIT after the reply to SET, as a library without pipelining does.
 """
 
 from __future__ import annotations
@@ -11,11 +13,13 @@ import argparse
 import statistics
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from bench.failover import pause_seconds, takes_write, wait_for
 from bench.macro import process
 from bench.macro.servers import Server, compiled, start_redis, start_shardis
 from bench.macro.workloads import WAIT, Workload
@@ -53,6 +57,7 @@ def group_of(start: Callable[[], Server]) -> Iterator[Group]:
         for replica in replicas:
             call(replica, f"REPLICAOF 127.0.0.1 {primary.port}")
             catch_up(primary, replica)
+        wait_for(lambda: takes_write(primary), "write")
         yield group
 
 
@@ -85,6 +90,18 @@ def compare(plan: Plan, title: str, target: str, ours: Case, baseline: Case) -> 
     )
 
 
+def compare_failovers(count: int) -> None:
+    """A failover mostly waits, so both groups can run at once."""
+    with ThreadPoolExecutor(2) as pool:
+        rounds = [
+            list(pool.map(lambda is_sync: pause_seconds(is_sync=is_sync), (True, False)))
+            for _ in range(count)
+        ]
+    on, off = map(statistics.median, zip(*rounds, strict=True))
+    title = "Pause after kill -9: on, off"
+    print(f"| {title} | {on:.1f} s | {off:.1f} s | {on - off:+.1f} s | +1 s | |", flush=True)
+
+
 def run(plan: Plan, workers: int, shards: int) -> None:
     start = partial(start_shardis, workers, shards, *OPTIONS, *FENCE)
     print("| Case | Measured | Baseline | Ratio | Target | CPU µs per operation |")
@@ -108,8 +125,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of each run")
+    parser.add_argument("--seconds", type=float, default=0.7, help="length of each run")
     parser.add_argument("--rounds", type=int, default=ROUNDS, help="runs of each case")
+    parser.add_argument("--failovers", type=int, default=3, help="of each kind of group")
     parser.add_argument("--workers", type=int, default=1, help="of each server")
     parser.add_argument("--shards", type=int, default=1, help="of each server")
     parser.add_argument("--before", type=Path, help="a built tree to compare with")
@@ -119,6 +137,8 @@ def main() -> None:
         before = options.before and options.before.resolve()
         plan = Plan(generator, options.seconds, options.rounds, [], before)
         run(plan, options.workers, options.shards)
+    if options.failovers:
+        compare_failovers(options.failovers)
 
 
 if __name__ == "__main__":
