@@ -91,6 +91,13 @@ class RequestAcks(Order):
 
 
 @dataclass(frozen=True)
+class Recognize(Order):
+    """This replica is in sentinel-servers, perhaps under another address."""
+
+    client: int
+
+
+@dataclass(frozen=True)
 class Inject(Order):
     """DEBUG REPLICATE."""
 

@@ -25,6 +25,7 @@ from replication import orders
 from replication.checkpoint import Checkpoint
 from replication.history import History, new_id
 from replication.primary.confirmer import Confirmer
+from replication.primary.connection import Replica
 from replication.primary.handover import Handover
 from replication.primary.lag import WriteLag
 from replication.primary.replicas import Replicas
@@ -93,6 +94,8 @@ class Replicator(Worker):
             is_frozen=lambda: self.waits.is_frozen or self.clients.mode == EXCLUSIVE,
         )
         self.replicas.on_ack = self.confirmer.acknowledged
+        self._recognized: set[int] = set()  # see orders.Recognize
+        self.confirmer.is_member = self._is_member
         self.confirmer.counts_all = boot.health.has_old_members
         if not self._is_taking_over:
             self.confirmer.history_changed()
@@ -213,6 +216,10 @@ class Replicator(Worker):
                 self.confirmer.advance()
             case orders.RequestAcks() if self._is_source:
                 self.history.append(GETACK)
+            case orders.Recognize(client):
+                connected = {one.request.client for one in self.replicas.all}
+                self._recognized = (self._recognized | {client}) & connected
+                self.confirmer.refresh()
             case orders.Inject(args) if self._is_source:
                 await self.stream.drain()
                 self._emit(encode(args))
@@ -365,6 +372,10 @@ class Replicator(Worker):
         self.waits.fail_all()
         self.confirmer.history_changed()
         self.replicas.drop_all()
+
+    def _is_member(self, replica: Replica) -> bool:
+        listed = self.settings["sentinel-servers"].split()
+        return not listed or replica.name in listed or replica.request.client in self._recognized
 
     def _replicas_changed(self) -> None:
         self.confirmer.refresh()

@@ -167,10 +167,11 @@ class PrimaryLink:
     async def _seek_admission(self, resync: handshake.Resync | None) -> None:
         """With min-sync-replicas, a member follows only an elected primary. Raises LinkError.
 
-        Asking before PSYNC as well saves the primary a useless snapshot.
+        Before PSYNC, every member also exchanges the shared configuration with its primary.
         """
         host, history = self._host, self._history
-        if not (host.settings.get("min-sync-replicas") and host.settings.get("sentinel-group")):
+        is_due = resync is None or host.settings.get("min-sync-replicas")
+        if not (is_due and host.settings.get("sentinel-group")):
             return
         assert host.control is not None
         request: Message = {"op": ADMIT, "primary": list(self._address)}

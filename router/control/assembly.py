@@ -220,6 +220,7 @@ class Assembly:
             config, replication, self.rewriter, supervisor, set_port, self._publish
         )
         self.member.shared_fields = partial(getattr, self.sharing, "fields")
+        self.member.elections.sharing_problem = self.sharing.denial
 
     def _build_lifecycle(self) -> None:
         config, startup, replication = self.config, self.startup, self.replication

@@ -106,5 +106,6 @@ class Requests:
         parts = self.parts
         assert parts["elections"] is not None
         if parts["sharing"] is not None and "resync" not in request:
-            await parts["sharing"].meet_primary()
+            host, port = request["primary"]
+            await parts["sharing"].meet_primary((host, port))
         return await parts["elections"].admit(request)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.group.machines import TREE
+from tests.group.machines import PORT, TREE, poll
 from tests.group.trials import trial
 from tests.integration.test_upgrade_from_release import build
 
@@ -40,6 +40,31 @@ def upgrade_live(run, machine):
     run.settle()
     run.group.shardctl("config", "set", "min-sync-replicas", 1, on=machine)
     run.group.shardctl("config", "rewrite", on=machine)
+
+
+def test_the_configuration_is_shared_among_the_upgraded_members(tmp_path, released):
+    def has_changes(machine):
+        users, hz = machine.ask("ACL", "USERS"), machine.ask("CONFIG", "GET", "hz")[1]
+        return ("app" in users, hz) == (True, "20")
+
+    with trial(tmp_path, is_sync=False, tree=released) as run:
+        *new, old = *run.replicas, run.primary
+        for machine in new:
+            machine.install(TREE)
+            restart(run, machine)
+            run.settle()
+        assert new[0].ask("ACL", "SETUSER", "app", "on", ">pass") == "OK"
+        assert new[1].ask("CONFIG", "SET", "hz", 20) == "OK"
+        assert all(map(has_changes, new))
+        assert (old.ask("ACL", "USERS"), old.ask("CONFIG", "GET", "hz")[1]) == (["default"], "10")
+        poll(lambda: f"{old.name}:{PORT}: it is an older version" in str(new[0].info()))
+        run.clients.await_writes()
+        old.install(TREE)
+        restart(run, old)
+        run.is_sync = True
+        run.settle()
+        assert has_changes(old)
+        poll(lambda: all(one.info()["shared_config"] == "ok" for one in run.group.machines))
 
 
 @pytest.mark.parametrize("upgrade", [restart, upgrade_live])

@@ -122,6 +122,32 @@ def test_changes_reach_every_member_and_survive_failures(fleet):
     group.until(lambda: all(info(one)["shared_config"] == "ok" for one in group.servers))
 
 
+def test_without_min_sync_replicas_the_one_address_revives_no_password(fleet):
+    front = free_ports(3)
+    common = "user app on >leaked ~* +@all", "min-replicas-max-lag 3"
+    lines = [(*common, f"primary-port {front + number}") for number in range(3)]
+    group = Group(fleet, lines=[lines[0], (*lines[1], "replica-priority 0"), lines[2]])
+    a, b, c = group.servers
+    assert group.primary() is a
+    group.until(lambda: all(info(one)["sentinel_state"] == "ready" for one in group.servers))
+    with contextlib.ExitStack() as stack:
+        for pid in c.pids():
+            stack.enter_context(processes.stopped(pid))
+        assert a.ask("ACL SETUSER app resetpass >fresh") == "OK"
+        a.crash()
+
+    def log_in():
+        with RespClient(front + 2) as client:
+            reply = client.call("AUTH", "app", "leaked")
+        assert reply != OK
+        return reply.startswith(b"-WRONGPASS")
+
+    group.until(log_in)
+    b.crash()
+    assert "shared-config-quorum no" in c.ask("ACL SETUSER app >leaked")
+    assert c.ask("CONFIG SET shared-config-quorum no") == c.ask("CONFIG SET hz 20") == "OK"
+
+
 def test_acl_load_spreads_but_restores_no_revoked_password(fleet, tmp_path):
     files = [tmp_path / f"{number}.acl" for number in range(3)]
     for file in files:

@@ -131,6 +131,9 @@ def test_it_is_turned_on_and_off_while_the_group_runs(fleet):
     await_reason(group, a, f"{loner.port} has min-sync-replicas 0")
     increment(group, a, 1)
     assert loner.ask("CONFIG SET min-sync-replicas 1") == "OK"
+    await_reason(group, a, "denies SHARDIS SHARE")
+    for server in group.servers:
+        server.ask("ACL SETUSER default +@all")
     assert await_active(group)[0] is a
     assert group.sentinel.ask("SENTINEL LEADER-EPOCH main") == votes
 
@@ -146,6 +149,22 @@ def test_it_is_turned_on_and_off_while_the_group_runs(fleet):
     increment(group, second, 2)
     assert second.ask("CONFIG SET min-sync-replicas 0") == "OK"
     assert FIELD not in info(second)
+
+
+def test_only_listed_members_confirm_writes_whatever_address_they_announce(fleet):
+    lines = *ON, "sync-replicas-timeout 1000", "replica-announce-ip localhost"
+    group = Group(fleet, lines=[lines] * 3)
+    a = group.servers[0]
+    group.until(lambda: a.ask("INCR n") == "1")
+    stranger = fleet.add("shardis", *SERVER, *ON, f"replicaof 127.0.0.1 {a.port}")
+    await_reason(group, a, f"{stranger.port} acts as a member")
+    group.until(lambda: stranger.ask("GET n") == "1")
+    group.until(lambda: info(a, "clients")["sync_replicas"] == "2")
+    for one in group.servers[1:]:
+        one.crash()
+    group.until(lambda: info(a, "clients")["sync_replicas"] == "0")
+    group.until(lambda: a.ask("INCR n").startswith("NOREPLICAS"))
+    assert info(a)["connected_slaves"] == "1"
 
 
 def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):

@@ -173,6 +173,17 @@ def test_a_replica_that_cannot_promise_does_not_count(server):
     assert server.data == {}
 
 
+def test_a_replica_that_is_not_a_listed_member_does_not_count(seed, tmp_path):
+    with Synchronous(seed, tmp_path, sentinel_servers="a:1 b:1 c:1") as server:
+        ModelReplica(sync=True).follow(server).acknowledge_often()
+        server.sleep(BEAT_US + MOMENT_US)
+        assert server.call(("INCR", A)) == [REFUSED]
+        (replica,) = server.replicator.replicas.all
+        server.replication.replicator.tell(orders.Recognize(replica.request.client))
+        server.await_service()
+        assert server.call(("INCR", A)) == [ONE]
+
+
 def test_an_unconfirmed_write_loses_its_connection_and_later_ones_are_refused(server, replica):
     writer = server.held_write(replica)
     server.run_until(lambda: writer.unknown)

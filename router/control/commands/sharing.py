@@ -60,7 +60,7 @@ async def script_load(
     if error:
         raise CommandError(error)
     if not sharing.has_confirmed(SCRIPT + digest.decode()):
-        async with sharing.change({"id": call.caller["id"]}):
+        async with sharing.change({"id": call.caller["id"]}, is_script=True):
             sharing.state.record_script(digest.decode(), text_of(call.args[2]))
     call.reply.bulk(digest)
 
@@ -72,7 +72,7 @@ async def script_flush(call: Call, sharing: Sharing | None, **_: object) -> None
         len(call.args) == 3 and call.args[2].upper() not in (b"SYNC", b"ASYNC")
     ):
         raise CommandError(b"ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    async with sharing.change({"id": call.caller["id"]}):
+    async with sharing.change({"id": call.caller["id"]}, is_script=True):
         sharing.state.record_flush()
     call.reply.ok()
 

@@ -37,6 +37,7 @@ from router.control.group.ledger import SETTING, USER, Entries, fingerprint, par
 from router.control.group.peers import FIELD, REJECTS, Kind, Peer, Peers
 from router.control.group.state import SharedState, labels, monitors_of
 from router.control.replication.role import Replication
+from router.control.sentinels.decision import Address
 from router.control.sentinels.queries import Queries
 
 TICK_SECONDS: Final = 0.1
@@ -46,11 +47,17 @@ URGENT_ROUND_SECONDS: Final = 0.5
 DISCOVERY_SECONDS: Final = 5.0
 START_SECONDS_MAX: Final = 1.0
 MEETING_SECONDS_MAX: Final = 2.0
+LISTED_MEETING_SECONDS_MAX: Final = 8.0
+"""After a partition, an earlier exchange with that member may have to time out first."""
 APPLY_SECONDS_MAX: Final = 1.0
+FENCE_SLACK_SECONDS: Final = 1.5
 NEED_CHECKS: Final = frozenset({"maxclients", "save"})
 """These claim descriptors or the data directory, so they wait until the server runs."""
 
-CUT_OFF: Final = b"NOREPLICAS This change needs another member of the group, and too few answer"
+CUT_OFF: Final = (
+    b"NOREPLICAS This change needs another member of the group, and too few answer. To make it "
+    b"anyway, first run CONFIG SET shared-config-quorum no"
+)
 UNCONFIRMED: Final = (
     b"NOREPLICAS The change is in effect on this member, but two members have not stored it. "
     b"Retry it"
@@ -233,13 +240,20 @@ class Sharing:
             yield f"this member cannot apply {labels(SETTING + name for name in rejected)}"
         if not state.accepts(state.login):
             yield "the ACL users reject this member's masteruser and masterauth"
-        if self._config["min-sync-replicas"] and not self._can_confirm:
-            yield "changes are accepted without a second copy, despite min-sync-replicas"
+        if not self._config["shared-config-quorum"]:
+            yield "changes are accepted without a second copy, because shared-config-quorum is no"
+        elif self._config["sentinel-servers"] and not self._can_confirm:
+            yield "changes are accepted without a second copy"
         for peer in self._members:
             if peer.error:
                 yield f"changes do not reach {peer.name}: {peer.error}"
             elif peer.differences:
                 yield f"{peer.name} differs in {labels(peer.differences)}"
+
+    def denial(self) -> str | None:
+        """Why a failover could undo a change, although all members are of this version."""
+        denying = (one.name for one in self._members if one.kind is Kind.DENYING)
+        return next((f"{name} denies SHARDIS SHARE to masteruser" for name in denying), None)
 
     # Commands
 
@@ -249,20 +263,23 @@ class Sharing:
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
 
-    @property
-    def _is_strict(self) -> bool:
+    def _needs_quorum(self, is_script: bool) -> bool:
+        """Clients reload a lost script by themselves, and are stuck if that is refused."""
         config = self._config
+        is_wanted = config["shared-config-quorum"] and (
+            config["min-sync-replicas"] or not is_script
+        )
         has_others = config["sentinel-servers"] and self.peers.size
-        return bool(config["min-sync-replicas"] and has_others and self._can_confirm)
+        return bool(is_wanted and has_others and self._can_confirm)
 
-    def _refusal(self, round: int) -> bytes:
+    def _refusal(self, round: int, is_strict: bool) -> bytes:
         """Why this member must not change the group, or b"" if it may."""
         if any(one.error == REJECTS for one in self._members):
             if not any(map(self.state.accepts, self.state.logins())):
                 return b""  # the group has locked itself out, and only a change can repair that
             if self._is_unverified:
                 return REJECTED
-        return CUT_OFF if self._is_strict and not self._is_current(round) else b""
+        return CUT_OFF if is_strict and not self._is_current(round) else b""
 
     def _answers(self, round: int) -> int:
         return sum(one.answered >= round for one in self._members)
@@ -279,6 +296,8 @@ class Sharing:
         client: Mapping[str, Any],
         settings: Collection[str] = (),
         passwords: Iterable[bytes] = (),
+        *,
+        is_script: bool = False,
     ) -> AsyncIterator[None]:
         """Catch up, let a command make its change, then spread it. Raises CommandError.
 
@@ -289,17 +308,18 @@ class Sharing:
         state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
         before, was_informed = state.facets(user), self._is_informed
         is_override = bool(settings) and scopes.OVERRIDES.issuperset(settings)
+        needs_quorum = partial(self._needs_quorum, is_script)
         with self._waits():
-            round = await peers.run_round(lambda at: not self._is_strict or self._is_current(at))
+            round = await peers.run_round(lambda at: not needs_quorum() or self._is_current(at))
         after = state.facets(user)
         if users.loses_access(before, after) or (before != after and not was_informed):
             raise CommandError(REVOKED)
-        if not is_override and (refusal := self._refusal(round)):
+        is_strict = needs_quorum()
+        if not is_override and (refusal := self._refusal(round, is_strict)):
             raise CommandError(refusal)
-        is_strict = self._is_strict
         is_cut_off = not self._is_current(round) if is_strict else not self._answers(round)
         state.commit_edits()
-        login, was_valid = state.login, state.accepts(state.login)
+        login, was_valid, stamp = state.login, state.accepts(state.login), state.ledger.highest
         self._changes += 1
         try:
             yield
@@ -317,8 +337,33 @@ class Sharing:
                 round = await peers.run_round(lambda at: not is_strict or self._copies(at) > 1)
         finally:
             self._changes -= 1
-        if is_strict and self._is_strict and self._copies(round) < 2:
-            raise CommandError(UNCONFIRMED)
+        if is_strict and needs_quorum():
+            if self._copies(round) < 2:
+                raise CommandError(UNCONFIRMED)
+            with self._waits():
+                await self._outlast_primary(round, stamp)
+
+    async def _outlast_primary(self, round: int, stamp: int) -> None:
+        """A primary that is cut off admits revoked passwords on primary-port until it is fenced.
+
+        So a change to the users after `stamp` waits for that, or until a primary has it.
+        """
+        config = self._config
+
+        def has_arrived() -> bool:
+            return (
+                self._replication.primary is None
+                or any(one.is_primary and one.answered >= round for one in self._members)
+                or self._answers(round) >= self.peers.size
+            )
+
+        if has_arrived() or not (config["primary-port"] and config["min-replicas-to-write"]):
+            return
+        if any(one.stamp > stamp for _, one in self.state.ledger.newest_first(USER)):
+            # The lag is counted in whole seconds. Meanwhile, `run` keeps exchanging the ledger.
+            deadline = time.monotonic() + config["min-replicas-max-lag"] + FENCE_SLACK_SECONDS
+            while time.monotonic() < deadline and not has_arrived():  # noqa: ASYNC110
+                await asyncio.sleep(TICK_SECONDS)
 
     async def _replace_login(self, passwords: Iterable[bytes]) -> None:
         name = self.state.login[0]
@@ -348,7 +393,7 @@ class Sharing:
 
     # Other members
 
-    async def meet_primary(self) -> None:
+    async def meet_primary(self, address: Address) -> None:
         """Call before PSYNC: a new primary must have the confirmed changes before it can serve."""
         peers = self.peers
         round = peers.begin_round()
@@ -356,7 +401,10 @@ class Sharing:
         def has_met() -> bool:
             return any(one.is_primary and one.answered >= round for one in peers.others)
 
-        await peers.wait(round, has_met, MEETING_SECONDS_MAX)
+        if listed := next((one for one in peers.others if one.address == address), None):
+            await peers.wait(round, lambda: listed.tried >= round, LISTED_MEETING_SECONDS_MAX)
+        else:
+            await peers.wait(round, has_met, MEETING_SECONDS_MAX)
 
     async def answer(self, data: bytes, caller: int) -> bytes:
         """Answer SHARDIS SHARE. Raises CommandError."""

@@ -24,6 +24,7 @@ from router.control.sentinels.decision import Address, Fields
 from router.control.sentinels.guarantee import Survey, ballot_in
 from router.control.sentinels.queries import Queries
 from router.control.sentinels.tracker import Tracker
+from router.control.sentinels.voters import Voters
 from router.control.supervisor.supervisor import Supervisor
 
 REASON: Final = "election"
@@ -63,6 +64,8 @@ class Elections:
         self._tracker = tracker
         self._queries = queries
         self._on_change = on_change
+        self._voters = Voters(config, replication, queries, supervisor.plan.run_id)
+        self.sharing_problem: Callable[[], str | None] = lambda: None
         self._reset(Mode.DECIDING if config["min-sync-replicas"] else None)
         self._fencing: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
@@ -160,7 +163,6 @@ class Elections:
             self._is_informed = True
             self._elector.learn(max(self._tracker.epoch, *(one.epoch for one in votes.values())))
         self._update()
-        await self._identify_voters()
 
     async def _ask_server(self, address: Address) -> Fields | None:
         survey, info = self._survey, await self._queries.info(address, "server", "replication")
@@ -168,37 +170,16 @@ class Elections:
             survey.servers[address] = info
         return info
 
-    @property
-    def _unlisted_voters(self) -> list[Address]:
-        """The replicas that can confirm writes, at addresses other than sentinel-servers."""
-        replication, survey = self._replication, self._survey
-        size = len(self._config["sentinel-servers"].split())
-        if replication.primary is not None or len(survey.others) != size - 1:
-            return []
-        voters = (one for one in replication.replicator.status.replicas if one.can_promise)
-        return [at for one in voters if (at := (one.ip, one.port)) not in survey.servers]
-
-    async def _identify_voters(self) -> None:
-        """No election waits for a stranger's ballot. One that has never answered may be one."""
-        survey, voters = self._survey, self._unlisted_voters
-        answers = await asyncio.gather(*map(self._ask_server, voters))
-        known = {info.get("member_id") for info in survey.servers.values()}
-        survey.is_member = {
-            at: info.get("member_id") in known if info else survey.is_member.get(at, False)
-            for at, info in zip(voters, answers, strict=True)
-        }
-
     async def _keep_up(self) -> None:
         replication = self._replication
         while True:
             await asyncio.sleep(TICK_SECONDS if self._mode is not None else URGENT_SURVEY_SECONDS)
+            self._voters.review()
             if self._mode is None:
                 continue
             self._is_chosen &= not replication.is_link_up
             if replication.primary is None:
                 self._keep_epoch()
-                if set(self._unlisted_voters) != self._survey.is_member.keys():
-                    await self._identify_voters()
             elif replication.is_link_up and not self._is_current:
                 await self._catch_up(replication.primary)
             self._update()
@@ -243,7 +224,9 @@ class Elections:
                 mode = Mode.WAITING if survey.waiting else Mode.ENFORCING
             elif mode is Mode.WAITING and self._is_informed and self._is_current:
                 mode = Mode.ENFORCING
-            self._mode, reason = mode, guarantee.why_inactive(self._config.values, survey, mode)
+            self._mode, survey.strangers = mode, list(self._voters.strangers.values())
+            reason = guarantee.why_inactive(self._config.values, survey, mode)
+            reason = reason or self.sharing_problem()
             if reason is None and self._reason is not None:
                 logger.info("min-sync-replicas is active")
             elif reason != self._reason and mode is not Mode.DECIDING:

@@ -26,7 +26,7 @@ class Survey:
     servers: dict[Address, Fields] = field(default_factory=dict)  # their INFO
     sentinels: dict[Address, str] = field(default_factory=dict)  # why it cannot elect, or ""
     sentinels_known: int = 0  # the most that one of them knows
-    is_member: dict[Address, bool] = field(default_factory=dict)  # of unlisted, confirming replicas
+    strangers: list[Address] = field(default_factory=list)  # see voters.py
 
     @property
     def others(self) -> dict[Address, Fields]:
@@ -84,9 +84,8 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
         return f"{_name(silent)} has not answered yet"
     if survey.sentinels_known > len(sentinels):
         return f"the group has {survey.sentinels_known} sentinels, more than sentinel-addresses"
-    for address, is_member in survey.is_member.items():
-        if not is_member:
-            return f"{_name(address)} can confirm writes, but is not in sentinel-servers"
+    if survey.strangers:  # it confirms nothing, but a sentinel could count its ballot
+        return f"{_name(survey.strangers[0])} acts as a member, but is not in sentinel-servers"
     if mode is not Mode.ENFORCING:
         return "this server has not caught up with the group yet"
     return f"{_name(survey.waiting[0])} has not caught up yet" if survey.waiting else None

@@ -2,11 +2,12 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from actors.ipc.health import Health
+from replication import orders
 from replication.election.ballot import FIELD, Ballot
 from replication.status import ReplicaStatus, Status
 from router.config import Config
@@ -34,7 +35,7 @@ class Member:
             "sentinel-addresses": "sentinel:1 sentinel:2 sentinel:3",
         }
         self.replication = SimpleNamespace(
-            primary=None, crashes=0, damaged=False, replicator=SimpleNamespace(status=Status())
+            primary=None, crashes=0, damaged=False, replicator=Mock(status=Status())
         )
         queries = SimpleNamespace(
             sentinels=SENTINELS,
@@ -47,12 +48,19 @@ class Member:
 
     def survey(self):
         """Returns why the guarantee is inactive."""
-        asyncio.run(self.elections._take_survey())
+
+        async def ask():
+            self.elections._voters.review()
+            await self.elections._take_survey()
+            for _ in range(10):  # every answer is immediate
+                await asyncio.sleep(0)
+
+        asyncio.run(ask())
         self.elections._update()
         return self.elections._reason
 
-    def attach(self, *, can_promise):
-        replica = ReplicaStatus(9, *UNLISTED, "online", 0, 0, 0, True, True, can_promise)
+    def attach(self, *, can_promise, client=9):
+        replica = ReplicaStatus(client, *UNLISTED, "online", 0, 0, 0, True, True, can_promise)
         self.replication.replicator.status.replicas = [replica]
 
     def would_follow(self, epoch):
@@ -62,14 +70,17 @@ class Member:
         )
 
 
-@pytest.mark.parametrize("answer", [None, member_info("other")], ids=["denied", "other-group"])
+@pytest.mark.parametrize(
+    "answer", [None, member_info("other"), member_info("1")], ids=["denied", "other-group", "own"]
+)
 def test_a_replica_that_confirms_must_be_identified_as_a_member(answer):
     member = Member()
     member.infos[UNLISTED] = answer
     member.attach(can_promise=False)
     assert member.survey() is None
     member.attach(can_promise=True)
-    assert "10.0.0.1:1 can confirm writes" in member.survey()
+    assert "10.0.0.1:1 acts as a member" in member.survey()
+    member.replication.replicator.tell.assert_not_called()
     member.replication.primary = SERVERS[1]
     assert member.survey() is None
 
@@ -80,6 +91,16 @@ def test_a_member_under_another_address_stays_identified_while_it_is_silent():
     for answer in member_info("2"), None:
         member.infos[UNLISTED] = answer
         assert member.survey() is None
+    member.replication.replicator.tell.assert_called_once_with(orders.Recognize(9))
+    member.attach(can_promise=True, client=10)  # the address may belong to another server by now
+    assert "acts as a member" in member.survey()
+
+
+def test_the_guarantee_is_inactive_while_a_member_denies_the_shared_configuration():
+    member = Member()
+    member.elections.sharing_problem = lambda: "denied"
+    assert member.survey() == "denied"
+    assert member.elections.is_binding
 
 
 def test_a_member_without_its_volume_asks_every_sentinel_for_its_promise():

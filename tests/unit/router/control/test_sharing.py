@@ -50,6 +50,7 @@ class Member:
         self.sharing = sharing.Sharing(self.config, self.acl)
         self.state, network[port] = self.sharing.state, self
         replication = MagicMock(primary=("?", 0), is_link_up=False)
+        self.replication = replication
         replication.replicator.status.link.local_address = ""
         supervisor = SimpleNamespace(shards=[], client_holders=[], ask=AsyncMock(return_value=[]))
         applier = Applier(self.state, supervisor, AsyncMock(), self.configure)
@@ -144,11 +145,75 @@ def test_a_group_that_has_disabled_its_masteruser_can_enable_it_again():
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("text", [FILE, STRICT], ids=["loose", "strict"])
+def test_a_member_that_is_cut_off_refuses_changes_unless_the_operator_insists(text):
+    async def main():
+        network, a, b, c = await group(text + "user app on >leaked")
+        c.network = {}
+        del network[3]
+        await a.set_user("app", "resetpass >fresh")
+        with pytest.raises(CommandError, match="shared-config-quorum no"):
+            await c.set_user("app", ">leaked")
+        with pytest.raises(CommandError, match="NOREPLICAS"):
+            async with c.sharing.change(CALLER, ["maxmemory"]):
+                pytest.fail("the setting was changed")
+        with pytest.raises(CommandError) if text == STRICT else contextlib.nullcontext():
+            async with c.sharing.change({"id": 1}, is_script=True):
+                pass
+        await c.configure([(b"shared-config-quorum", b"no")])
+        await c.set_user("rescue", "on >rescue")
+        assert "shared-config-quorum is no" in str(c.sharing.fields)
+        c.network, network[3] = network, c
+        for one in c, a:
+            await one.meet()
+        for one in a, b, c:
+            assert one.state.accepts(("rescue", "rescue"))
+            assert not one.state.accepts(("app", "leaked"))
+
+    asyncio.run(main())
+
+
+def test_a_revocation_waits_for_a_silent_primary(monkeypatch):
+    async def main():
+        monkeypatch.setattr(sharing, "TICK_SECONDS", 0)
+        lines = "primary-port 7\nmin-replicas-max-lag 3600\nuser app on >leaked"
+        network, a, b, c = await group(FILE + lines)
+        del network[1]
+        async with b.sharing.change(CALLER, ["maxmemory"]):
+            pass
+        revoking = asyncio.ensure_future(b.delete("app"))
+        for _ in range(10):
+            await b.meet()
+        assert not revoking.done()
+        assert not c.state.accepts(("app", "leaked"))
+        c.replication.primary = None
+        await b.meet()
+        await revoking
+        assert a.state.accepts(("app", "leaked"))
+
+    asyncio.run(main())
+
+
+def test_a_replica_brings_a_new_primary_up_to_date_before_it_follows():
+    async def main():
+        network, a, b, c = await group(FILE + "user app on >leaked")
+        del network[3]
+        await a.delete("app")
+        network[3] = c
+        del network[1]
+        await b.sharing.meet_primary(("127.0.0.1", 3))
+        assert not c.state.accepts(("app", "leaked"))
+
+    asyncio.run(main())
+
+
 def test_two_copies_are_needed_unless_all_others_deny_the_command():
     async def main():
         network, a, b, c = await group(STRICT)
+        assert a.sharing.denial() is None
         c.denies = True
         await a.set_user("x", "on")
+        assert "127.0.0.1:3 denies" in a.sharing.denial()
         del network[2]
         with pytest.raises(CommandError, match="NOREPLICAS"):
             await a.set_user("y", "on")

@@ -1,0 +1,68 @@
+"""Identifies the replicas whose acknowledgements may confirm a write for min-sync-replicas.
+
+An election asks only the servers in sentinel-servers, so a write that any other replica has
+confirmed could be lost. A member may announce another address than the listed one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from replication import orders
+from router.config import Config
+from router.config.endpoints import endpoints_of
+from router.control.replication.role import Replication
+from router.control.sentinels.decision import Address
+from router.control.sentinels.queries import Queries
+
+RETRY_SECONDS: Final = 2.0
+
+
+class Voters:
+    """Also works while the directive is off, so that turning it on refuses no write."""
+
+    def __init__(
+        self, config: Config, replication: Replication, queries: Queries, run_id: str
+    ) -> None:
+        self._listed = endpoints_of(config["sentinel-servers"])
+        self._replication = replication
+        self._queries = queries
+        self._run_id = run_id
+        self._checks: dict[int, asyncio.Task[None]] = {}  # by client ID
+        self.strangers: dict[int, Address] = {}
+
+    def review(self) -> None:
+        """Check each new connection of a replica. Due several times a second."""
+        is_due = self._listed and self._replication.primary is None
+        replicas = self._replication.replicator.status.replicas if is_due else ()
+        voters = {one.client: (one.ip, one.port) for one in replicas if one.can_promise}
+        for client in self._checks.keys() - voters.keys():
+            self._checks.pop(client).cancel()
+            self.strangers.pop(client, None)
+        for client in voters.keys() - self._checks.keys():
+            self._checks[client] = asyncio.ensure_future(self._check(client, voters[client]))
+
+    async def _check(self, client: int, address: Address) -> None:
+        while not (address in self._listed or await self._is_listed_elsewhere(address)):
+            self.strangers[client] = address
+            await asyncio.sleep(RETRY_SECONDS)
+        self.strangers.pop(client, None)
+        self._replication.replicator.tell(orders.Recognize(client))
+
+    async def _is_listed_elsewhere(self, address: Address) -> bool:
+        """A member that is down must not delay the answer."""
+        if (run_id := await self._run_id_at(address)) in (None, self._run_id):
+            return False
+        questions = [asyncio.ensure_future(self._run_id_at(one)) for one in self._listed]
+        try:
+            for answer in asyncio.as_completed(questions):
+                if await answer == run_id:
+                    return True
+            return False
+        finally:
+            for question in questions:
+                question.cancel()
+
+    async def _run_id_at(self, address: Address) -> str | None:
+        return (await self._queries.info(address, "server") or {}).get("run_id")
