@@ -15,6 +15,9 @@ SKIPS_FILTERED_MEMBERS: Final = 8
 KEEPS_EMPTY_ROOT: Final = 16
 """JSON.DEL of the root's last child keeps the key."""
 ALL_RULES: Final = 31
+UNCERTAIN_SHIFT: Final = 5
+"""Above the rules that apply are those that may, because only the version of Redis is known."""
+UNKNOWN_RESULT: Final = b"ERR the result of this write in Redis is unknown"
 
 FIXES: Final = {
     OLD_FILTERS: (20623, 20818, 80004, 80210, 80403, 80601),
@@ -33,3 +36,10 @@ def rules_of_redis(module_version: int) -> int:
         ):
             rules |= rule
     return rules
+
+
+def rules_of_release(major: int, minor: int) -> int:
+    """The flags for a release of Redis. From 8.0 on, it has a RedisJSON of the same branch."""
+    branch = major * 10000 + minor * 100
+    oldest, newest = map(rules_of_redis, (20000, 20899) if major < 8 else (branch, branch + 99))
+    return newest | (oldest & ~newest) << UNCERTAIN_SHIFT

@@ -21,8 +21,10 @@ from persistence.rdb.merging import is_rdb
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import CommandError
+from protocol.json_rules import SHARDIS_0_2
 from protocol.table import NativeTable
 from router.table import full_table
+from shards.durability.aof_origin import json_rules_after
 from shards.durability.log_loading import replayable_sizes
 from shards.execution.batch.replay import Replay, ReplayError
 from shards.execution.call.runner import Runner
@@ -89,11 +91,12 @@ def load(files: list[Path]) -> tuple[Keyspace, Context]:
     context = Context(keyspace, Settings({}), table.table, DATABASES_MAX)
     runner = Runner(table, keyspace, context, lane)
     scripts.ShardScripts(runner, SCRIPT_BYTES_MAX)  # the context keeps it
+    json_rules = SHARDIS_0_2
     for path, size in zip(files, replayable_sizes(files), strict=True):
         try:
-            start, definitions = _load_preamble(keyspace, path)
+            start, definitions, base_rules = _load_preamble(keyspace, path)
             restore_definitions(context, definitions, b"REPLACE")
-            _replay(runner, path, start, size)
+            json_rules = _replay(runner, path, start, size, base_rules or json_rules)
         except (RdbError, ReplayError, CommandError) as error:
             raise BackupError(f"{path} cannot be loaded: {str(error).splitlines()[-1]}") from None
     return keyspace, context
@@ -112,25 +115,29 @@ def convert(
         Snapshot(keyspace, output.write, aux=aux, libraries=libraries_in(definitions)).step(0)
 
 
-def _load_preamble(keyspace: Keyspace, path: Path) -> tuple[int, list[bytes]]:
-    """Where the commands begin, and the libraries and indexes before them."""
+def _load_preamble(keyspace: Keyspace, path: Path) -> tuple[int, list[bytes], int]:
+    """Where the commands begin, the libraries and indexes before them, and their JSON rules."""
     with mapped(path) as data:
         if not has_signature(data):
-            return 0, []
+            return 0, [], 0
         loader = RdbLoader(keyspace, data, preamble=True)
         try:
             while not loader.step(STEP_US):
                 pass
-            return loader.position, definitions_in(loader)
+            return loader.position, definitions_in(loader), json_rules_after(loader, keyspace)
         finally:
             del loader  # it pins the mapping
 
 
-def _replay(runner: Runner, path: Path, start: int, written: int) -> None:
-    """A torn end is accepted only before a tail of zeros, which import warns of."""
+def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: int) -> int:
+    """Return the JSON rules at the file's end.
+
+    A torn end is accepted only before a tail of zeros, which import warns of.
+    """
     with mapped(path) as data, memoryview(data)[: max(start, written)] as commands:
         has_zero_tail = len(commands) < len(data)
         replay = Replay(runner, commands, start)
+        replay.json_rules = json_rules
         try:
             while not replay.step(STEP_US):
                 pass
@@ -143,3 +150,4 @@ def _replay(runner: Runner, path: Path, start: int, written: int) -> None:
     if replay.first_error is not None:
         reason = replay.first_error.decode(errors="replace")
         raise BackupError(f"{replay.errors} commands in {path} failed, the first with: {reason}")
+    return replay.json_rules

@@ -37,6 +37,7 @@ from persistence.snapshot.snapshot import Snapshot
 from protocol.key_groups import KeyGroups
 from protocol.slots import active_groups
 from shards.durability.aof_files import AofFiles
+from shards.durability.aof_origin import TAKEN_OVER
 from shards.durability.aof_rewrite import AofRewrite
 from shards.durability.aof_writer import EXIT_FAILED, AofWriter
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
@@ -215,6 +216,8 @@ class AppendOnly:
             raise LoadError(str(error)) from None
         files.manifest = manifest
         self.writer.switch(descriptor, os.fstat(descriptor).st_size)
+        if isinstance(self._loading, LogLoading) and self._loading.is_from_redis:
+            self.log.annotate(TAKEN_OVER)
         self.writer.history.begin(self.recovered.generation, was_sharded=was_sharded)
         self.log.attach()
         self.writer.on = files.has_base = True

@@ -26,7 +26,9 @@ from persistence.files.rdb_header import has_signature
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import LoadError
+from protocol.json_rules import SHARDIS_0_2
 from protocol.knobs import knob
+from shards.durability.aof_origin import json_rules_after
 from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
 from shards.execution.call.runner import Runner
 
@@ -130,7 +132,13 @@ class LogLoading:
         self._on_libraries = on_libraries
         self._started = time.time()
         self._loaded_bytes = self._position = self._given_back = 0
+        self._json_rules = SHARDIS_0_2
         self.sizes = [self._size_of(part) for part in self._parts]
+
+    @property
+    def is_from_redis(self) -> bool:
+        """Whether Redis wrote the last of what has been loaded."""
+        return self._json_rules != SHARDIS_0_2
 
     async def load(self) -> None:
         """Replay the files. Raises LoadError, OSError."""
@@ -203,7 +211,9 @@ class LogLoading:
             start = await self._load_preamble(part, data)
         commands = memoryview(data)[: max(start, written)]  # a preamble may end with zeros
         replay = Replay(self._runner, commands, start)
+        replay.json_rules = self._json_rules
         await self._replay(part, replay, data)
+        self._json_rules = replay.json_rules
         truncated, valid, in_multi = replay.truncated, replay.valid, replay.in_multi
         zeros = len(data) - len(commands)
         replay.close()
@@ -245,6 +255,7 @@ class LogLoading:
             raise LoadError(str(error)) from None
         if definitions := definitions_in(loader):
             self._on_libraries(definitions)
+        self._json_rules = json_rules_after(loader, self._runner.keyspace)
         return loader.position
 
     async def _replay(self, part: Part, replay: Replay, data: mmap.mmap) -> None:

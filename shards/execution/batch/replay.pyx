@@ -10,6 +10,7 @@ from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
 from persistence.migration.staging import STAGING_PREFIX
 from protocol.commands import F, Place
+from protocol.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
 from protocol.modules import module_of
 from protocol.reply import Reply
 from protocol.requests import encode
@@ -149,6 +150,10 @@ def run_replicated(Runner runner not None, raw, bint is_ordered):
     return exported, part.announcements, [word for failure in part.failures for word in failure]
 
 
+cdef inline bint is_timestamp(const char *line) noexcept:
+    return line[1] == c"T" and line[2] == c"S"
+
+
 cdef struct Step:
     Call call
     bint exports
@@ -181,6 +186,7 @@ cdef class Replay:
     cdef readonly uint64_t commands
     cdef readonly uint64_t errors       # commands that were answered with one
     cdef readonly bytes first_error
+    cdef public int json_rules          # of an AOF's writer at `offset`; see protocol/json_rules
     cdef bint is_migration              # see run_followed
     cdef bint replicated                # see run_replicated for this and the next seven
     cdef bint counts_next
@@ -204,6 +210,7 @@ cdef class Replay:
         self.data = <const char *>self.view.buf
         self.size = self.view.len
         self.offset = self.valid = start
+        self.json_rules = SHARDIS_0_2
         scan_init(&self.scanned)
         self.limits.bulk_bytes_max = INT64_MAX // 2
         self.limits.inline_bytes_max = LINE_BYTES_MAX
@@ -243,8 +250,8 @@ cdef class Replay:
         self.store.replaying = self.time_ms == 0    # else it has never run, and says when a key has gone
         if self.store.replaying:                    # the limit may have been higher then
             self.runner.shard.bulk_bytes_max = settings.proto_max_bulk_len = INT64_MAX
-        settings.old_json_rules = (
-            self.store.replaying and not (self.replicated or self.is_migration))
+        is_aof = self.store.replaying and not (self.replicated or self.is_migration)
+        settings.old_json_rules = self.json_rules if is_aof else 0
         try:
             while more:
                 more = self._gather()
@@ -452,6 +459,9 @@ cdef class Replay:
         elif self.replicated:
             self.counts_next = False
             self.exports_next |= self.data[self.offset + 1] == c">"
+        elif self.json_rules != SHARDIS_0_2 and not is_timestamp(self.data + self.offset):
+            self._run()     # the last commands that Redis has logged
+            self.json_rules = self.runner.context.settings.old_json_rules = SHARDIS_0_2
         self._advance(end - self.offset)
         return True
 
@@ -534,7 +544,8 @@ cdef class Replay:
             if not self.table.specs[call.id].flags & FLAG_INTERNAL:
                 self._refuse_unsupported(call.argv.raw - self.data, error)
         except UnsupportedData as reason:
-            if not self.replicated and not module_of(name.decode(errors="replace")):
+            if not self.replicated and (error.startswith(UNKNOWN_RESULT)
+                                        or not module_of(name.decode(errors="replace"))):
                 raise
             error = str(reason).encode()
         if self.replicated and len(self.failures) < FAILURES_MAX:

@@ -67,13 +67,14 @@ def validate_triplets(
         raise wrong_count(args[0])
     for number, outline in enumerate(outlines_if_large(ctx, args[3::3])):
         document = open_document(ctx, args[3 * number + 1], write)
-        path = path_for_write(ctx, args[3 * number + 1], compile_path(args[3 * number + 2]))
+        path = compile_path(args[3 * number + 2])
+        path = path_for_write(ctx, args[3 * number + 1], path, may_miss=True)
         writes.plan_set(ctx, document, path, outline)
     triplets = []
     for at in range(1, len(args), 3):
         document = open_document(ctx, args[at], write)
         path, value = compile_path(args[at + 1]), parse(args[at + 2])
-        writes.plan_set(ctx, document, path_for_write(ctx, args[at], path), value)
+        writes.plan_set(ctx, document, path_for_write(ctx, args[at], path, may_miss=True), value)
         triplets.append((args[at], path, value))
     return triplets
 
@@ -102,7 +103,7 @@ def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     applied: list[bytes] = []
     for number, (key, path, value) in enumerate(validate_triplets(ctx, args, write=True)):
         document = open_document(ctx, key, write=True)
-        followed = path_for_write(ctx, key, path)
+        followed = path_for_write(ctx, key, path, may_miss=True)
         try:
             addresses = writes.plan_set(ctx, document, followed, value)
         except CommandError:  # an earlier triplet has changed the same key

@@ -1,8 +1,8 @@
 """Repeats a primary's or an AOF's writes under the path rules that they ran with.
 
-protocol/json_rules lists the differences. An AOF does not say which version logged a command, so
-loading one always follows the rules of 0.2.0. A write that depends on any others is logged as its
-result, which means the same to every version.
+protocol/json_rules lists the differences. Our own AOFs do not say which version logged a command,
+so loading one always follows the rules of 0.2.0. A write that depends on any others is logged as
+its result, which means the same to every version.
 """
 
 from __future__ import annotations
@@ -11,10 +11,17 @@ import json
 import logging
 from functools import cache
 from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
-from protocol.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2
+from protocol.json_rules import (
+    ALL_RULES,
+    CLAMPS_INDEXES,
+    OLD_FILTERS,
+    SHARDIS_0_2,
+    UNCERTAIN_SHIFT,
+    UNKNOWN_RESULT,
+)
 from shards.modules.json import limits
 from shards.modules.json.document import find_document
 from shards.modules.json.path import Path, compile_path, steps_under
@@ -23,12 +30,19 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
     from shards.modules.json.selection import Address
 
+ADVICE: Final = b"Copy a newer snapshot, or run BGREWRITEAOF on Redis and copy its AOF again"
 
-def path_for_write(ctx: Context, key: bytes, path: Path) -> Path:
-    """The path to follow. It has `old_steps` if the write must be logged as its result."""
+
+def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
+    """The path to follow. It has `old_steps` if the write must be logged as its result.
+
+    With `may_miss`, Redis logs the command even if this path matches nothing.
+    """
     if not path.source:
         return path
     rules = ctx.settings.old_json_rules
+    if rules >> UNCERTAIN_SHIFT:
+        rules = _deduced(ctx, key, path, rules, may_miss)
     if rules & ~SHARDIS_0_2:
         return _as_in_redis(ctx, key, path, rules) or _as_in_shardis(ctx, key, path)
     followed = _as_in_shardis(ctx, key, path)
@@ -36,6 +50,25 @@ def path_for_write(ctx: Context, key: bytes, path: Path) -> Path:
     if ctx.replaying and not _places(ctx, key, followed):
         return _as_in_redis(ctx, key, path, CLAMPS_INDEXES | OLD_FILTERS) or followed
     return followed
+
+
+def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
+    """Rules that give the result that a logged write had. Raises CommandError if it has several."""
+    certain, uncertain = rules & ALL_RULES, rules >> UNCERTAIN_SHIFT
+    possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
+    variants = [(one, steps_under(path, one)) for one in possible]
+    if all(steps == variants[0][1] for _, steps in variants):
+        return certain
+    results = {tuple(_places(ctx, key, path._replace(steps=steps))): one for one, steps in variants}
+    if not may_miss:
+        results.pop((), None)
+    if len(results) > 1:
+        raise _unknown("its path depends on the version of RedisJSON")
+    return next(iter(results.values()), certain)
+
+
+def _unknown(reason: str) -> CommandError:
+    return CommandError(b"%b: %b. %b" % (UNKNOWN_RESULT, reason.encode(), ADVICE))
 
 
 def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
@@ -81,14 +114,12 @@ def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
 
 
 def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
-    """Stop replication at a JSON.DEL that matches an element twice. Redis may remove others too."""
+    """Stop at a JSON.DEL of Redis that matches an element twice. Redis may remove others too."""
     if not ctx.settings.old_json_rules & ~SHARDIS_0_2:
         return
     elements = [address for address in addresses if address and isinstance(address[-1], int)]
     if len(set(elements)) < len(elements):
-        raise CommandError(
-            b"ERR the path matches a value twice, so the primary's result is unknown"
-        )
+        raise _unknown("its path matches a value twice")
 
 
 @cache

@@ -1,0 +1,34 @@
+"""Tells from its base file whether Redis wrote an AOF, which decides its JSON path rules."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from protocol.json_rules import SHARDIS_0_2, rules_of_release
+from protocol.version import REDIS_VERSION
+from shards.views.field_expiry import has_field_ttls
+
+if TYPE_CHECKING:
+    from persistence.rdb.loader import RdbLoader
+    from shards.keyspace.keyspace import Keyspace
+
+TAKEN_OVER: Final = b"#SHARDIS"
+"""Like any comment but a timestamp, it shows that Redis did not log the commands after it."""
+OWN_VERSIONS: Final = frozenset({b"7.2.6", b"7.4.0", REDIS_VERSION.encode()})
+"""The `redis-ver` of our own files, not all of which have another mark."""
+OWN_RDB_VERSION: Final = 11
+"""Without field TTLs. Redis 7.4 always writes 12."""
+VERSION: Final = re.compile(rb"(\d{1,3})\.(\d{1,2})\d?\.")
+
+
+def json_rules_after(base: RdbLoader, keyspace: Keyspace) -> int:
+    """The flags of protocol/json_rules for the commands that follow a loaded base."""
+    aux = dict(base.aux)
+    version = aux.get(b"redis-ver", b"")
+    may_be_own = version in OWN_VERSIONS and (
+        base.version <= OWN_RDB_VERSION or has_field_ttls(keyspace)
+    )
+    if may_be_own or not (found := VERSION.match(version)):
+        return SHARDIS_0_2
+    return rules_of_release(int(found[1]), int(found[2]))
