@@ -168,7 +168,7 @@ def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
     replication.on_update = watchdog.configure_health
     ask = None
     if server.member is not None:
-        standing = StandingQuery(server.member.queries, replication, supervisor.plan.run_id)
+        standing = StandingQuery(server.member.queries, replication)
         ask = standing.ask
         replication.replicator.defers_end = StepDown(
             config, supervisor, replication, standing

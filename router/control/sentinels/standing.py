@@ -20,10 +20,9 @@ class Standing(NamedTuple):
 
 
 class StandingQuery:
-    def __init__(self, queries: Queries, replication: Replication, run_id: str) -> None:
+    def __init__(self, queries: Queries, replication: Replication) -> None:
         self._queries = queries
         self._replication = replication
-        self._run_id = run_id
         self._own: Address | None = None  # a stalled server is slow to answer its own INFO
 
     async def can_elect(self) -> bool:
@@ -38,10 +37,11 @@ class StandingQuery:
         if any(view.stage and view.stage not in AFTER_PROMOTION for view in views):
             return Standing(is_contested=True)
         named = named_primary(views, len(self._queries.sentinels))
-        if named and named != self._own and (info := await self._queries.info(named)):
-            if info.get("run_id") == self._run_id:
+        if named and named != self._own:
+            is_own, info = await self._queries.identify(named)
+            if is_own:
                 self._own = named
-            elif info.get("role") == "master":
+            elif info and info.get("role") == "master":
                 replid = self._replication.replicator.status.replid
                 has_history = info.get("master_replid2") == replid
                 return Standing(is_contested=True, successor=named if has_history else None)

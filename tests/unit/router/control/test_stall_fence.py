@@ -129,11 +129,10 @@ def test_the_failover_that_promoted_a_server_does_not_contest_it(stage, named, a
     async def views():
         return {n: View(str(n), 1, named, stage * (n == 0), 0, {}, 0) for n in range(3)}
 
-    async def info(address):
-        fields = {"run_id": address[0], "role": "master", "master_replid2": "history"}
-        return fields if answers else None
+    async def identify(address):
+        return address == OWN, {"role": "master", "master_replid2": "history"} if answers else None
 
-    queries = SimpleNamespace(views=views, info=info, sentinels=range(3))
+    queries = SimpleNamespace(views=views, identify=identify, sentinels=range(3))
     status = SimpleNamespace(replid="history")
     replication = SimpleNamespace(replicator=SimpleNamespace(status=status))
-    assert asyncio.run(StandingQuery(queries, replication, OWN[0]).ask()) == wanted
+    assert asyncio.run(StandingQuery(queries, replication).ask()) == wanted
