@@ -52,11 +52,11 @@ def pause_seconds(*, is_sync: bool) -> float:
     """Start a group, kill its primary, and wait until another member acknowledges a write."""
     ports = [free_port() for _ in range(6)]
     addresses = [f"127.0.0.1:{port}" for port in ports]
-    member = *MEMBER, f"min-sync-replicas {is_sync:d}"
-    member += (f"sentinel-servers {' '.join(addresses[:3])}",)
-    member += (f"sentinel-addresses {' '.join(addresses[3:])}",)
-    monitor = f"sentinel monitor main 127.0.0.1 {ports[0]} 2", *SENTINEL
-    monitor += tuple(f"sentinel known-replica main 127.0.0.1 {port}" for port in ports[1:3])
+    member = [*MEMBER, f"min-sync-replicas {is_sync:d}"]
+    member.append(f"sentinel-servers {' '.join(addresses[:3])}")
+    member.append(f"sentinel-addresses {' '.join(addresses[3:])}")
+    monitor = [f"sentinel monitor main 127.0.0.1 {ports[0]} 2", *SENTINEL]
+    monitor += [f"sentinel known-replica main 127.0.0.1 {port}" for port in ports[1:3]]
     wanted = {"sentinel_state": "ready"} | ({"sync_guarantee": "active"} if is_sync else {})
     with ExitStack() as stack:
         servers = [launch(stack, port, member) for port in ports[:3]]

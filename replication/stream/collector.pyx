@@ -201,6 +201,10 @@ cdef class Collector:
         cdef int64_t latest = self._rounds.latest(), admitted = self._rounds.admitted(self.shards)
         if admitted != self._admitted or admitted >= latest:
             self._admitted, self._late_polls = admitted, 0
+        # A shard wakes us before it has marked its round as admitted. If that round has the only
+        # open position, its records can overtake nothing, so a held reply need not wait for that.
+        if latest == admitted + 1 and self.on_poll is not None:
+            return latest
         polls_max = URGENT_POLLS_MAX if self.is_urgent else LATE_POLLS_MAX
         return latest if self._late_polls > polls_max or self.has_gap else admitted
 

@@ -105,6 +105,17 @@ def test_a_drain_does_not_wait_for_the_timer(rig: Rig) -> None:
     drained.assert_called_once()
 
 
+@pytest.mark.parametrize("latest", [1, 2])
+def test_a_held_reply_waits_for_admission_unless_its_position_is_the_only_open_one(
+    rig: Rig, latest: int
+) -> None:
+    rig.collector.on_poll = Mock()
+    rig.rounds.latest.return_value, rig.rounds.admitted.return_value = latest, 0
+    command = rig.write(10, stamp=latest)
+    rig.collector.poll()
+    assert rig.emitted.endswith(command) == (latest == 1)
+
+
 def test_a_drain_that_waits_for_a_shard_is_polled_often(rig: Rig) -> None:
     assert rig.poll_after(2000, times=20) == SLOW
     slow_timer, drained = rig.loop.call_later.return_value, Mock()
