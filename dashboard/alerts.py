@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dashboard.figures import SKEW_MIN, Look, is_resizing, skews
+from dashboard.stats import SKEW_MIN, Look, is_resizing, skews
 from shardctl.common.escaping import printable
 from shardctl.common.render import link_summary
 from shardctl.common.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address

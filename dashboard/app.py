@@ -24,16 +24,11 @@ from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.requests import Request
-from starlette.responses import (
-    JSONResponse,
-    RedirectResponse,
-    Response,
-    StreamingResponse,
-)
+from starlette.responses import JSONResponse, RedirectResponse, Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from dashboard import cross_shard, indexes, metrics, moving, nodes, panels
+from dashboard import cross_shard, indexes, metrics, nodes, panels, slot_migrations
 from dashboard.assets import asset, serve_asset
 from dashboard.connection import Credentials, Refusal
 from dashboard.requests import (
@@ -45,10 +40,10 @@ from dashboard.requests import (
     require_own_page,
 )
 from dashboard.sampler import Sampler
+from dashboard.sessions import Gate, Overrun, Visitor, Visitors
 from dashboard.shard_history import Timeline
-from dashboard.visitors import Gate, Overrun, Visitor, Visitors
 from shardctl.common.escaping import printable
-from shardctl.common.figures import SERVING
+from shardctl.common.status import SERVING
 
 CSRF_HEADER: Final = "x-csrf-token"
 DENIALS: Final = {
@@ -126,15 +121,15 @@ class Pages:
             "slowlog": panels.slow_log,
             "clients": panels.clients,
             "config": panels.configuration,
-            "moves": moving.moves,
-            "plan": moving.plan,
+            "moves": slot_migrations.moves,
+            "plan": slot_migrations.plan,
         }
         acting: dict[str, Handler] = {
             "save": panels.save,
             "clients/kill": panels.kill_client,
             "config": panels.configure,
-            "moves": moving.move,
-            "moves/stay": moving.stay,
+            "moves": slot_migrations.move,
+            "moves/stay": slot_migrations.stay,
             "logout": self.leave,
         }
         return [

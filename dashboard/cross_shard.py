@@ -7,7 +7,7 @@ from dataclasses import asdict
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.visitors import Visitor
+from dashboard.sessions import Visitor
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 
 

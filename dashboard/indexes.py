@@ -5,8 +5,8 @@ from __future__ import annotations
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.visitors import Visitor
-from shardctl.common.figures import parse_indexes, parse_info
+from dashboard.sessions import Visitor
+from shardctl.common.status import parse_indexes, parse_info
 
 
 async def summary(request: Request, visitor: Visitor) -> Response:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
-from dashboard.figures import Histogram, Look, grown, parse_histogram, percentile
+from dashboard.stats import Histogram, Look, grown, parse_histogram, percentile
 
 SECTION: Final = "commandlatency"
 FIELD: Final = "latency_histogram_usec_"

@@ -27,7 +27,7 @@ from actors.system.process import die_with_parent, set_name, set_title
 from dashboard.app import Pages, make_app
 from dashboard.connection import Credentials, Polls, Target
 from dashboard.sampler import Sampler
-from dashboard.visitors import Visitors
+from dashboard.sessions import Visitors
 from router.common import log
 from router.common.listeners import describe
 from router.common.pinned_code import pin

@@ -24,13 +24,13 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
-from dashboard.figures import Look, percentiles_of
 from dashboard.replication_metrics import replication_metrics
 from dashboard.search_metrics import search_metrics
 from dashboard.shape_metrics import shape_metrics
+from dashboard.stats import Look, percentiles_of
 from shardctl.common.client import ProtocolError
 from shardctl.common.escaping import printable
-from shardctl.common.figures import SERVING, Process, parse_fields, parse_info, process_name
+from shardctl.common.status import SERVING, Process, parse_fields, parse_info, process_name
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 RENAMED: Final = {

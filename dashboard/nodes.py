@@ -6,7 +6,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.visitors import Visitor
+from dashboard.sessions import Visitor
 from shardctl.common.client import ProtocolError
 from shardctl.common.escaping import printable
 from shardctl.common.nodes import parse_cluster

@@ -12,13 +12,13 @@ from starlette.responses import JSONResponse, Response
 
 from dashboard.connection import Refusal, Word
 from dashboard.requests import body_of, is_local
-from dashboard.visitors import Visitor
+from dashboard.sessions import Visitor
 from protocol.key_groups import KeyGroups
 from protocol.words import bytes_of
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
 from shardctl.common.escaping import printable
-from shardctl.common.figures import parse_clients, parse_fields, parse_info
 from shardctl.common.key_slots import SLOTS, groups_in, key_slot
+from shardctl.common.status import parse_clients, parse_fields, parse_info
 
 SLOW_SHOWN: Final = 100
 CLIENTS_SHOWN: Final = 500

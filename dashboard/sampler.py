@@ -17,13 +17,13 @@ from typing import Any, Final
 
 from dashboard.alerts import Facts, alerts
 from dashboard.connection import Connection, Credentials, Polls, Refusal, Target
-from dashboard.figures import SECTIONS, Look, shown, slot_columns
 from dashboard.history import History, SlotHistory
 from dashboard.latency import SECTION, CommandLatency
 from dashboard.replication_history import ReplicationHistory
 from dashboard.shard_history import RANGES, Timeline
+from dashboard.stats import SECTIONS, Look, shown, slot_columns
 from shardctl.common.client import ProtocolError
-from shardctl.common.figures import SERVING, parse_info
+from shardctl.common.status import SERVING, parse_info
 
 WATCHED_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 10.0

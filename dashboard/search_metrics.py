@@ -7,7 +7,7 @@ from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from shardctl.common.figures import parse_indexes
+from shardctl.common.status import parse_indexes
 
 TOTALS: Final = {
     "search_number_of_indexes": "redis_search_number_of_indexes",

@@ -8,7 +8,7 @@ from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from dashboard.figures import Look
+from dashboard.stats import Look
 
 NUMBER: Final = re.compile(r"\d+(?:[.,]\d+)*")
 MODES: Final = ("auto", "fixed", "manual")

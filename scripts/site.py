@@ -19,7 +19,7 @@ from protocol.command_info import categories_of
 from protocol.commands import Command, F, Place
 from router.config.directives import BY_NAME, DIRECTIVES, LINES_ONLY, OWN, Directive, Mark
 from router.config.kinds import INT_MAX, Bool, Choice, Integer
-from router.config.pending import NOT_ACTED_ON
+from router.config.no_effect import NOT_ACTED_ON
 from scripts.reference.declarations import ROW, documented_commands
 
 ROOT = Path(__file__).parents[1]

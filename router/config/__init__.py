@@ -32,7 +32,7 @@ How a directive takes effect:
 
 from router.config.directives import BY_NAME, DIRECTIVES, Directive, Mark, is_sensitive, lookup
 from router.config.kinds import ValueRefused
-from router.config.pending import NOT_ACTED_ON
+from router.config.no_effect import NOT_ACTED_ON
 from router.config.reader import ConfigError, FileUnreadable
 from router.config.values import Config, SetError, set_failed
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from router.config.kinds import ValueRefused
-from router.config.pending import NOT_NEEDED, Pending, harmless, refuses
+from router.config.no_effect import NOT_NEEDED, Pending, harmless, refuses
 
 RESULTS_UNLIMITED: Final = 1 << 31
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from router.config.kinds import Integer
 from router.config.module_options import MODULE_DIRECTIVES_WITHOUT_EFFECT
-from router.config.pending import NOT_NEEDED, Pending, harmless, refuses
+from router.config.no_effect import NOT_NEEDED, Pending, harmless, refuses
 
 ALIASES_74: Final = {
     "aof-rewrite-cpulist": "aof_rewrite_cpulist",

@@ -23,7 +23,7 @@ from actors.ipc.vitals import ROUTER
 from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats, trim_links
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
-from actors.system.figures import process_figures
+from actors.system.process_stats import process_figures
 from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.commands import Command

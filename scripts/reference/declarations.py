@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from protocol.command_docs import Docs, docs_of
 from protocol.commands import Command, F
 from router.config.directives import BY_NAME, OWN, Mark
-from router.config.pending import NOT_ACTED_ON
+from router.config.no_effect import NOT_ACTED_ON
 from router.config.scopes import SHARED
 from router.table import full_table
 from scripts.reference.markdown import names, title

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from prometheus_client.core import Metric
 
 from dashboard.alerts import RULES
-from dashboard.figures import Look
 from dashboard.metrics import CLUSTER_COUNTERS, OF_HELD_REPLIES, Extras, Scrape
+from dashboard.stats import Look
 from scripts.reference.markdown import names, table, title
 
 OPTIONAL_FIELDS = (

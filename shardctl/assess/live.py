@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.figures import parse_fields, parse_info
+from shardctl.common.status import parse_fields, parse_info
 
 CAPTURE_BYTES_MAX: Final = 64 << 20
 RECEIVE_BYTES: Final = 1 << 20

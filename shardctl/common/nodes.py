@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, ServerError
-from shardctl.common.figures import parse_info
 from shardctl.common.key_slots import SLOTS
+from shardctl.common.status import parse_info
 
 ID_CHARACTERS: Final = 8
 HEALTH_FLAGS: Final = {

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from shardctl.common.client import Target
 from shardctl.common.escaping import printable
-from shardctl.common.figures import Process, Status, process_name
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.replication import Link, Replication, address
+from shardctl.common.status import Process, Status, process_name
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

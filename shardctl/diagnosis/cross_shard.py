@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from shardctl.common.escaping import printable
-from shardctl.common.figures import parse_fields, parse_info
+from shardctl.common.status import parse_fields, parse_info
 
 SECTIONS: Final = ("stats", "batching", "crosskeys")
 KEYS_NAMED: Final = 3

@@ -14,7 +14,12 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.figures import (
+from shardctl.common.key_slots import SLOTS
+from shardctl.common.nodes import ClusterStatus, visible_cluster
+from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.common.render import human, number
+from shardctl.common.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, STUCK, address
+from shardctl.common.status import (
     Status,
     parse_indexes,
     parse_info,
@@ -22,11 +27,6 @@ from shardctl.common.figures import (
     process_name,
     status_from,
 )
-from shardctl.common.key_slots import SLOTS
-from shardctl.common.nodes import ClusterStatus, visible_cluster
-from shardctl.common.options import EXIT_NO, print_json, server_command
-from shardctl.common.render import human, number
-from shardctl.common.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, STUCK, address
 from shardctl.diagnosis import worker_skew
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 from shardctl.diagnosis.group_advice import advise

@@ -17,9 +17,9 @@ from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
-from shardctl.common.figures import parse_fields, parse_info
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.render import human, number
+from shardctl.common.status import parse_fields, parse_info
 from shardctl.diagnosis.rules import recommend
 
 REQUESTS_MIN: Final = 50

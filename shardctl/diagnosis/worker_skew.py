@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from shardctl.common.figures import Process, Status, process_name
+from shardctl.common.status import Process, Status, process_name
 
 RATIO_MIN: Final = 2
 DIFFERENCE_MIN: Final = 10

@@ -13,7 +13,7 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.figures import take_status
+from shardctl.common.status import take_status
 
 KEYS: Final = 200_000
 COUNTS: Final = (4, 1)

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from shardctl.common.figures import parse_fields
 from shardctl.common.render import human, number
+from shardctl.common.status import parse_fields
 from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate import group, probes, surprises
 from shardctl.migrate import search as migrate_search

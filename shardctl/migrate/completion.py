@@ -7,9 +7,9 @@ import time
 from typing import Final
 
 from shardctl.common.client import ServerError
-from shardctl.common.figures import parse_fields
 from shardctl.common.render import human
 from shardctl.common.saving import save_snapshot
+from shardctl.common.status import parse_fields
 from shardctl.migrate import group
 from shardctl.migrate.aliases import copy_aliases
 from shardctl.migrate.budget import evictions, free_bytes

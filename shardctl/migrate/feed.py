@@ -23,7 +23,7 @@ from shardctl.common import client
 from shardctl.common.replication_client import ReplicationClient
 from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.servers import MigrationError, SourceChanged
-from shardctl.migrate.spool import Spool
+from shardctl.migrate.stream_buffer import Spool
 
 Result = TypeVar("Result")
 

@@ -34,7 +34,7 @@ from shardctl.migrate.feed import Feed
 from shardctl.migrate.functions import replacing_libraries
 from shardctl.migrate.key_types import module_commands
 from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
-from shardctl.migrate.spool import Spool
+from shardctl.migrate.stream_buffer import Spool
 from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
 from shardctl.migrate.topology import Topology
 

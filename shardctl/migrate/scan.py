@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from shardctl.common.client import ServerError, Target
-from shardctl.common.figures import parse_fields
 from shardctl.common.key_slots import key_slot
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
+from shardctl.common.status import parse_fields
 from shardctl.migrate.budget import evictions
 from shardctl.migrate.checkpoint import KEY, Checkpoint
 from shardctl.migrate.completion import Completion

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from shardctl.common.figures import parse_skipped_indexes
+from shardctl.common.status import parse_skipped_indexes
 from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate.report import Report
 from shardctl.migrate.servers import MigrationError, Server

@@ -12,9 +12,9 @@ from itertools import count
 from typing import Any, Final
 
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.figures import parse_fields, parse_info
 from shardctl.common.node_address import require_identity
 from shardctl.common.replication import Replication, replication_from
+from shardctl.common.status import parse_fields, parse_info
 
 SCAN_COUNT: Final = 200
 DATABASE: Final = re.compile(r"db\d+")

@@ -12,9 +12,9 @@ import click
 from protocol.datatypes import DATA_TYPES
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.figures import parse_info
 from shardctl.common.options import print_json, server_command
 from shardctl.common.quantities import Duration
+from shardctl.common.status import parse_info
 
 STEP: Final = 500
 """Keys examined per request. Other clients are served between requests."""

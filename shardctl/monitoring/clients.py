@@ -9,9 +9,9 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
-from shardctl.common.figures import parse_clients
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.quantities import Duration
+from shardctl.common.status import parse_clients
 
 ORDERS: Final = {"idle": "idle", "age": "age", "memory": "tot-mem"}
 NUMBERS: Final = ("id", "age", "idle", "db", "tot-mem")

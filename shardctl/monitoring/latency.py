@@ -9,8 +9,8 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
-from shardctl.common.figures import parse_fields, parse_info
 from shardctl.common.options import print_json, server_command
+from shardctl.common.status import parse_fields, parse_info
 
 PERCENTILES: Final = "latency_percentiles_usec_"
 

@@ -10,9 +10,9 @@ import click
 
 from shardctl.common import nodes, render
 from shardctl.common.client import Client, Target
-from shardctl.common.figures import Status, add_rates, take_status
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.quantities import Duration
+from shardctl.common.status import Status, add_rates, take_status
 
 SAMPLE_SECONDS = 0.5
 

@@ -12,9 +12,9 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
-from shardctl.common.figures import Status, add_rates, busiest_commands, take_status
 from shardctl.common.options import EXIT_NO, EXIT_UNREACHABLE, server_command
 from shardctl.common.quantities import Duration
+from shardctl.common.status import Status, add_rates, busiest_commands, take_status
 from shardctl.monitoring.status import as_json_object
 
 INTERVAL_SECONDS: Final = 1.0

@@ -10,11 +10,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.figures import parse_info
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.node_address import connect_to_node
 from shardctl.common.nodes import Node, is_node, take_cluster
 from shardctl.common.options import refuse
+from shardctl.common.status import parse_info
 from shardctl.sharding.move import Job, show_progress
 
 KEYS_PER_STEP: Final = 100

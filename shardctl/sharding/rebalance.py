@@ -15,10 +15,10 @@ from cluster.balance import Plan, make_plan
 from shardctl.common import render
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, Target
-from shardctl.common.figures import Status, parse_fields, parse_info, take_status
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import is_node
 from shardctl.common.options import print_json, refuse, server_command
+from shardctl.common.status import Status, parse_fields, parse_info, take_status
 from shardctl.sharding.move import pace, pace_options, report, run
 from shardctl.sharding.node_moves import Mover, Primaries, count_keys
 

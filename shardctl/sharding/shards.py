@@ -11,8 +11,8 @@ import click
 from shardctl.common import render
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, Target
-from shardctl.common.figures import take_status
 from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.common.status import take_status
 from shardctl.sharding.move import AUTO_IS_OFF, Job, is_auto, watch
 
 

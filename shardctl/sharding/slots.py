@@ -7,9 +7,9 @@ import click
 from shardctl.common import render
 from shardctl.common.client import Client, Target
 from shardctl.common.escaping import printable
-from shardctl.common.figures import SERVING, parse_info, status_from
 from shardctl.common.key_slots import SLOTS, Owners, groups_in, key_slot
 from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.common.status import SERVING, parse_info, status_from
 
 
 @click.command()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from shardctl.common.client import Client
-from shardctl.common.figures import parse_info
+from shardctl.common.status import parse_info
 
 MARGIN: Final = 1.05
 """The server's encodings and allocator may need more than this process's."""

@@ -23,7 +23,7 @@ from importlib import resources
 from typing import Any, Final, NamedTuple, NoReturn
 
 from shardctl.common.client import Client, ServerError
-from shardctl.common.figures import parse_clients, parse_info
+from shardctl.common.status import parse_clients, parse_info
 from shardctl.undo.plan import Policy, Transfer, UndoError, as_bytes, batched, scan
 from shardctl.undo.values import Values
 

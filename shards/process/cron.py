@@ -15,11 +15,11 @@ from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.lane.context import Settings
 from shards.port.port import ShardPort
-from shards.process.memory_figures import used_memory
+from shards.process.key_sampling import Surveying
+from shards.process.memory_stats import used_memory
 from shards.process.ordered_census import OrderedCensus
 from shards.process.reclaimer import Reclaimer
 from shards.process.scheduler import Scheduler
-from shards.process.surveying import Surveying
 from shards.views.field_expiry import expire_fields, has_field_ttls
 
 EXPIRE_STEP_SECONDS = 0.001

@@ -14,7 +14,7 @@ from shards.execution.batch.executor import Executor
 from shards.execution.scripts.scripts import ShardScripts
 from shards.lane.context import Settings
 from shards.port.port import ShardPort
-from shards.process.surveying import Surveying
+from shards.process.key_sampling import Surveying
 
 NEVER_MS = 10**9
 """The cap on latency-monitor-threshold. No event takes longer, so higher values mean the same."""

@@ -58,10 +58,11 @@ from shards.process import aof_control, links, node, stats
 from shards.process.cron import Cron
 from shards.process.flush_gate import FlushGate
 from shards.process.indexing import Indexing
+from shards.process.key_sampling import Surveying
 from shards.process.links import ShardLinks
 from shards.process.live_config import LiveConfig
 from shards.process.loader import Loader
-from shards.process.memory_figures import MemoryFigures
+from shards.process.memory_stats import MemoryFigures
 from shards.process.ordered_census import OrderedCensus
 from shards.process.regrouping import OPERATIONS as REGROUPING
 from shards.process.regrouping import Regrouping
@@ -69,7 +70,6 @@ from shards.process.router_client import RouterClient
 from shards.process.sampling import Sampling
 from shards.process.scheduler import Scheduler
 from shards.process.stats import StatsReporter
-from shards.process.surveying import Surveying
 from shards.replica.replica import ShardReplica, SyncStep
 
 HARMLESS = (

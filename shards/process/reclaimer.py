@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from actors.system.figures import resident_bytes
+from actors.system.process_stats import resident_bytes
 from shards.execution.state.memory_limit import MemoryLimit
 from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace

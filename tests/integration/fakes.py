@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlLink
-from actors.system.figures import process_figures
+from actors.system.process_stats import process_figures
 from router.control.program import Program
 from router.main import main
 from router.table import full_table

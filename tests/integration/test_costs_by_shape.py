@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from shardctl.common.figures import status_from
+from shardctl.common.status import status_from
 from tests.support.patience import until
 from tests.support.processes import stopped
 from tests.support.resp_client import encode, parse

@@ -20,7 +20,7 @@ from dashboard.connection import Target
 from dashboard.metrics import scrape
 from dashboard.replication_metrics import replication_metrics
 from protocol.slots import key_slot
-from shardctl.common.figures import parse_fields, parse_info
+from shardctl.common.status import parse_fields, parse_info
 from tests.meta.sources import ROOT
 from tests.support import certificates, processes
 from tests.support.browsing import PATIENCE_SECONDS, Browser

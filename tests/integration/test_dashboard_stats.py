@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from dashboard.figures import parse_histogram
 from dashboard.latency import FIELD
 from dashboard.shard_history import RANGES, SERIES
+from dashboard.stats import parse_histogram
 from protocol.requests import encode
 from tests.support.browsing import Browser
 from tests.support.patience import attempts

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from shardctl.common.client import Client, Target
-from shardctl.common.figures import take_status
+from shardctl.common.status import take_status
 from tests.support.patience import until
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import SECONDS_MAX, as_json, command, shardctl

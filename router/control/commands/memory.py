@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from actors.system.figures import process_figures
+from actors.system.process_stats import process_figures
 from protocol.commands import Request, Response
 from protocol.version import REPORTED
 from router.control.admin import Call, admin_command

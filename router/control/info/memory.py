@@ -5,14 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from actors.system.container import memory_bytes
-from actors.system.figures import process_figures
+from actors.system.process_stats import process_figures
 from protocol.transit import transit_budget
 from router.common.info import Fields
 from router.control.info.figures import Figures
-from router.control.stats.stats import (
-    largest,
-    total,
-)
+from router.control.stats.stats import largest, total
 
 if TYPE_CHECKING:
     from router.config import Config

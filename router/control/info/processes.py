@@ -7,7 +7,7 @@ import resource
 from typing import TYPE_CHECKING, Any
 
 from actors.ipc.live_counts import ROOM_FOR_DATABASES
-from actors.system.figures import resident_bytes
+from actors.system.process_stats import resident_bytes
 from router.common.info import Fields
 from router.control.info.figures import Figures
 

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from actors.system.figures import processor_seconds, resident_bytes
+from actors.system.process_stats import processor_seconds, resident_bytes
 from router.control.stats.stats import merged_commands, merged_errors, merged_histograms
 from router.control.supervisor.child import Child
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable
 from typing import Any, Final
 
-from actors.system.figures import shared_excess_bytes
+from actors.system.process_stats import shared_excess_bytes
 from protocol.knobs import knob
 
 REFRESH_SECONDS: Final = 10.0

@@ -15,10 +15,10 @@ import pytest
 from dashboard.alerts import RULES, Facts, alerts
 from dashboard.app import Pages
 from dashboard.connection import Target
-from dashboard.figures import Look, grown, merged, percentile, shown, skews, slot_columns
 from dashboard.history import POINTS_MAX, STEP_SECONDS, History, SlotHistory
 from dashboard.metrics import scrape
 from dashboard.panels import readable, unescaped
+from dashboard.stats import Look, grown, merged, percentile, shown, skews, slot_columns
 from router.control.info.keys import escaped
 from tests.meta.sources import ROOT
 

@@ -31,7 +31,7 @@ from router.config import (
 )
 from router.config.directives import BY_NAME, LINES_ONLY, OWN
 from router.config.kinds import memory_bytes, memory_text
-from router.config.pending import MODULES
+from router.config.no_effect import MODULES
 from router.config.rewriter import MARK, rewritten
 from shards.lane.context import Settings
 

@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 
 from shardctl.common.client import ProtocolError
-from shardctl.common.figures import (
+from shardctl.common.key_slots import Owners
+from shardctl.common.status import (
     add_rates,
     busiest_commands,
     parse_fields,
     parse_info,
     status_from,
 )
-from shardctl.common.key_slots import Owners
 
 INFO = """# Server\r
 redis_version:7.2.6\r

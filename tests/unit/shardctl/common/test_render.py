@@ -7,7 +7,7 @@ from rich.console import Console
 
 from shardctl.common import render
 from shardctl.common.client import Target
-from shardctl.common.figures import add_rates, status_from
+from shardctl.common.status import add_rates, status_from
 from shardctl.lifecycle.config import quoted
 from tests.unit.shardctl.common.test_figures import info
 

@@ -7,8 +7,8 @@ import pytest
 from dashboard.replication_history import LINES_MAX, ReplicationHistory
 from dashboard.replication_metrics import replication_metrics
 from shardctl.common import render
-from shardctl.common.figures import parse_info
 from shardctl.common.replication import Replication, replication_from
+from shardctl.common.status import parse_info
 from tests.unit.shardctl.diagnosis.test_doctor import findings
 
 REPLICA = "role:slave master_host:::1 master_port:7 master_repl_offset:100 slave_repl_offset:100"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardctl.common.client import ProtocolError
-from shardctl.common.figures import parse_info, status_from
 from shardctl.common.nodes import parse_cluster
+from shardctl.common.status import parse_info, status_from
 from shardctl.diagnosis.doctor import CHECKS, Facts, Finding, _is_public, cluster_nodes, stuck
 from shardctl.monitoring.slowlog import Entry
 from tests.unit.shardctl.common.test_figures import info

@@ -11,7 +11,7 @@ import os
 import time
 from typing import Final, NamedTuple
 
-from actors.system.figures import resident_bytes
+from actors.system.process_stats import resident_bytes
 from shards.execution.batch.executor import Executor
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.heap import allocator_figures

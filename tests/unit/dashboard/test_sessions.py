@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from dashboard.connection import Credentials, Refusal
-from dashboard.visitors import ATTEMPTS_WAITING_MAX, Gate, Overrun, Visitor, Visitors
+from dashboard.sessions import ATTEMPTS_WAITING_MAX, Gate, Overrun, Visitor, Visitors
 
 
 async def right() -> str:
@@ -29,7 +29,7 @@ def test_a_flood_of_wrong_passwords_keeps_out_its_own_address_only(
             begun.set()
             await over.wait()
 
-        monkeypatch.setattr("dashboard.visitors.asyncio.sleep", pause)
+        monkeypatch.setattr("dashboard.sessions.asyncio.sleep", pause)
         gate = Gate()
         guesses = [
             asyncio.ensure_future(gate.attempt("here", wrong)) for _ in range(ATTEMPTS_WAITING_MAX)
@@ -63,7 +63,7 @@ def test_who_has_signed_in_is_not_displaced_by_probes(monkeypatch: pytest.Monkey
         assert len(visitors.credentials()) == 3
         assert len(resting) >= 6
 
-    monkeypatch.setattr("dashboard.visitors.VISITORS_MAX", 3)
+    monkeypatch.setattr("dashboard.sessions.VISITORS_MAX", 3)
     monkeypatch.setattr(Visitor, "call", call)
     monkeypatch.setattr(Visitor, "rest", lambda visitor: resting.append(visitor))
     asyncio.run(run())

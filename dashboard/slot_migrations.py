@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from dashboard.requests import body_of
-from dashboard.visitors import Visitor
+from dashboard.sessions import Visitor
 
 if TYPE_CHECKING:
     from shardctl.common.client import Client

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 from protocol.slots import SLOTS, key_slot
 from shards.keyspace.keyspace import Keyspace
-from shards.process.surveying import Surveying
+from shards.process.key_sampling import Surveying
 from tests.probes import methods
 
 

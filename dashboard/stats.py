@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dashboard.connection import Polls
 from protocol.slots import SLOTS
-from shardctl.common.figures import (
+from shardctl.common.status import (
     Process,
     Status,
     add_rates,
