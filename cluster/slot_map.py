@@ -34,7 +34,7 @@ def first_slots(directory: Path, shards: int) -> Slots:
     return ranges_of(owners)
 
 
-def write_anew(directory: Path, slots: Slots, shards: int, began: int) -> None:
+def store_if_unusable(directory: Path, slots: Slots, shards: int, began: int) -> None:
     """After a failed upgrade, store the map unless a usable one exists. Raises OSError.
 
     `began` is the shard count in the AOF names.

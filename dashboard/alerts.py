@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dashboard.stats import SKEW_MIN, Look, is_resizing, skews
+from dashboard.stats import SKEW_MIN, InfoSample, is_resizing, skews
 from shardctl.common.escaping import printable
 from shardctl.common.render import link_summary
 from shardctl.common.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
@@ -26,8 +26,8 @@ STATES: Final = {"up": 0, "leaving": 0, "loading": 0, "busy": 1, "stuck": 2, "do
 class Facts:
     """The input to the alert rules."""
 
-    now: Look
-    earlier: Look  # about a minute ago
+    now: InfoSample
+    earlier: InfoSample  # about a minute ago
     restarts: int  # process restarts in the last hour
     frame: dict[str, Any]  # the stats sent to the page
 

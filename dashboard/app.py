@@ -40,7 +40,7 @@ from dashboard.requests import (
     require_own_page,
 )
 from dashboard.sampler import Sampler
-from dashboard.sessions import Gate, Overrun, Visitor, Visitors
+from dashboard.sessions import Gate, Session, Sessions, TooManyAttempts
 from dashboard.shard_history import Timeline
 from shardctl.common.escaping import printable
 from shardctl.common.status import SERVING
@@ -69,7 +69,7 @@ HEADERS: Final = {
 }
 """Sent with every response."""
 
-Handler = Callable[[Request, Visitor], Awaitable[Response]]
+Handler = Callable[[Request, Session], Awaitable[Response]]
 
 
 class SafeHeaders:
@@ -95,19 +95,19 @@ class Pages:
     def __init__(
         self,
         sampler: Sampler,
-        visitors: Visitors,
+        sessions: Sessions,
         cookie: str,
         is_protected: Callable[[], bool],
     ) -> None:
         self.sampler = sampler
-        self.visitors = visitors
+        self.sessions = sessions
         self.cookie = cookie
         self.is_protected = is_protected
         self.gate = Gate()
 
     def routes(self) -> list[Route]:
         reading: dict[str, Handler] = {
-            "session": self.session,
+            "session": self.session_info,
             "shards/history/{seconds:int}": self.shard_history,
             "replication/history/{seconds:int}": self.replication_history,
             "slots": self.slots,
@@ -129,7 +129,7 @@ class Pages:
             "clients/kill": panels.kill_client,
             "config": panels.configure,
             "moves": slot_migrations.move,
-            "moves/stay": slot_migrations.stay,
+            "moves/stay": slot_migrations.cancel,
             "logout": self.leave,
         }
         return [
@@ -149,10 +149,10 @@ class Pages:
 
     # Access control
 
-    def _visitor(self, request: Request) -> Visitor | None:
-        return self.visitors.find(request.cookies.get(self.cookie, ""))
+    def _session(self, request: Request) -> Session | None:
+        return self.sessions.find(request.cookies.get(self.cookie, ""))
 
-    def _is_welcome(self, request: Request) -> bool:
+    def _may_skip_login(self, request: Request) -> bool:
         """Return whether to admit this request when the server has no password.
 
         The server sees all dashboard connections as local, so the dashboard itself must enforce
@@ -164,14 +164,14 @@ class Pages:
         """Wrap a handler to require a session, and to pass on the server's error replies."""
 
         async def handle(request: Request) -> Response:
-            visitor = self._visitor(request)
-            if visitor is None:
+            session = self._session(request)
+            if session is None:
                 raise HTTPException(401, "Sign in first.")
             try:
-                await self._check(visitor, request)
-                return await handler(request, visitor)
+                await self._check(session, request)
+                return await handler(request, session)
             except Refusal as refusal:
-                if refusal.is_of_stranger:
+                if refusal.is_auth_error:
                     self._forget(request)
                     raise HTTPException(401, _told(refusal)) from None
                 raise HTTPException(403 if refusal.is_denial else 400, str(refusal)) from None
@@ -180,10 +180,10 @@ class Pages:
 
         return handle
 
-    async def _check(self, visitor: Visitor, request: Request) -> None:
+    async def _check(self, session: Session, request: Request) -> None:
         """End the session if the server now rejects its user. Raises HTTPException, OSError."""
         try:
-            await visitor.check()
+            await session.check()
         except Refusal as refusal:
             if not refusal.is_denial:  # for example, too many clients
                 return
@@ -191,28 +191,28 @@ class Pages:
             raise HTTPException(401, _told(refusal)) from None
 
     def _forget(self, request: Request) -> None:
-        self.visitors.forget(request.cookies.get(self.cookie, ""))
+        self.sessions.forget(request.cookies.get(self.cookie, ""))
 
     def _act(self, handler: Handler) -> Callable[[Request], Awaitable[Response]]:
         """Like `_read`, but also require a same-origin request with the session's CSRF token."""
         reading = self._read(handler)
 
         async def handle(request: Request) -> Response:
-            visitor = self._visitor(request)
+            session = self._session(request)
             token = request.headers.get(CSRF_HEADER, "")
-            if visitor is not None:
+            if session is not None:
                 require_own_page(request)
-                if not secrets.compare_digest(token.encode(), visitor.csrf.encode()):
+                if not secrets.compare_digest(token.encode(), session.csrf.encode()):
                     raise HTTPException(403, "Invalid session token. Reload the page.")
             answer = await reading(request)
-            self.sampler.look_now()
+            self.sampler.sample_now()
             return answer
 
         return handle
 
     async def _enter(self, credentials: Credentials, request: Request, answer: Response) -> None:
         """Sign in, and set the session cookie on the response. Raises Refusal, OSError."""
-        secret, _ = await self.visitors.enter(credentials, self._ask)
+        secret, _ = await self.sessions.enter(credentials, self._ask)
         answer.set_cookie(
             self.cookie,
             secret,
@@ -232,8 +232,8 @@ class Pages:
     async def page(self, request: Request) -> Response:
         """Serve the main page. If the server has no password, sign admitted requests in."""
         answer = asset("index.html")
-        if self._visitor(request) is None:
-            if not self._is_welcome(request):
+        if self._session(request) is None:
+            if not self._may_skip_login(request):
                 return RedirectResponse("/login", 303)
             try:
                 await self._enter(Credentials(), request, answer)
@@ -249,14 +249,14 @@ class Pages:
         require_own_page(request)
         given = await body_of(request)
         credentials = Credentials(str(given.get("user", "")), str(given.get("password", "")))
-        if not self._is_welcome(request) and await self._is_open():
+        if not self._may_skip_login(request) and await self._is_open():
             raise HTTPException(403, NOT_WELCOME)
         answer = JSONResponse({})
         try:
             await self.gate.attempt(
                 origin_of(request), lambda: self._enter(credentials, request, answer)
             )
-        except Overrun:
+        except TooManyAttempts:
             raise HTTPException(429, TOO_MANY) from None
         except Refusal as refusal:
             raise HTTPException(401, _told(refusal)) from None
@@ -267,13 +267,13 @@ class Pages:
     async def _is_open(self) -> bool:
         """Return whether the server accepts clients without a password."""
         try:
-            secret, _ = await self.visitors.enter(Credentials())
+            secret, _ = await self.sessions.enter(Credentials())
         except (Refusal, OSError):
             return False
-        self.visitors.forget(secret)
+        self.sessions.forget(secret)
         return True
 
-    async def leave(self, request: Request, visitor: Visitor) -> Response:
+    async def leave(self, request: Request, session: Session) -> Response:
         """Sign out."""
         self._forget(request)
         answer = JSONResponse({})
@@ -282,23 +282,23 @@ class Pages:
 
     # Stats
 
-    async def session(self, request: Request, visitor: Visitor) -> Response:
+    async def session_info(self, request: Request, session: Session) -> Response:
         """Return a page's initial state: the user, permissions, CSRF token and history."""
         return JSONResponse(
             {
-                "user": printable(visitor.credentials.name),
+                "user": printable(session.credentials.name),
                 # Anonymous users cannot sign out.
-                "may_leave": visitor.credentials != Credentials(),
-                "rights": visitor.rights,
-                "csrf": visitor.csrf,
+                "may_leave": session.credentials != Credentials(),
+                "rights": session.rights,
+                "csrf": session.csrf,
                 "history": self.sampler.history.columns(),
             }
         )
 
     async def events(self, request: Request) -> Response:
         """Stream one frame per sample for as long as the page is open."""
-        visitor = self._visitor(request)
-        if visitor is None:
+        session = self._session(request)
+        if session is None:
             raise HTTPException(401, "Sign in first.")
         secret = request.cookies[self.cookie]
 
@@ -306,19 +306,19 @@ class Pages:
             with contextlib.suppress(OverflowError, HTTPException), self.sampler.watched():
                 async for frame in self.sampler.frames():
                     with contextlib.suppress(OSError):
-                        await self._check(visitor, request)
-                    if self.visitors.find(secret) is None:  # signed out elsewhere
+                        await self._check(session, request)
+                    if self.sessions.find(secret) is None:  # signed out elsewhere
                         return
-                    visitor.seen()
+                    session.seen()
                     yield f"data: {json.dumps(frame, separators=(',', ':'))}\n\n"
 
         return StreamingResponse(stream(), media_type="text/event-stream")
 
-    async def shard_history(self, request: Request, visitor: Visitor) -> Response:
+    async def shard_history(self, request: Request, session: Session) -> Response:
         """The per-shard series of one time range; with ?since=, only the newer points."""
         return self._history(request, self.sampler.timelines)
 
-    async def replication_history(self, request: Request, visitor: Visitor) -> Response:
+    async def replication_history(self, request: Request, session: Session) -> Response:
         """Like `shard_history`, but for replication lag, with one line per peer."""
         return self._history(request, self.sampler.replication.timelines)
 
@@ -333,12 +333,12 @@ class Pages:
             raise HTTPException(400, "'since' must be a Unix time in whole seconds.") from None
         return JSONResponse(timeline.export(since))
 
-    async def slots(self, request: Request, visitor: Visitor) -> Response:
+    async def slots(self, request: Request, session: Session) -> Response:
         """Keys, bytes and operations of all slots, as three arrays of 32-bit floats."""
         columns = await self.sampler.slots()
         return Response(b"".join(columns), media_type="application/octet-stream")
 
-    async def slot_history(self, request: Request, visitor: Visitor) -> Response:
+    async def slot_history(self, request: Request, session: Session) -> Response:
         """Return the last hour of keys, bytes or operations by slot; see SlotHistory.rows."""
         measure = min(request.path_params["measure"], 2)
         rows = self.sampler.slot_history.rows(time.time(), measure)
@@ -358,7 +358,7 @@ class Pages:
             text = await self.gate.attempt(
                 origin_of(request), lambda: metrics.scrape(self.sampler.target, credentials)
             )
-        except Overrun:
+        except TooManyAttempts:
             raise HTTPException(429, TOO_MANY) from None
         except Refusal as refusal:
             headers = {"www-authenticate": 'Basic realm="shardis"'}

@@ -32,10 +32,10 @@ class Refusal(Exception):
     @property
     def is_denial(self) -> bool:
         """Whether this is an authentication or permission error."""
-        return self.is_of_stranger or str(self).startswith("NOPERM")
+        return self.is_auth_error or str(self).startswith("NOPERM")
 
     @property
-    def is_of_stranger(self) -> bool:
+    def is_auth_error(self) -> bool:
         """Whether this is an authentication error."""
         return str(self).startswith(("NOAUTH", "WRONGPASS"))
 

@@ -7,11 +7,11 @@ from dataclasses import asdict
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.sessions import Visitor
+from dashboard.sessions import Session
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 
 
-async def summary(request: Request, visitor: Visitor) -> Response:
+async def summary(request: Request, session: Session) -> Response:
     """The share of cross-shard commands, their batches, and the keys that the user may see."""
-    info = await visitor.call("INFO", *SECTIONS)
+    info = await session.call("INFO", *SECTIONS)
     return JSONResponse(asdict(CrossShard.from_info(info.decode())))

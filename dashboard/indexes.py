@@ -5,11 +5,11 @@ from __future__ import annotations
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.sessions import Visitor
+from dashboard.sessions import Session
 from shardctl.common.status import parse_indexes, parse_info
 
 
-async def summary(request: Request, visitor: Visitor) -> Response:
+async def summary(request: Request, session: Session) -> Response:
     """The size and build progress of each search index."""
-    info = parse_info((await visitor.call("INFO", "search")).decode())
+    info = parse_info((await session.call("INFO", "search")).decode())
     return JSONResponse({"indexes": parse_indexes(info)})

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
-from dashboard.stats import Histogram, Look, grown, parse_histogram, percentile
+from dashboard.stats import Histogram, InfoSample, grown, parse_histogram, percentile
 
 SECTION: Final = "commandlatency"
 FIELD: Final = "latency_histogram_usec_"
@@ -33,7 +33,7 @@ class CommandLatency:
         self._samples.clear()
         self._queue_wait = None
 
-    def add(self, look: Look) -> None:
+    def add(self, look: InfoSample) -> None:
         """Take a sample that has SECTION."""
         histograms = {
             name.removeprefix(FIELD): parse_histogram(text)

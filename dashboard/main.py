@@ -27,7 +27,7 @@ from actors.system.process import die_with_parent, set_name, set_title
 from dashboard.app import Pages, make_app
 from dashboard.connection import Credentials, Polls, Target
 from dashboard.sampler import Sampler
-from dashboard.sessions import Visitors
+from dashboard.sessions import Sessions
 from router.common import log
 from router.common.listeners import describe
 from router.common.pinned_code import pin
@@ -69,11 +69,11 @@ class Settings:
 
 async def serve(sockets: list[socket.socket], settings: Settings) -> None:
     """Serve until the router exits."""
-    visitors = Visitors(lambda: settings.target)
-    sampler = Sampler(settings.target, lambda: [settings.credentials, *visitors.credentials()])
+    sessions = Sessions(lambda: settings.target)
+    sampler = Sampler(settings.target, lambda: [settings.credentials, *sessions.credentials()])
     port = sockets[0].getsockname()[1]  # in the cookie name: browsers ignore the port
     pages = Pages(
-        sampler, visitors, f"shardis_{port}", lambda: bool(settings.values["protected-mode"])
+        sampler, sessions, f"shardis_{port}", lambda: bool(settings.values["protected-mode"])
     )
     config = uvicorn.Config(
         make_app(pages),
@@ -103,12 +103,12 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
         with contextlib.suppress(OSError):
             sampler.target = settings.target
         apply_diagnosis(settings.values)
-        sampler.look_now()
+        sampler.sample_now()
 
     async def sweep() -> None:
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
-            visitors.sweep()
+            sessions.sweep()
 
     loop.add_reader(0, told)
     tasks = [asyncio.ensure_future(task) for task in (sampler.run(), sweep())]

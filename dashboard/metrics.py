@@ -27,7 +27,7 @@ from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from dashboard.replication_metrics import replication_metrics
 from dashboard.search_metrics import search_metrics
 from dashboard.shape_metrics import shape_metrics
-from dashboard.stats import Look, percentiles_of
+from dashboard.stats import InfoSample, percentiles_of
 from shardctl.common.client import ProtocolError
 from shardctl.common.escaping import printable
 from shardctl.common.status import SERVING, Process, parse_fields, parse_info, process_name
@@ -220,7 +220,7 @@ class Extras:
 class Scrape(Collector):
     """The metric families of one scrape."""
 
-    def __init__(self, look: Look, extras: Extras, seconds: float) -> None:
+    def __init__(self, look: InfoSample, extras: Extras, seconds: float) -> None:
         self._look = look
         self._extras = extras
         self._seconds = seconds
@@ -522,7 +522,7 @@ async def scrape(target: Target, credentials: Credentials | None) -> bytes:
         connection = await Connection.open(target, credentials or Credentials())
         try:
             text = await connection.call("INFO", "everything", "shardlatency", "batching")
-            look = Look.of(text.decode("utf-8", "backslashreplace"))
+            look = InfoSample.of(text.decode("utf-8", "backslashreplace"))
             extras = await _extras(connection, in_cluster=look.info.get("cluster_enabled") == "1")
         finally:
             connection.close()

@@ -6,15 +6,15 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.sessions import Visitor
+from dashboard.sessions import Session
 from shardctl.common.client import ProtocolError
 from shardctl.common.escaping import printable
 from shardctl.common.nodes import parse_cluster
 
 
-async def cluster_nodes(request: Request, visitor: Visitor) -> Response:
+async def cluster_nodes(request: Request, session: Session) -> Response:
     """Roles and health of all nodes, as this server sees them."""
-    info, nodes = [await visitor.call("CLUSTER", part) for part in ("INFO", "NODES")]
+    info, nodes = [await session.call("CLUSTER", part) for part in ("INFO", "NODES")]
     try:
         cluster = parse_cluster(info.decode(errors="replace"), nodes.decode(errors="replace"))
     except ProtocolError as error:

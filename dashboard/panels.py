@@ -12,7 +12,7 @@ from starlette.responses import JSONResponse, Response
 
 from dashboard.connection import Refusal, Word
 from dashboard.requests import body_of, is_local
-from dashboard.sessions import Visitor
+from dashboard.sessions import Session
 from protocol.key_groups import KeyGroups
 from protocol.words import bytes_of
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
@@ -50,34 +50,34 @@ def unescaped(text: str) -> bytes:
 # Slots and keys
 
 
-async def slot_of(request: Request, visitor: Visitor) -> Response:
+async def slot_of(request: Request, session: Session) -> Response:
     """The slot of a key."""
     key = bytes_of(request.query_params.get("key", ""))
-    return JSONResponse({"slot": key_slot(key, await _key_groups(visitor))})
+    return JSONResponse({"slot": key_slot(key, await _key_groups(session))})
 
 
-async def _key_groups(visitor: Visitor) -> KeyGroups:
-    return groups_in(parse_info((await visitor.call("INFO", "server")).decode(errors="replace")))
+async def _key_groups(session: Session) -> KeyGroups:
+    return groups_in(parse_info((await session.call("INFO", "server")).decode(errors="replace")))
 
 
-async def keys_of_slot(request: Request, visitor: Visitor) -> Response:
+async def keys_of_slot(request: Request, session: Session) -> Response:
     """List the first keys of a slot across all databases, with their type, TTL and size."""
     slot = request.path_params["slot"]
     if slot >= SLOTS:
         raise HTTPException(404, f"Slot must be between 0 and {SLOTS - 1}.")
-    databases = DATABASE_LINE.findall((await visitor.call("INFO", "keyspace")).decode())
-    groups = await _key_groups(visitor)
+    databases = DATABASE_LINE.findall((await session.call("INFO", "keyspace")).decode())
+    groups = await _key_groups(session)
     keys: list[tuple[int, bytes]] = []
     answers: list[Any] = []
     for database in map(int, databases or ("0",)):  # scan even if empty, so that ACLs apply
-        names = (await _scan(visitor, database, slot, groups))[: KEYS_SHOWN - len(keys)]
+        names = (await _scan(session, database, slot, groups))[: KEYS_SHOWN - len(keys)]
         questions = [
             question
             for key in names
             for question in (("TYPE", key), ("PTTL", key), ("MEMORY", "USAGE", key))
         ]
         keys += [(database, key) for key in names]
-        answers += await _in_database(visitor, database, *questions) if names else []
+        answers += await _in_database(session, database, *questions) if names else []
     found = []
     for at, (database, key) in enumerate(keys):
         kind, ttl, size = (
@@ -96,20 +96,20 @@ async def keys_of_slot(request: Request, visitor: Visitor) -> Response:
     return JSONResponse({"keys": found, "complete": len(found) < KEYS_SHOWN})
 
 
-async def _in_database(visitor: Visitor, database: int, *commands: Sequence[Word]) -> Sequence[Any]:
+async def _in_database(session: Session, database: int, *commands: Sequence[Word]) -> Sequence[Any]:
     """Run commands in a database and return their replies, including errors.
 
     Raises Refusal if SELECT is denied, because the commands have then run in the wrong database.
     """
     if database == 0:
-        return await visitor.run(*commands)
-    selected, *replies, _ = await visitor.run(("SELECT", database), *commands, ("SELECT", 0))
+        return await session.run(*commands)
+    selected, *replies, _ = await session.run(("SELECT", database), *commands, ("SELECT", 0))
     if isinstance(selected, Refusal):
         raise selected
     return replies
 
 
-async def _scan(visitor: Visitor, database: int, slot: int, groups: KeyGroups) -> list[bytes]:
+async def _scan(session: Session, database: int, slot: int, groups: KeyGroups) -> list[bytes]:
     """Return keys of one slot. Raises Refusal.
 
     SCAN visits the slots in order, and a slot number is the cursor for the start of that slot.
@@ -117,7 +117,7 @@ async def _scan(visitor: Visitor, database: int, slot: int, groups: KeyGroups) -
     found: list[bytes] = []
     cursor = slot
     for _ in range(SCAN_STEPS_MAX):
-        (reply,) = await _in_database(visitor, database, ("SCAN", cursor, "COUNT", KEYS_SHOWN))
+        (reply,) = await _in_database(session, database, ("SCAN", cursor, "COUNT", KEYS_SHOWN))
         if isinstance(reply, Refusal):
             raise reply
         cursor = int(reply[0])
@@ -127,11 +127,11 @@ async def _scan(visitor: Visitor, database: int, slot: int, groups: KeyGroups) -
     return found
 
 
-async def top_keys(request: Request, visitor: Visitor) -> Response:
+async def top_keys(request: Request, session: Session) -> Response:
     """The largest keys, and those with the most operations."""
     found: dict[str, list[dict[str, Any]]] = {"largest": [], "busiest": []}
-    info = parse_info((await visitor.call("INFO", "topkeys")).decode())
-    groups = await _key_groups(visitor)
+    info = parse_info((await session.call("INFO", "topkeys")).decode())
+    groups = await _key_groups(session)
     for name, value in info.items():
         kind, _, _ = name.partition("_")
         fields, _, escaped = value.partition(",key=")
@@ -144,9 +144,9 @@ async def top_keys(request: Request, visitor: Visitor) -> Response:
 # Slow log, clients, configuration
 
 
-async def slow_log(request: Request, visitor: Visitor) -> Response:
+async def slow_log(request: Request, session: Session) -> Response:
     """The newest slow commands."""
-    entries = await visitor.call("SLOWLOG", "GET", SLOW_SHOWN)
+    entries = await session.call("SLOWLOG", "GET", SLOW_SHOWN)
     return JSONResponse(
         [
             {
@@ -162,9 +162,9 @@ async def slow_log(request: Request, visitor: Visitor) -> Response:
     )
 
 
-async def clients(request: Request, visitor: Visitor) -> Response:
+async def clients(request: Request, session: Session) -> Response:
     """List the connections that use the most memory."""
-    text = (await visitor.call("CLIENT", "LIST")).decode("utf-8", "surrogateescape")
+    text = (await session.call("CLIENT", "LIST")).decode("utf-8", "surrogateescape")
     found: list[dict[str, Any]] = []
     for fields in parse_clients(text):
         found.append(
@@ -177,9 +177,9 @@ async def clients(request: Request, visitor: Visitor) -> Response:
     return JSONResponse({"total": len(found), "clients": found[:CLIENTS_SHOWN]})
 
 
-async def configuration(request: Request, visitor: Visitor) -> Response:
+async def configuration(request: Request, session: Session) -> Response:
     """List the directives that the user may read, with their defaults."""
-    words = await visitor.call("CONFIG", "GET", "*")
+    words = await session.call("CONFIG", "GET", "*")
     found = []
     for name, value in zip(words[::2], words[1::2], strict=True):
         directive = BY_NAME.get(name.decode())
@@ -203,22 +203,22 @@ async def configuration(request: Request, visitor: Visitor) -> Response:
 # Actions
 
 
-async def save(request: Request, visitor: Visitor) -> Response:
+async def save(request: Request, session: Session) -> Response:
     """BGSAVE."""
-    return JSONResponse({"reply": readable(await visitor.call("BGSAVE"))})
+    return JSONResponse({"reply": readable(await session.call("BGSAVE"))})
 
 
-async def kill_client(request: Request, visitor: Visitor) -> Response:
+async def kill_client(request: Request, session: Session) -> Response:
     """Close one connection."""
     number = (await body_of(request)).get("id")
     if not isinstance(number, int):
         raise HTTPException(400, "Missing client ID.")
-    if not await visitor.call("CLIENT", "KILL", "ID", number):
+    if not await session.call("CLIENT", "KILL", "ID", number):
         raise HTTPException(404, "This client has already disconnected.")
     return JSONResponse({})
 
 
-async def configure(request: Request, visitor: Visitor) -> Response:
+async def configure(request: Request, session: Session) -> Response:
     """CONFIG SET of one directive."""
     given = await body_of(request)
     name, value = given.get("name"), given.get("value")
@@ -230,8 +230,8 @@ async def configure(request: Request, visitor: Visitor) -> Response:
         directive is not None
         and Mark.PROTECTED in directive.marks
         and not is_local(request)
-        and (await visitor.call("CONFIG", "GET", LOCAL_ONLY))[1:] == [b"local"]
+        and (await session.call("CONFIG", "GET", LOCAL_ONLY))[1:] == [b"local"]
     ):
         raise HTTPException(403, f"{LOCAL_ONLY} allows this change only from localhost.")
-    await visitor.call("CONFIG", "SET", name, value)
+    await session.call("CONFIG", "SET", name, value)
     return JSONResponse({})

@@ -21,7 +21,7 @@ from dashboard.history import History, SlotHistory
 from dashboard.latency import SECTION, CommandLatency
 from dashboard.replication_history import ReplicationHistory
 from dashboard.shard_history import RANGES, Timeline
-from dashboard.stats import SECTIONS, Look, shown, slot_columns
+from dashboard.stats import SECTIONS, InfoSample, shown, slot_columns
 from shardctl.common.client import ProtocolError
 from shardctl.common.status import SERVING, parse_info
 
@@ -56,13 +56,13 @@ class Sampler:
         self.timelines = {seconds: Timeline(seconds, step) for seconds, step in RANGES.items()}
         self.replication = ReplicationHistory()
         self.frame: dict[str, Any] = {}  # the latest frame; empty before the first sample
-        self.look: Look | None = None
+        self.look: InfoSample | None = None
         self.problem = "Connecting to the server."  # "" if the last sample succeeded
         self.is_refused = False  # the server is up, but refuses INFO
         self._is_told = False  # the problem has been logged
         self.connection: Connection | None = None
-        self._recent: deque[Look] = deque(maxlen=WINDOW_LOOKS)
-        self._minute: deque[Look] = deque(maxlen=MINUTE_LOOKS)
+        self._recent: deque[InfoSample] = deque(maxlen=WINDOW_LOOKS)
+        self._minute: deque[InfoSample] = deque(maxlen=MINUTE_LOOKS)
         self._percentiles: dict[str, str] = {}
         self._latency = CommandLatency(WINDOW_SECONDS)
         self._slots: list[array[float]] = []
@@ -98,7 +98,7 @@ class Sampler:
             self._wanted.set()
             await self._looked.wait()
 
-    def look_now(self) -> None:
+    def sample_now(self) -> None:
         """Request a sample immediately, without waiting for it."""
         self._wanted.set()
 
@@ -183,7 +183,7 @@ class Sampler:
         finished = self.target.polls.finished.copy()
         try:
             text = await self.text(*sections)
-            look = Look.of(text)
+            look = InfoSample.of(text)
         except (Refusal, OSError, ProtocolError, KeyError) as error:
             if not self._is_told:
                 logger.warning("Dashboard cannot collect stats: %s", error or type(error).__name__)

@@ -19,7 +19,7 @@ IDLE_SECONDS_MAX: Final = 12 * 3600.0
 """A session expires after this long without a request."""
 REST_SECONDS: Final = 60.0
 """A session's connection is closed after being idle for this long."""
-VISITORS_MAX: Final = 1000
+SESSIONS_MAX: Final = 1000
 CHECK_SECONDS: Final = 5.0
 """Interval between checks that a session's credentials are still valid."""
 ATTEMPTS_AT_ONCE: Final = 4
@@ -36,7 +36,7 @@ RIGHTS: Final[dict[str, tuple[Word, ...]]] = {
 """The page's actions, each with a command for testing the user's permission with ACL DRYRUN."""
 
 
-class Visitor:
+class Session:
     """A dashboard session."""
 
     def __init__(self, credentials: Credentials, target: Callable[[], Target]) -> None:
@@ -104,7 +104,7 @@ class Visitor:
 Found = TypeVar("Found")
 
 
-class Overrun(Exception):
+class TooManyAttempts(Exception):
     """Too many sign-in attempts from one origin are queued."""
 
 
@@ -123,10 +123,10 @@ class Gate:
         self._turns: dict[str, Turn] = {}
 
     async def attempt(self, origin: str, enter: Callable[[], Awaitable[Found]]) -> Found:
-        """Call `enter` in turn and return its result. Raises Overrun if the queue is full."""
+        """Call `enter` in turn. Raises TooManyAttempts if the queue is full."""
         turn = self._turns.setdefault(origin, Turn())
         if turn.waiting >= ATTEMPTS_WAITING_MAX:
-            raise Overrun
+            raise TooManyAttempts
         turn.waiting += 1
         try:
             async with turn.lock:
@@ -142,58 +142,58 @@ class Gate:
                 del self._turns[origin]
 
 
-class Visitors:
+class Sessions:
     """All sessions, by the secret in their cookie."""
 
     def __init__(self, target: Callable[[], Target]) -> None:
         self._target = target
-        self._by_secret: dict[str, Visitor] = {}
+        self._by_secret: dict[str, Session] = {}
         self._attempts = asyncio.Semaphore(ATTEMPTS_AT_ONCE)
 
-    def find(self, secret: str) -> Visitor | None:
+    def find(self, secret: str) -> Session | None:
         """Return the session for this cookie, or None if it is unknown or has expired."""
-        visitor = self._by_secret.get(secret)
-        if visitor is None or time.monotonic() - visitor.seen_at > IDLE_SECONDS_MAX:
+        session = self._by_secret.get(secret)
+        if session is None or time.monotonic() - session.seen_at > IDLE_SECONDS_MAX:
             self.forget(secret)
             return None
-        return visitor
+        return session
 
     def credentials(self) -> list[Credentials]:
         """Return the credentials of all sessions."""
-        return [visitor.credentials for visitor in self._by_secret.values()]
+        return [session.credentials for session in self._by_secret.values()]
 
     async def enter(
         self,
         credentials: Credentials,
         ask: Callable[..., Awaitable[Any]] | None = None,
-    ) -> tuple[str, Visitor]:
+    ) -> tuple[str, Session]:
         """Sign in, and return the cookie secret and the session. Raises Refusal, OSError.
 
         The user must be allowed to run INFO. `ask` runs commands as the dashboard's own user, which
         can check another user's permissions without adding entries to ACL LOG.
         """
         async with self._attempts:
-            visitor = Visitor(credentials, self._target)
+            session = Session(credentials, self._target)
             try:
-                await visitor.call("INFO", "server")
+                await session.call("INFO", "server")
             except Refusal:
-                visitor.rest()
+                session.rest()
                 raise
-        visitor.rights = await self._rights(visitor, ask)
-        visitor.rest()  # a health probe of the page never returns
-        while len(self._by_secret) >= VISITORS_MAX:
+        session.rights = await self._rights(session, ask)
+        session.rest()  # a health probe of the page never returns
+        while len(self._by_secret) >= SESSIONS_MAX:
             self.forget(min(self._by_secret, key=lambda one: self._by_secret[one].rank))
         secret = secrets.token_urlsafe(32)
-        self._by_secret[secret] = visitor
-        return secret, visitor
+        self._by_secret[secret] = session
+        return secret, session
 
     async def _rights(
-        self, visitor: Visitor, ask: Callable[..., Awaitable[Any]] | None
+        self, session: Session, ask: Callable[..., Awaitable[Any]] | None
     ) -> dict[str, bool]:
         rights = dict.fromkeys(RIGHTS, False)
         for name, words in RIGHTS.items():
-            call = "ACL", "DRYRUN", visitor.credentials.name, *words
-            for asked in (ask, visitor.call):
+            call = "ACL", "DRYRUN", session.credentials.name, *words
+            for asked in (ask, session.call):
                 if asked is None:
                     continue
                 try:
@@ -207,15 +207,15 @@ class Visitors:
 
     def forget(self, secret: str) -> None:
         """Sign out."""
-        visitor = self._by_secret.pop(secret, None)
-        if visitor is not None:
-            visitor.rest()
+        session = self._by_secret.pop(secret, None)
+        if session is not None:
+            session.rest()
 
     def sweep(self) -> None:
         """Remove expired sessions and close idle connections. Call periodically."""
         now = time.monotonic()
-        for secret, visitor in list(self._by_secret.items()):
-            if now - visitor.seen_at > IDLE_SECONDS_MAX:
+        for secret, session in list(self._by_secret.items()):
+            if now - session.seen_at > IDLE_SECONDS_MAX:
                 self.forget(secret)
-            elif now - visitor.used_at > REST_SECONDS:
-                visitor.rest()
+            elif now - session.used_at > REST_SECONDS:
+                session.rest()

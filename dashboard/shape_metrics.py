@@ -8,7 +8,7 @@ from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from dashboard.stats import Look
+from dashboard.stats import InfoSample
 
 NUMBER: Final = re.compile(r"\d+(?:[.,]\d+)*")
 MODES: Final = ("auto", "fixed", "manual")
@@ -28,7 +28,7 @@ CROSS_SHARD: Final = (
 """The INFO field, the name after `shardis_cross_shard_`, the scale and the help text."""
 
 
-def shape_metrics(look: Look) -> Iterator[Metric]:
+def shape_metrics(look: InfoSample) -> Iterator[Metric]:
     for field, name, scale, help_text in CROSS_SHARD:
         value = look.number(field) * scale
         yield CounterMetricFamily(f"shardis_cross_shard_{name}", help_text, value=value)

@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from dashboard.requests import body_of
-from dashboard.sessions import Visitor
+from dashboard.sessions import Session
 
 if TYPE_CHECKING:
     from shardctl.common.client import Client
@@ -26,28 +26,28 @@ MEASURES: Final = ("keys", "slots", "memory", "operations")
 class Line:
     """Adapts a session's connection to shardctl's blocking client, for use in a thread."""
 
-    def __init__(self, visitor: Visitor) -> None:
-        self._visitor = visitor
+    def __init__(self, session: Session) -> None:
+        self._session = session
         self._loop = asyncio.get_running_loop()
 
     def call(self, *words: str) -> Any:
         """Run one command and return its reply. Raises Refusal, OSError."""
-        asked = self._visitor.call(*words)
+        asked = self._session.call(*words)
         reply = asyncio.run_coroutine_threadsafe(asked, self._loop).result()
         return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else reply
 
 
-async def moves(request: Request, visitor: Visitor) -> Response:
+async def moves(request: Request, session: Session) -> Response:
     """List the slot migrations since the server started, newest first."""
-    return JSONResponse(json.loads(await visitor.call("SHARDIS", "MOVES"))[::-1])
+    return JSONResponse(json.loads(await session.call("SHARDIS", "MOVES"))[::-1])
 
 
-async def plan(request: Request, visitor: Visitor) -> Response:
+async def plan(request: Request, session: Session) -> Response:
     """Return a plan that would balance the shards."""
     by = request.query_params.get("by", "keys")
     if by not in MEASURES:
         raise HTTPException(400, f"'by' must be one of {', '.join(MEASURES)}.")
-    return JSONResponse(await asyncio.to_thread(_planned, cast("Client", Line(visitor)), by))
+    return JSONResponse(await asyncio.to_thread(_planned, cast("Client", Line(session)), by))
 
 
 def _planned(client: Client, by: str) -> dict[str, Any]:
@@ -65,21 +65,21 @@ def _planned(client: Client, by: str) -> dict[str, Any]:
     }
 
 
-async def move(request: Request, visitor: Visitor) -> Response:
+async def move(request: Request, session: Session) -> Response:
     """Start the requested slot migrations."""
     wanted = (await body_of(request)).get("moves")
     if not isinstance(wanted, list) or not all(isinstance(one, dict) for one in wanted):
         raise HTTPException(400, "Expected a list of moves.")
     numbers = [
-        await visitor.call("SHARDIS", "MOVE", str(one.get("to")), str(one.get("slots")))
+        await session.call("SHARDIS", "MOVE", str(one.get("to")), str(one.get("slots")))
         for one in wanted
     ]
     return JSONResponse({"ids": numbers})
 
 
-async def stay(request: Request, visitor: Visitor) -> Response:
+async def cancel(request: Request, session: Session) -> Response:
     """Cancel a migration. Slots that have not moved yet stay on their shard."""
     number = (await body_of(request)).get("id")
-    if not await visitor.call("SHARDIS", "CANCEL-MOVE", str(number)):
+    if not await session.call("SHARDIS", "CANCEL-MOVE", str(number)):
         raise HTTPException(404, "This move has already finished.")
     return JSONResponse({})

@@ -40,7 +40,7 @@ Histogram = dict[float, int]
 
 
 @dataclass(slots=True)
-class Look:
+class InfoSample:
     """One sample of INFO."""
 
     info: dict[str, str]
@@ -51,7 +51,7 @@ class Look:
     polls: Polls = field(default_factory=Polls)
 
     @classmethod
-    def of(cls, text: str) -> Look:
+    def of(cls, text: str) -> InfoSample:
         """Parse an INFO reply. Raises ProtocolError if it is not from a shardis server."""
         status = status_from(text)
         info = parse_info(text)
@@ -78,7 +78,7 @@ class Look:
         """Loading progress in percent, or None if no shard is loading."""
         return self.number("loading_loaded_perc") if self.number("loading_total_bytes") else None
 
-    def since(self, earlier: Look, name: str) -> float:
+    def since(self, earlier: InfoSample, name: str) -> float:
         """Return a counter's increase since `earlier`, allowing for CONFIG RESETSTAT."""
         now, before = self.number(name), earlier.number(name)
         return now - before if now >= before else now
@@ -137,7 +137,9 @@ def is_resizing(status: Status) -> bool:
     return bool(status.shape.get("resizing"))
 
 
-def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -> dict[str, Any]:
+def shown(
+    look: InfoSample, before: InfoSample, window: InfoSample, percentiles: dict[str, str]
+) -> dict[str, Any]:
     """Build the frame that the page receives for a sample.
 
     `before` is the previous sample, used for rates. `window` is an older one, used for percentiles,

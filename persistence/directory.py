@@ -107,7 +107,7 @@ def require_released_map(directory: Path, log: Path, manifest: manifests.Manifes
 
 
 def expected_logs(directory: Path, names: Names, shards: int) -> list[Path]:
-    return log_layout.logs_in_force(directory, names.appenddirname, shards, names.read_manifest)[0]
+    return log_layout.active_aofs(directory, names.appenddirname, shards, names.read_manifest)[0]
 
 
 def _require_manifests(directory: Path, names: Names, logs: list[Path]) -> None:

@@ -37,7 +37,7 @@ class Passage:
         at = place * PLACE_BYTES
         return self._memory[at : at + length]
 
-    def note_sealed(self, shard: int, is_sealed: bool) -> None:
+    def publish_sealed(self, shard: int, is_sealed: bool) -> None:
         """Let the router know whether a shard has sealed slots. O(1)"""
         self._sealed[shard] = is_sealed
 

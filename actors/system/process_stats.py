@@ -10,7 +10,7 @@ PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
-class ProcessFigures(TypedDict):
+class ProcessStats(TypedDict):
     """The operating system's statistics for one process."""
 
     pid: int
@@ -19,7 +19,7 @@ class ProcessFigures(TypedDict):
     cpu_system: float
 
 
-def process_figures() -> ProcessFigures:
+def own_process_stats() -> ProcessStats:
     """Return the calling process's statistics. Costs two system calls and one read of /proc."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return {

@@ -1,4 +1,4 @@
-// Requests in the visitor's name, and the question before each action.
+// Requests in the signed-in user's name, and the question before each action.
 
 import { element, find, say } from "./dom.js";
 

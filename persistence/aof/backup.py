@@ -20,16 +20,16 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
-from persistence.aof.choices import vouch_for
+from persistence.aof.choices import append_unchecked_generation
 from persistence.aof.log_layout import (
     BEGINS,
     BEGUN,
     COUNTS,
     ELSEWHERE,
-    follow_map,
+    active_aofs,
     groups_of,
-    logs_in_force,
     owner_of,
+    rename_to_shard_count,
 )
 from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, path_of, write
 from persistence.aof.parts import LogError, first_after, whole_until
@@ -50,9 +50,9 @@ from persistence.files.slot_files import (
     LOGGED_MAP,
     MOVED_SLOTS,
     SLOT_MAP,
-    go_back,
     read_slot_map,
     restore_logged_map,
+    roll_back_map,
     shard_counts,
     slot_map,
 )
@@ -75,7 +75,7 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
         raise BackupError(f"{marker} marks an unfinished change. Start the server to resolve it")
     try:
         name = choose_name(directory, AofName())
-        logs, began = logs_in_force(directory, name.folder, 0, name.read_manifest)
+        logs, began = active_aofs(directory, name.folder, 0, name.read_manifest)
         found = [(log, name.read_manifest(log)) for log in logs]
         plain = directory / name.folder
         if not found or (began == len(logs) > 1 and name.read_manifest(plain).parts):
@@ -100,7 +100,7 @@ def prepare_for_start(directory: Path) -> None:
     """Arrange the AOFs as a start does before it reads them. Raises LayoutError, OSError."""
     name = choose_name(directory, AofName())
     restore_logged_map(directory)
-    follow_map(directory, name.folder, name.read_manifest)
+    rename_to_shard_count(directory, name.folder, name.read_manifest)
 
 
 def rename_aof(directory: Path, name: AofName) -> None:
@@ -224,7 +224,7 @@ def cut_at(directory: Path, second: int) -> None:
     """
     try:
         _require_covered(directory, second)
-        go_back(directory, second)
+        roll_back_map(directory, second)
         _drop_later_shards(directory, second)
         logs = logs_in(directory)
         for log, manifest in logs:
@@ -302,7 +302,7 @@ def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None
     if plan is None:
         raise BackupError("The backup does not go back that far. Use an older backup")
     if any(position.is_sequenced for position in plan.positions):
-        vouch_for(plan.repairs)  # the slot map goes back by its own history
+        append_unchecked_generation(plan.repairs)  # the slot map goes back by its own history
     apply_repairs(directory, plan.repairs, is_copy=True)
 
 

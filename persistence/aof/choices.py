@@ -57,11 +57,11 @@ def rewind(root: Path, logs: Sequence[ScannedLog]) -> Choice | None:
 def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
     """Keep every complete write of every AOF, consistent or not. Raises LayoutError, OSError."""
     repairs = [Repair(log, log.end) for log in logs]
-    vouch_for(repairs)
+    append_unchecked_generation(repairs)
     return _with_map(root, repairs, fitting_maps(logs, [log.end for log in logs]))
 
 
-def vouch_for(repairs: Sequence[Repair]) -> None:
+def append_unchecked_generation(repairs: Sequence[Repair]) -> None:
     """Append a generation without a checkpoint or a slot map, so that a start checks neither."""
     newest = newest_generation([repair.log for repair in repairs])
     generation = Generation.after(newest.number, (), is_start=True)

@@ -39,7 +39,7 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
             if database != selected:
                 selected = context.database = database
                 yield encode([b"SELECT", b"%d" % database])
-            yield from joined(command for key in keys for command in made_by(context, key))
+            yield from joined(command for key in keys for command in commands_for_key(context, key))
             keyspace.flush(database)
     for code in loader.libraries:
         yield encode([b"FUNCTION", b"LOAD", code])
@@ -62,7 +62,7 @@ def joined(commands: Iterable[Sequence[bytes]]) -> Iterator[bytes]:
         yield b"".join(piece)
 
 
-def made_by(context: Context, key: bytes) -> Iterator[Sequence[bytes]]:
+def commands_for_key(context: Context, key: bytes) -> Iterator[Sequence[bytes]]:
     """Yield the commands that recreate a key of the context's database."""
     commands = value_commands(context, key)
     if commands is None:

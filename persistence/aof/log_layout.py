@@ -17,7 +17,7 @@ resumes after a crash at any of them:
 
 When shards are added or removed at run time, the other shards' AOFs keep their paths and names, and
 the slot map determines the shard count (persistence/files/slot_files). The next start renames them
-to match (`follow_map`), before any AOF is read.
+to match (`rename_to_shard_count`), before any AOF is read.
 
 When the AOF is enabled, dir/log-begins exists until every shard has its first base file. Until
 then, any AOF files may be left over from long ago, while the data is in a snapshot, so the next
@@ -49,7 +49,7 @@ from persistence.aof.manifest import Manifest, write
 from persistence.aof.signpost import has_only_signposts, is_signpost, leave_signpost
 from persistence.files.disk import make_directory, rename_file
 from persistence.files.disk import replace_file as replace_bytes
-from persistence.files.durable import note_step, replace_file, sync_directory
+from persistence.files.durable import count_step, replace_file, sync_directory
 from persistence.files.layout import LayoutError, parse_groups, shard_directory, shard_folders
 from persistence.files.slot_files import (
     LOGGED_MAP,
@@ -160,20 +160,20 @@ def _is_copy(directory: Path, origin: str) -> bool:
     return original.exists() and original.resolve() != directory.resolve()
 
 
-def note_place(directory: Path, place: Path) -> None:
+def write_pointer(directory: Path, place: Path) -> None:
     """Write a pointer file in `directory` to the AOFs in `place`. Raises OSError."""
     note = b"%b %b\n" % (quote(os.fsencode(directory.resolve())).encode(), os.fsencode(place))
     replace_bytes(directory / ELSEWHERE, note)
 
 
-def note_nested(directory: Path, folder: str) -> None:
+def write_nested_pointer(directory: Path, folder: str) -> None:
     """Earlier releases would otherwise start empty. Raises OSError."""
     note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
     if not (directory / ELSEWHERE).exists():
         replace_bytes(directory / ELSEWHERE, note)
 
 
-def forget_place(directory: Path) -> None:
+def remove_pointer(directory: Path) -> None:
     """Remove the pointer file, so that the AOFs are sought in `directory`. Raises OSError."""
     if (directory / ELSEWHERE).exists():
         (directory / ELSEWHERE).unlink()
@@ -209,7 +209,7 @@ def shards_of_logs(
     return int(bool(plain.parts) or (directory / plain.name).is_file())
 
 
-def logs_in_force(
+def active_aofs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> tuple[list[Path], int]:
     """The AOFs that a start loads, and the shard count that they are named after.
@@ -224,7 +224,7 @@ def logs_in_force(
     return [log_directory(directory, folder, index, began) for index in range(count)], began
 
 
-def note_beginning(directory: Path, manifests: Iterable[Path]) -> None:
+def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
     """Write the marker for new AOFs that will replace these manifests. Raises OSError."""
     next_of(directory / LOGGED_MAP).unlink(missing_ok=True)
     replace_file(directory / BEGINS, _listing(directory, manifests))
@@ -235,7 +235,7 @@ def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> N
     """Atomically commit a rewrite made with `appendonly no`, and the text of its slot map.
 
     The old AOF may have another map, and loading a base under the wrong one deletes keys.
-    `finish_beginning` puts the files in place. Raises OSError.
+    `install_first_rewrite` puts the files in place. Raises OSError.
     """
     replace_file(next_of(directory / LOGGED_MAP), slots)
     replace_file(directory / BEGUN, _listing(directory, manifests))
@@ -247,7 +247,7 @@ def _listing(directory: Path, manifests: Iterable[Path]) -> str:
     return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
 
 
-def forget_beginning(directory: Path) -> None:
+def unmark_first_rewrite(directory: Path) -> None:
     """Remove the markers, once the new AOFs are in place or abandoned. Raises OSError."""
     notes = [path for path in (directory / BEGINS, directory / BEGUN) if path.exists()]
     for path in notes:
@@ -256,12 +256,12 @@ def forget_beginning(directory: Path) -> None:
         sync_directory(directory)
 
 
-def are_begun(directory: Path) -> bool:
+def has_all_bases(directory: Path) -> bool:
     """Return whether no AOF is still waiting for its first base file. Raises OSError."""
     return not (directory / BEGINS).exists()
 
 
-def let_begin(directory: Path) -> None:
+def commit_first_rewrite(directory: Path) -> None:
     """Commit all new AOFs at once. Each must have its base file and its `next_of` manifest.
 
     Raises OSError.
@@ -269,8 +269,8 @@ def let_begin(directory: Path) -> None:
     rename_file(directory / BEGINS, directory / BEGUN)
 
 
-def finish_beginning(directory: Path) -> None:
-    """After `let_begin`, install the new manifests and retire other AOFs. Raises OSError."""
+def install_first_rewrite(directory: Path) -> None:
+    """Install the committed manifests, and retire other AOFs. Raises OSError."""
     try:
         lines = (directory / BEGUN).read_text().splitlines()
     except FileNotFoundError:
@@ -279,7 +279,7 @@ def finish_beginning(directory: Path) -> None:
     for path in manifests:
         if next_of(path).exists():
             rename_file(next_of(path), path)
-            note_step()
+            count_step()
     logs = {path.parent for path in manifests}
     for folder in {log.name for log in logs}:
         for log in (directory / folder, *directory.glob(f"shard-*/{folder}")):
@@ -320,7 +320,7 @@ def retire(directory: Path, log: Path) -> None:
         sync_directory(log.parent)
 
 
-def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -> None:
+def rename_to_shard_count(directory: Path, folder: str, read: Callable[[Path], Manifest]) -> None:
     """Rename the AOFs to match the slot map's shard count, if it has changed.
 
     Every step is idempotent. Raises LayoutError, OSError, and whatever `read` raises.

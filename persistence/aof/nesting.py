@@ -75,7 +75,7 @@ def nest_copy(directory: Path, name: AofName) -> Path:
             path.rename(root / path.name)
     shutil.copy(directory / MODE_FILE, root)
     seal(directory, name)
-    log_layout.note_nested(directory, name.folder)
+    log_layout.write_nested_pointer(directory, name.folder)
     return root
 
 
@@ -109,7 +109,7 @@ def tidy(directory: Path, name: AofName) -> None:
                 path.unlink()
         for one in STATE:
             (directory / one).unlink(missing_ok=True)
-        log_layout.note_nested(directory, name.folder)
+        log_layout.write_nested_pointer(directory, name.folder)
 
 
 def unnest(directory: Path, name: AofName) -> None:
@@ -125,7 +125,7 @@ def unnest(directory: Path, name: AofName) -> None:
     if (root / MOVED_SLOTS).exists():  # it tells a restore which times the AOF covers
         replace_file(directory / MOVED_SLOTS, (root / MOVED_SLOTS).read_bytes())
     replace_file(log / source.name, source.read_bytes())
-    log_layout.forget_place(directory)
+    log_layout.remove_pointer(directory)
     for kept in (*root.glob(log_layout.BEFORE), *root.glob(f"{FOLDER_PREFIX}*")):
         shutil.rmtree(directory / kept.name, ignore_errors=True)
         shutil.move(kept, directory)

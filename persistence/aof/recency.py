@@ -112,7 +112,7 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
     return Newer.UNKNOWN
 
 
-def note_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
+def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
     """Record that the AOF, complete until now, includes the snapshot."""
     with contextlib.suppress(LayoutError, OSError):  # the order then stays unknown
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:

@@ -197,13 +197,13 @@ def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
             if (
                 is_in_cut
                 and note.shard < len(plan.repairs)
-                and not _went_on(plan, note.shard, note.assigned)
+                and not _kept_writing(plan, note.shard, note.assigned)
             ):
                 found[note.shard, note.number] = log, note
     return [log.read_debt(note) for log, note in found.values()]
 
 
-def _went_on(plan: Plan, shard: int, sequence: int) -> bool:
+def _kept_writing(plan: Plan, shard: int, sequence: int) -> bool:
     """Whether a debtor lost only its link, and kept writing. A redo would overwrite newer data."""
     has_restarted = any(
         header.before.generation == header.generation.id and header.sequence >= sequence

@@ -44,13 +44,13 @@ class Header(NamedTuple):
         return Position(self.generation.id, self.sequence)
 
 
-class MapNote(NamedTuple):
+class MapAnnotation(NamedTuple):
     start: int  # the offset of its unit
     in_force: int
     proposed: int
 
 
-class DebtNote(NamedTuple):
+class DebtAnnotation(NamedTuple):
     offset: int
     shard: int
     number: int
@@ -81,10 +81,10 @@ class ScannedLog:
         self.sizes = [path.stat().st_size for path in self.paths]
         self.size = sum(self.sizes)
         self.headers: list[Header] = []
-        self.maps: list[MapNote] = []
-        self.debts: list[DebtNote] = []  # other shards' pending outcomes
+        self.maps: list[MapAnnotation] = []
+        self.debts: list[DebtAnnotation] = []  # other shards' pending outcomes
         self.is_intact = True  # released formats: no write can have been lost
-        self._redo: list[DebtNote] = []
+        self._redo: list[DebtAnnotation] = []
         self._paid: dict[int, int] = {}  # offsets by transaction
         self._checkpoint: list[Position] = []  # from the header being read
         reader = self.scanner(0, limit)
@@ -92,7 +92,7 @@ class ScannedLog:
         self._require_undamaged(reader)
         for offset, start, sequence, line in notes:
             try:
-                self._take_note(offset, start, sequence, line.split())
+                self._record_annotation(offset, start, sequence, line.split())
             except (ValueError, TypeError):
                 raise self._invalid_annotation(offset) from None
         self.position = Position(self.generation.id, reader.sequence)
@@ -137,12 +137,12 @@ class ScannedLog:
             return path, at
         return self.paths[-1] if self.paths else self.directory, 0
 
-    def unpaid(self, end: int) -> list[DebtNote]:
+    def unpaid(self, end: int) -> list[DebtAnnotation]:
         """The parts that a recovery has left for this shard to redo, if its log ends there."""
         pending = (note for note in self._redo if note.offset < end)
         return [note for note in pending if not note.offset < self._paid.get(note.number, 0) < end]
 
-    def read_debt(self, note: DebtNote) -> Debt:
+    def read_debt(self, note: DebtAnnotation) -> Debt:
         with contextlib.suppress(ValueError):
             commands = decode_data(self._read(note.offset - note.size, note.offset))
             return Debt(note.shard, note.number, note.time_ms, note.database, commands)
@@ -156,7 +156,9 @@ class ScannedLog:
                 pieces.append(file.read(length))
         return b"".join(pieces)
 
-    def _take_note(self, offset: int, start: int, sequence: int, words: list[bytes]) -> None:
+    def _record_annotation(
+        self, offset: int, start: int, sequence: int, words: list[bytes]
+    ) -> None:
         """Record an annotation line. Raises ValueError or TypeError if it is malformed."""
         before = Position(self.generation.id, sequence)
         if words[0] == b"#ERA":
@@ -176,11 +178,11 @@ class ScannedLog:
                 self.headers.append(Header(generation, offset, start, first, before))
                 self._checkpoint = []
             case b"#MAP":
-                self.maps.append(MapNote(start, *numbers))
+                self.maps.append(MapAnnotation(start, *numbers))
             case b"#OWE":
-                self.debts.append(DebtNote(offset, *numbers))
+                self.debts.append(DebtAnnotation(offset, *numbers))
             case b"#REDO":
-                self._redo.append(DebtNote(offset, *numbers))
+                self._redo.append(DebtAnnotation(offset, *numbers))
             case b"#PAID":
                 (number,) = numbers
                 self._paid[number] = offset

@@ -11,7 +11,7 @@ and by then the worker may have died too.
     debts.forget(shard)                                 the shard has applied its outcomes
     debts.read()                                        {shard: Owed}
 
-Only the worker writes, except for the supervisor's `note_paid`. The writer may die at any time;
+Only the worker writes, except for the supervisor's `mark_redone`. The writer may die at any time;
 `read` returns only complete records.
 """
 
@@ -110,7 +110,7 @@ class Debts:
         elif owed is not None:
             self._note(shard, PAID, None)
 
-    def note_paid(self, shard: int) -> None:
+    def mark_redone(self, shard: int) -> None:
         """Like `forget`, for the supervisor, as the worker may find out much later. O(bytes)"""
         if shard in self.read():
             self._note(shard, PAID, None)

@@ -15,14 +15,14 @@ def completed_steps() -> int:
     return _steps
 
 
-def note_step() -> None:
+def count_step() -> None:
     global _steps
     _steps += 1
 
 
 def _fsync(descriptor: int) -> None:
     os.fsync(descriptor)
-    note_step()
+    count_step()
 
 
 def replace_file(path: Path, text: str) -> None:

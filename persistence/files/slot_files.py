@@ -79,7 +79,7 @@ def read_began(directory: Path, name: str = SLOT_MAP) -> int:
     return 0
 
 
-def note_moved(directory: Path, second: int, slots: Iterable[Sequence[int]]) -> None:
+def record_moves(directory: Path, second: int, slots: Iterable[Sequence[int]]) -> None:
     """Record that these (first, last, shard) ranges are about to move. Raises OSError."""
     lines = [b"%d %d %d-%d\n" % (second, shard, first, last) for first, last, shard in slots]
     unshare(directory / MOVED_SLOTS)
@@ -93,7 +93,7 @@ def note_moved(directory: Path, second: int, slots: Iterable[Sequence[int]]) -> 
 
 
 def sync_moved(directory: Path) -> None:
-    """Fsync what `note_moved` has written. Raises OSError."""
+    """Fsync what `record_moves` has written. Raises OSError."""
     sync_file(directory / MOVED_SLOTS)
     sync_directory(directory)
 
@@ -123,7 +123,7 @@ def previous_owners(directory: Path) -> list[tuple[int, Ranges]]:
     return [(shard, slots) for _, shard, slots, _ in _read_moved(path)] if path.exists() else []
 
 
-def forget_moved(directory: Path, second: int) -> None:
+def trim_history(directory: Path, second: int) -> None:
     """Drop the history before `second`, which the AOFs no longer cover.
 
     Raises LayoutError, OSError.
@@ -137,7 +137,7 @@ def forget_moved(directory: Path, second: int) -> None:
             path.unlink()
 
 
-def go_back(directory: Path, second: int) -> None:
+def roll_back_map(directory: Path, second: int) -> None:
     """Roll the slot map back to the end of `second`. Raises LayoutError, OSError."""
     path = directory / MOVED_SLOTS
     slots = read_slot_map(directory)

@@ -123,7 +123,9 @@ class Acl:
         old = self.users.get(name)
         new = self._rules().changed(old or self.rules.new_user(name), rules)
         self._put(new)
-        return self._message([new], lost={name: lost_channels(old, new)} if old else {})
+        return self._message(
+            [new], lost={name: remaining_channels_if_revoked(old, new)} if old else {}
+        )
 
     def delete(self, names: Iterable[bytes]) -> dict[str, Any]:
         """Delete these users, ignoring unknown names."""
@@ -237,7 +239,10 @@ class Acl:
         if DEFAULT_USER not in self.users:
             self._put(self._open_user())
         self.mark_saved()
-        lost = {name: lost_channels(before[name], self.users[name]) for name in kept & set(before)}
+        lost = {
+            name: remaining_channels_if_revoked(before[name], self.users[name])
+            for name in kept & set(before)
+        }
         return self._message(self.users.values(), removed, lost if REPORTED.has_74 else None)
 
     def _parse(self, content: bytes, path: bytes) -> tuple[dict[bytes, User], list[bytes]]:
@@ -294,7 +299,7 @@ class Acl:
         self.loaded = saved
 
 
-def lost_channels(old: User, new: User) -> list[bytes] | None:
+def remaining_channels_if_revoked(old: User, new: User) -> list[bytes] | None:
     """If a change revokes any of a user's channels, return the remaining ones; otherwise None."""
     if any(selector.all_channels for selector in new.selectors):
         return None

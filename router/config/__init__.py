@@ -3,7 +3,7 @@
     kinds       how values are read, printed and written to a file
     key_groups  the value of `key-group`
     directives  the table: every directive of Redis 7.2, and our own
-    pending     directives without effect, and whether they are rejected
+    no_effect   directives without effect, and whether they are rejected
     scopes      which directives the members of a group share
     newer       aliases and directives of Redis 7.4, Redis 8 and Valkey
     reader      files to lines, with Redis's errors
@@ -13,7 +13,7 @@
 
 How a directive takes effect:
 
-1. It is declared in `directives.py`, and not listed in `pending.py` or documented as ignored.
+1. It is declared in `directives.py`, and not listed in `no_effect.py` or documented as ignored.
 2. A process gets all values at startup: `Boot.config` is `Config.snapshot()`, keyed by name,
    never by an alias. In the router, `config[name]` is the value in force.
 3. CONFIG SET calls, in this order: `Config.prepare` (validates all pairs, changes nothing),
@@ -26,7 +26,7 @@ How a directive takes effect:
 4. `changes` holds the directives that were named, as values of their kind (bool, int, str; lists
    for client-output-buffer-limit), changed or not: applying a value must be idempotent.
 5. Lines that set no value (user, loadmodule, rename-command) are in `Config.lines` by their name,
-   each as the list of its arguments, unless `pending.py` lists them.
+   each as the list of its arguments, unless `no_effect.py` lists them.
 6. `is_sensitive(name)` says whose values SLOWLOG and MONITOR must not show.
 """
 

@@ -1,7 +1,7 @@
 """The table of directives: all of Redis 7.2's, and our own.
 
 Each entry has a name, a value type, a default, flags and an optional alias. CONFIG GET lists
-aliases too. Directives without effect are also listed in `pending.py`.
+aliases too. Directives without effect are also listed in `no_effect.py`.
 """
 
 from __future__ import annotations

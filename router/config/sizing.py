@@ -60,7 +60,7 @@ def resolve_scheduling(config: Config) -> None:
         config.derive("sched-batch", "yes" if oversubscribed else "no")
 
 
-def note_shards(config: Config, count: int) -> None:
+def record_shard_count(config: Config, count: int) -> None:
     """Record the count after a resize. CONFIG REWRITE writes it only in place of another count."""
     if has_explicit_shards(config):
         config.commit({"shards": count})

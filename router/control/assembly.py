@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from actors.ipc.control import Message
 from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
-from cluster.slot_map import Slots, write_anew
+from cluster.slot_map import Slots, store_if_unusable
 from persistence.aof.annotations import map_checksum
 from persistence.files.layout import LayoutError
 from protocol.cluster_mode import is_cluster_node
@@ -423,7 +423,7 @@ class Assembly:
         plan, shards, place = self.supervisor.plan, len(self.supervisor.shards), self.startup.place
         with contextlib.suppress(OSError, LayoutError):  # the restart reports it
             place.find()
-            write_anew(place.path, plan.slots, shards, plan.shards)
+            store_if_unusable(place.path, plan.slots, shards, plan.shards)
         plan.shards = shards  # the AOFs are now named for this count
         self.recovery.begin_anew()  # the successor may have written to the AOFs
         self.startup.members.go_on(self.config, plan.slots)

@@ -14,7 +14,7 @@ from router.acl.users import Acl
 from router.config import Config, SetError, set_failed
 from router.config.directives import lookup
 from router.config.scopes import SHARED
-from router.config.sizing import AUTO, note_shards
+from router.config.sizing import AUTO, record_shard_count
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
@@ -220,7 +220,7 @@ class Configurator:
             await self.resizer.resize(count)
         except ResizeError as error:
             present = {"shards": len(self.supervisor.shards)}
-            note_shards(self.config, present["shards"])
+            record_shard_count(self.config, present["shards"])
             await self.fanout.broadcast({"op": "config", "changes": present})
             raise set_failed("shards", str(error)) from None
 

@@ -23,7 +23,7 @@ from actors.ipc.vitals import ROUTER
 from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats, trim_links
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
-from actors.system.process_stats import process_figures
+from actors.system.process_stats import own_process_stats
 from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.commands import Command
@@ -477,7 +477,7 @@ class Worker(Host):
     def statistics(self) -> dict[str, Any]:
         """Return the reply to {"op": "stats"}; see router/control/stats/stats.py."""
         return {
-            **process_figures(),
+            **own_process_stats(),
             **link_stats(),
             **(self.fused_loop.statistics() if self.fused_loop is not None else {}),
             **scan_stats(),

@@ -6,7 +6,7 @@ from prometheus_client.core import Metric
 
 from dashboard.alerts import RULES
 from dashboard.metrics import CLUSTER_COUNTERS, OF_HELD_REPLIES, Extras, Scrape
-from dashboard.stats import Look
+from dashboard.stats import InfoSample
 from scripts.reference.markdown import names, table, title
 
 OPTIONAL_FIELDS = (
@@ -29,7 +29,7 @@ def families(info: str) -> list[Metric]:
     extras = Extras(0, [], [], [], {"io-threads": "1"}, cluster)
     found: dict[str, Metric] = {}
     for link in ((), CONNECTED):
-        look = Look.of("\r\n".join((info, *OPTIONAL_FIELDS, *link)))
+        look = InfoSample.of("\r\n".join((info, *OPTIONAL_FIELDS, *link)))
         found |= {family.name: family for family in Scrape(look, extras, 0).collect()}
     return [found[name] for name in sorted(found)]
 

@@ -131,7 +131,7 @@ class Accounts:
             return None
         return account.permissions
 
-    def note_login(self, slot: int, client: int, user: int, password: bytes) -> None:
+    def record_login(self, slot: int, client: int, user: int, password: bytes) -> None:
         """Remember which password a session has used, for `is_revoked`."""
         if self.by_number[user].nopass:
             self._logins.pop(slot, None)

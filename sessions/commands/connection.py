@@ -198,7 +198,7 @@ def _authenticate(session: Session, user: bytes, password: bytes, word: bytes) -
         session.accounts.denials.note(DENIED_AUTH, context, word, user, session)
         raise CommandError(WRONG_PASSWORD)
     session.authenticate(permissions)
-    session.accounts.note_login(session.slot, session.id, permissions.number, password)
+    session.accounts.record_login(session.slot, session.id, permissions.number, password)
 
 
 def is_printable(text: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Replicates one primary of the source: its snapshot into a file, and its stream into the spool.
+"""Replicates one primary of the source: its snapshot into a file, and its stream into the buffer.
 
 This module needs the compiled extensions.
 """
@@ -23,7 +23,7 @@ from shardctl.common import client
 from shardctl.common.replication_client import ReplicationClient
 from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.servers import MigrationError, SourceChanged
-from shardctl.migrate.stream_buffer import Spool
+from shardctl.migrate.stream_buffer import StreamBuffer
 
 Result = TypeVar("Result")
 
@@ -96,7 +96,7 @@ class Feed(threading.Thread):
         self,
         address: client.Target,
         snapshot: Path,
-        spool: Spool,
+        buffer: StreamBuffer,
         *,
         is_cluster: bool,
         types: TypeFilter | None = None,
@@ -109,9 +109,9 @@ class Feed(threading.Thread):
         self.replid = ""
         self.json_rules = 0
         self.types = types
-        self.offset = 0  # the spool has the primary's stream up to here
+        self.offset = 0  # the buffer has the primary's stream up to here
         self.error: MigrationError | None = None
-        self._spool = spool
+        self._buffer = buffer
         self._is_cluster = is_cluster
         try:
             self._link = ReplicationClient(address)
@@ -161,7 +161,7 @@ class Feed(threading.Thread):
                 self._link.send(ACK)
             if data := self._link.poll(ACK_SECONDS):
                 if batch := stream.feed(data):
-                    self._spool.append(batch)
+                    self._buffer.append(batch)
                 self.offset, received_at = stream.offset, time.monotonic()
         raise TimeoutError("timed out")
 

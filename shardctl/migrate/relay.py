@@ -1,6 +1,6 @@
 """Merges the primaries of a source into one replication stream, which the target replicates.
 
-    primaries --PSYNC--> feeds --> merged snapshot, spool <--PSYNC-- target
+    primaries --PSYNC--> feeds --> merged snapshot, buffer <--PSYNC-- target
 
 The target is a real replica, not a server that is sent commands. It therefore never expires a key
 whose TTL is extended by a write still in flight, and rejects other writers.
@@ -34,7 +34,7 @@ from shardctl.migrate.feed import Feed
 from shardctl.migrate.functions import replacing_libraries
 from shardctl.migrate.key_types import module_commands
 from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
-from shardctl.migrate.stream_buffer import Spool
+from shardctl.migrate.stream_buffer import StreamBuffer
 from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
 from shardctl.migrate.topology import Topology
 
@@ -53,20 +53,20 @@ def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> I
         except OSError as error:
             raise MigrationError(f"Cannot listen on {host}: {error}. Check --relay-host.") from None
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="shardctl-migrate-")))
-        spool = stack.enter_context(closing(Spool(directory / "stream")))
+        buffer = stack.enter_context(closing(StreamBuffer(directory / "stream")))
         feeds = []
         for index, primary in enumerate(topology.primaries):
             types = TypeFilter(module_commands=module_commands(primary)) if skips_types else None
             feed = Feed(
                 primary,
                 directory / f"{index}.rdb",
-                spool,
+                buffer,
                 is_cluster=topology.is_cluster,
                 types=types,
             )
             feed.start()
             feeds.append(stack.enter_context(closing(feed)))
-        with closing(Relay(topology, feeds, spool, listener, directory / "merged.rdb")) as relay:
+        with closing(Relay(topology, feeds, buffer, listener, directory / "merged.rdb")) as relay:
             yield relay
 
 
@@ -77,7 +77,7 @@ class Relay:
         self,
         topology: Topology,
         feeds: list[Feed],
-        spool: Spool,
+        buffer: StreamBuffer,
         listener: socket.socket,
         snapshot: Path,
     ) -> None:
@@ -85,7 +85,7 @@ class Relay:
         self.address = Target(host, port, user=RELAY_USER, password=secrets.token_hex(20))
         self._topology = topology
         self._feeds = feeds
-        self._spool = spool
+        self._buffer = buffer
         self._listener = listener
         self._snapshot = snapshot
         self._replid = secrets.token_hex(20)
@@ -113,7 +113,7 @@ class Relay:
 
     def replication(self) -> Replication:
         self._require_feeds()
-        return Replication(id=self._replid, offset=self._spool.offset)
+        return Replication(id=self._replid, offset=self._buffer.offset)
 
     def catch_up(self, source: Server, target: Server) -> int:
         """Wait until the target has applied all that one primary has executed; its offset."""
@@ -133,7 +133,7 @@ class Relay:
         """Deliver the last writes of a fenced source, and its functions; the target's offset."""
         self._topology.require_unchanged()
         for words in replacing_libraries(sources):
-            self._spool.append(encode([word.encode(errors="surrogateescape") for word in words]))
+            self._buffer.append(encode([word.encode(errors="surrogateescape") for word in words]))
         return max(self.catch_up(source, target) for source in sources)
 
     def left_out(self, source: Server) -> list[str] | None:
@@ -149,7 +149,7 @@ class Relay:
                 if one is not None:
                     one.shutdown(socket.SHUT_RDWR)
         if self._thread.is_alive():
-            self._spool.wake()
+            self._buffer.wake()
             self._thread.join()
 
     def _require_feeds(self) -> None:
@@ -202,7 +202,7 @@ class Relay:
         acknowledgements = select.poll()
         acknowledgements.register(connection, select.POLLIN)
         while not acknowledgements.poll(0) or connection.recv(REQUEST_BYTES_MAX):
-            if data := self._spool.take(PING_SECONDS):
+            if data := self._buffer.take(PING_SECONDS):
                 connection.sendall(data)
             else:
-                self._spool.append(encode([b"PING"]))
+                self._buffer.append(encode([b"PING"]))

@@ -10,11 +10,11 @@ from typing import Final
 from shardctl.common.render import human
 from shardctl.migrate.servers import MigrationError
 
-SPOOL_BYTES_MAX: Final = 64 << 30
+BUFFER_BYTES_MAX: Final = 64 << 30
 READ_BYTES: Final = 1 << 20
 
 
-class Spool:
+class StreamBuffer:
     """A file-backed queue of stream data.
 
     Any thread may append; one reads. The file is truncated whenever the reader catches up.
@@ -27,11 +27,11 @@ class Spool:
         self.offset = 0  # all bytes ever appended
 
     def append(self, data: bytes) -> None:
-        """Append data to the spool. Raises OSError, MigrationError."""
+        """Append data to the buffer. Raises OSError, MigrationError."""
         with self._changed:
-            if self._size + len(data) > SPOOL_BYTES_MAX:
+            if self._size + len(data) > BUFFER_BYTES_MAX:
                 raise MigrationError(
-                    f"The target did not catch up within {human(SPOOL_BYTES_MAX)} of writes."
+                    f"The target did not catch up within {human(BUFFER_BYTES_MAX)} of writes."
                 )
             self._file.write(data)
             self._file.flush()

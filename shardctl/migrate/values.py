@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from persistence.aof.commands import made_by
+from persistence.aof.commands import commands_for_key
 from persistence.rdb.dump import is_intact, restore
 from shards.inspect.digest import of_value
 from shards.keyspace.keyspace import Keyspace
@@ -40,13 +40,15 @@ class Decoder:
                 case b"hash":
                     return self._fields(expired_before_ms) or None
                 case b"set":
-                    return {item for words in made_by(self._context, KEY) for item in words[2:]}
+                    return {
+                        item for words in commands_for_key(self._context, KEY) for item in words[2:]
+                    }
                 case b"TSDB-TYPE" | b"vectorset":  # servers build different chunks and graphs
                     return of_value(self._context, KEY)
                 case b"TDIS-TYPE":  # servers compress at different times
                     return of_value(self._context, KEY)
                 case _:
-                    return list(made_by(self._context, KEY))
+                    return list(commands_for_key(self._context, KEY))
         finally:
             self._keyspace.delete(0, KEY)
 

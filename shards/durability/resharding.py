@@ -174,7 +174,7 @@ class Resharding:
             log = await asyncio.to_thread(ScannedLog, *self._old(old), self._before)
             for debt in map(log.read_debt, log.unpaid(log.end)):
                 run_part(self._runner, debt.commands, debt.number, debt.database, debt.time_ms)
-            if dropped := self._forget_foreign(old):
+            if dropped := self._drop_foreign(old):
                 if not log.position.is_sequenced:
                     require_released_map(self._directory, *self._old(old))
                 logger.warning(
@@ -189,7 +189,7 @@ class Resharding:
             self._runner.keyspace.flush(database)
         restore_definitions(self._runner.context, [], b"FLUSH")  # the next log creates them again
 
-    def _forget_foreign(self, old: int) -> int:
+    def _drop_foreign(self, old: int) -> int:
         slots = read_slot_map(self._directory)
         if slots is None or len(slots) != self._before:
             return 0

@@ -355,7 +355,7 @@ class Moving:
         self._call_later = call_later
         self._on_released = on_released  # resumes the requests that waited for a lock
         self._passage = passage
-        self._note_sealed = partial(passage.note_sealed, shard)
+        self._note_sealed = partial(passage.publish_sealed, shard)
         self._note_sealed(False)  # clear any flag left by this shard's previous process
         self._clock = clock
         self.owned = owned

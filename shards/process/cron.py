@@ -15,7 +15,7 @@ from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.lane.context import Settings
 from shards.port.port import ShardPort
-from shards.process.key_sampling import Surveying
+from shards.process.key_sampling import KeySampling
 from shards.process.memory_stats import used_memory
 from shards.process.ordered_census import OrderedCensus
 from shards.process.reclaimer import Reclaimer
@@ -49,7 +49,7 @@ class Cron:
         settings: Settings,
         appendonly: AppendOnly,
         scheduler: Scheduler,
-        surveying: Surveying,
+        surveying: KeySampling,
         monitor: Monitor,
         port: ShardPort | None,
     ) -> None:
@@ -189,14 +189,14 @@ class Cron:
             self.executor.serve_waiters()
             self.scheduler.serve_more()
             elapsed = time.monotonic() - started
-            self._note_expiry(elapsed)
+            self._record_expiry(elapsed)
             self.cron_us += int(elapsed * 1e6)
             if more_fields or self.keyspace.expired_time_cap_reached != unfinished:
                 pause = min(pause, elapsed * (1 / EXPIRE_SHARE - 1))
         self.census.publish()
         self.loop.call_later(pause, self._expire)
 
-    def _note_expiry(self, seconds: float) -> None:
+    def _record_expiry(self, seconds: float) -> None:
         """Record the duration of an active expiry cycle, and report slow ones to LATENCY."""
         self.expire_cycle_us += int(seconds * 1e6)
         threshold = self.monitor.threshold_ms

@@ -17,7 +17,7 @@ LATER_WALK_US: Final = 200
 """The time budget per cron tick once every key has been visited."""
 
 
-class Surveying:
+class KeySampling:
     """Runs a shard's key sampling. It starts at the first request, which gets only key counts."""
 
     def __init__(self, runner: Runner) -> None:

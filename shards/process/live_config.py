@@ -14,7 +14,7 @@ from shards.execution.batch.executor import Executor
 from shards.execution.scripts.scripts import ShardScripts
 from shards.lane.context import Settings
 from shards.port.port import ShardPort
-from shards.process.key_sampling import Surveying
+from shards.process.key_sampling import KeySampling
 
 NEVER_MS = 10**9
 """The cap on latency-monitor-threshold. No event takes longer, so higher values mean the same."""
@@ -31,7 +31,7 @@ class LiveConfig:
         settings: Settings,
         values: dict[str, Any],
         appendonly: AppendOnly,
-        surveying: Surveying,
+        surveying: KeySampling,
         monitor: Monitor,
         port: ShardPort | None,
     ) -> None:

@@ -58,11 +58,11 @@ from shards.process import aof_control, links, node, stats
 from shards.process.cron import Cron
 from shards.process.flush_gate import FlushGate
 from shards.process.indexing import Indexing
-from shards.process.key_sampling import Surveying
+from shards.process.key_sampling import KeySampling
 from shards.process.links import ShardLinks
 from shards.process.live_config import LiveConfig
 from shards.process.loader import Loader
-from shards.process.memory_stats import MemoryFigures
+from shards.process.memory_stats import MemoryStats
 from shards.process.ordered_census import OrderedCensus
 from shards.process.regrouping import OPERATIONS as REGROUPING
 from shards.process.regrouping import Regrouping
@@ -105,13 +105,13 @@ class ShardProcess:
         self.scripts = scripts.ShardScripts(self.runner, SCRIPT_BYTES_MAX)
         self.runner.memory_limit.join(boot.page, boot.eviction_board, boot.index)
         self.replica = ShardReplica(self.runner)
-        self.surveying = Surveying(self.runner)
+        self.surveying = KeySampling(self.runner)
         self.executor = Executor(self.runner, boot.epoch)
         self.executor.join(boot.rounds, boot.index)
         self.scripts.join(self.executor, boot.page, boot.notes, boot.index)
         self.router = RouterClient(boot)
         self.scripts.ask_router = partial(self.router.ask_for_script, self._answer_inside)
-        self.memory = MemoryFigures(self.keyspace, context.databases)
+        self.memory = MemoryStats(self.keyspace, context.databases)
         self.monitor = Monitor(boot.page.next_slow_id)
         self.loop = uvloop.new_event_loop()
         self.scheduler = Scheduler(self.loop, self.executor)
@@ -295,9 +295,9 @@ class ShardProcess:
         disk = self.appendonly.files.disk
         self.loop.add_reader(disk.fileno(), disk.collect)
         self.links.link_all(self.boot.topology)
-        self.appendonly.writer.on_error = self.router.tell_trouble
-        self.appendonly.writer.on_lost = self.router.tell_lost
-        self.router.repeat_lost()
+        self.appendonly.writer.on_error = self.router.report_disk_error
+        self.appendonly.writer.on_lost = self.router.report_aof_gap
+        self.router.resend_aof_gap()
         self.runner.context.on_flushall = self.flush_gate.flushed
         self.monitors.tell_router(control)
         if self.port is not None:
@@ -306,7 +306,7 @@ class ShardProcess:
             self.executor.serving.on_answered = self.port.schedule_resume
             self.port.control = control
             self.scheduler.watch(self.port.reactor.fileno(), select.EPOLLIN, self.port.reactor.tick)
-        self.memory.note_start()
+        self.memory.record_baseline()
         if not self.boot.joins:
             await self.loader.load(self.indexing)
         self.recording.loaded()
@@ -463,7 +463,7 @@ class ShardProcess:
             self.appendonly.ask = self.router.ask if len(topology.shards) > 1 else None
             writer = self.appendonly.writer
             if writer.on and max(writer.history.shards, 1) < len(topology.shards):
-                self.router.tell_lost()  # it restarted during the resize, and missed the generation
+                self.router.report_aof_gap()  # a restart during the resize missed the generation
             self.config.share_tracking()
         if topology.slots != before.slots:
             self.moving.own(self._slots_of(self.boot.index))

@@ -29,7 +29,7 @@ class Index(NamedTuple):
     rehashing_tables: int
 
 
-class MemoryFigures:
+class MemoryStats:
     """Computes a shard's memory statistics. Create it before the first key is loaded."""
 
     def __init__(self, keyspace: Keyspace, databases: int) -> None:
@@ -38,9 +38,9 @@ class MemoryFigures:
         self._indexes: list[tuple[Index, Index]] = []
         self._indexes_until = 0.0  # when the cached measurement expires
         self.startup = keyspace.used_memory
-        self.note_start()
+        self.record_baseline()
 
-    def note_start(self) -> None:
+    def record_baseline(self) -> None:
         """Record the baseline before any keys exist, which is mostly the interpreter's memory."""
         figures = allocator_figures()
         self._allocated = figures["in_use"] + figures["mapped"] - self._keyspace.used_memory

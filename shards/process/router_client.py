@@ -34,10 +34,10 @@ class RouterClient:
         assert self.control is not None
         return await self.control.request(message)
 
-    def tell_trouble(self, reason: str) -> None:
+    def report_disk_error(self, reason: str) -> None:
         self.notify({"op": "log-problem", "error": reason})
 
-    def tell_lost(self) -> None:
+    def report_aof_gap(self) -> None:
         """Report a gap in the AOF, so that the router rewrites it.
 
         A note in shared memory makes this process's successor repeat the report if we die first.
@@ -48,10 +48,10 @@ class RouterClient:
         told = self.control.start_request({"op": "log-lost"})
         told.add_done_callback(lambda _: note(None))
 
-    def repeat_lost(self) -> None:
+    def resend_aof_gap(self) -> None:
         """Report a gap in the AOF that the previous incarnation died before reporting."""
         if self.boot.notes.read(ROOM_FOR_WORKERS + self.boot.index) == LOG_LOST:
-            self.tell_lost()
+            self.report_aof_gap()
 
     def ask_for_script(
         self,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from actors.ipc.zmtp import link_stats, reset_link_stats
-from actors.system.process_stats import process_figures
+from actors.system.process_stats import own_process_stats
 from sessions.net.fused_loop import FusedLoop
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
@@ -15,7 +15,7 @@ from shards.memory.heap import allocator_figures
 from shards.port.port import ShardPort
 from shards.process.cron import Cron
 from shards.process.loader import Loader
-from shards.process.memory_stats import MemoryFigures, used_memory
+from shards.process.memory_stats import MemoryStats, used_memory
 from shards.process.scheduler import Scheduler
 from shards.views.field_expiry import expired_fields, hashes_with_field_ttls
 
@@ -31,7 +31,7 @@ class StatsReporter:
         self,
         executor: Executor,
         scripts: ShardScripts,
-        memory: MemoryFigures,
+        memory: MemoryStats,
         appendonly: AppendOnly,
         saving: Saving,
         loader: Loader,
@@ -88,7 +88,7 @@ class StatsReporter:
         keyspace, search = self.keyspace, self.runner.context.search
         self.runner.refresh_time()
         self.executor.serving.delegates.drop_served()
-        process = process_figures()
+        process = own_process_stats()
         memory = self.memory.statistics(process["rss"])
         memory["overhead_memory"] += self.executor.tracking.figures[-1]
         return {

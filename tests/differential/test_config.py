@@ -2,7 +2,7 @@
 
 `Config` is what router processes, so most cases compare it with a redis-server without a server of
 ours around it; the last tests do the same over the wire. What nothing acts on yet is refused by us
-alone: `pending.py` is emptied for the comparison. With a 7.0 oracle, what 7.2 changed is left out.
+alone: `no_effect.py` is emptied for the comparison. With a 7.0 oracle, 7.2's changes are left out.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlLink
-from actors.system.process_stats import process_figures
+from actors.system.process_stats import own_process_stats
 from router.control.program import Program
 from router.main import main
 from router.table import full_table
@@ -48,7 +48,7 @@ async def serve(boot: Boot) -> None:
                 config.update(message["changes"])
             case "stats":
                 return {
-                    **process_figures(),
+                    **own_process_stats(),
                     "connections": boot.page.worker(boot.index, "connections"),
                     "commands": {"ping": [2, 10, 1, 0]},
                     "errors": {"ERR": 2},
@@ -99,7 +99,7 @@ async def hold(boot: Boot) -> None:
         match message["op"]:
             case "stats":
                 return {
-                    **process_figures(),
+                    **own_process_stats(),
                     "used_memory": 1000,
                     "databases": {0: [3, 1, 50, 1000, 1000]},
                     "hits": 5,

@@ -300,9 +300,9 @@ class Tester:
             layout.read_manifest(self.directory)
             slot_files.read_slot_map(self.directory)
             slot_files.read_began(self.directory)
-            slot_files.forget_moved(self.directory, 1_700_000_000)
+            slot_files.trim_history(self.directory, 1_700_000_000)
             if chance.random() < 0.01:  # it looks at all slots
-                slot_files.go_back(self.directory, 1_700_000_000)
+                slot_files.roll_back_map(self.directory, 1_700_000_000)
         except (ManifestError, LayoutError):
             assert member, "a whole manifest is refused"
             return False

@@ -59,7 +59,7 @@ class Assigner:
             return False
         if wanted != self._applied:
             self._view.publish(wanted.view)
-        self._note_applied(wanted, state.version, state.myself.slots, state.myself.leader.slots)
+        self._record_applied(wanted, state.version, state.myself.slots, state.myself.leader.slots)
         return True
 
     async def run(self) -> None:
@@ -81,9 +81,9 @@ class Assigner:
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             self.current_at = max(self.current_at, taken_at)
-            self._note_applied(wanted, version, writable, readable)
+            self._record_applied(wanted, version, writable, readable)
 
-    def _note_applied(self, done: Assignment, version: int, writable: int, readable: int) -> None:
+    def _record_applied(self, done: Assignment, version: int, writable: int, readable: int) -> None:
         self._applied = done._replace(lost_slots=[], flush=False)
         self._applied_version, self._writable, self._readable = version, writable, readable
         self._progress.set()

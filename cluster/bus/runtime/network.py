@@ -131,7 +131,7 @@ class Wire(asyncio.Protocol):
             logger.warning("Closing the cluster bus link with %s: %s", self.peer_ip, error)
             links.close(state, self.link)
         if self.link.node is None:
-            self._network.count_stranger_input(state, len(data))
+            self._network.count_unknown_peer_input(state, len(data))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._network.events.post(lambda: links.close(self._network.enter(), self.link))
@@ -182,7 +182,7 @@ class Network:
         self.listen(listener)
         self._accept(listener)  # now, because the next save may begin before the next poll
 
-    def count_stranger_input(self, state: State, size: int) -> None:
+    def count_unknown_peer_input(self, state: State, size: int) -> None:
         self._unchecked_bytes += size
         if self._unchecked_bytes >= UNCHECKED_BYTES_MAX:
             self.limit_strangers(state)

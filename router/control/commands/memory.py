@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from actors.system.process_stats import process_figures
+from actors.system.process_stats import own_process_stats
 from protocol.commands import Request, Response
 from protocol.version import REPORTED
 from router.control.admin import Call, admin_command
@@ -51,7 +51,7 @@ async def figures(
     overhead = startup + total(shards, "overhead_memory")
     clients = total(workers, "client_bytes")
     shard_resident = stats.resident.total(shards)
-    resident = shard_resident + stats.resident.total([process_figures(), *workers])
+    resident = shard_resident + stats.resident.total([own_process_stats(), *workers])
     allocated = total(shards, "allocator_allocated")
     active = total(shards, "allocator_active")
     databases = merged_databases(shards)

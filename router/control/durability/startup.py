@@ -24,7 +24,7 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     log_layout.settle(logs)
     log = str(config["appendfilename"])
     read = partial(manifests.read, name=log)
-    log_layout.follow_map(logs, config["appenddirname"], read)
+    log_layout.rename_to_shard_count(logs, config["appenddirname"], read)
     snapshot_set.settle(directory, name)
     names = Names(name, config["appenddirname"], log)
     root, shards = (logs, config["shards"]) if logged else (directory, 0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from actors.system.container import memory_bytes
-from actors.system.process_stats import process_figures
+from actors.system.process_stats import own_process_stats
 from protocol.transit import transit_budget
 from router.common.info import Fields
 from router.control.info.figures import Figures
@@ -41,7 +41,7 @@ def memory(
     overhead = total(figures.shards, "overhead_memory")
     peak = used  # no peak is tracked per node
     if figures.node is None:
-        resident += stats.resident.total([process_figures()])
+        resident += stats.resident.total([own_process_stats()])
         peak = stats.peak_memory = max(stats.peak_memory, used)
     backlog, of_replicas = figures.replication.buffer_bytes(config["repl-backlog-size"])
     pubsub = total(figures.shards, "channel_bytes") + total(figures.clients, "subscriber_bytes")

@@ -24,7 +24,7 @@ CommandFigures = list[int]
 
 
 class ProcessStats(TypedDict, total=False):
-    """The stats common to workers and shards. `process_figures` supplies the first four."""
+    """The stats common to workers and shards. `own_process_stats` supplies the first four."""
 
     pid: int
     rss: int

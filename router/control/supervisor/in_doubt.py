@@ -79,7 +79,7 @@ class InDoubtResolver:
         """
         self._left.pop(index, None)
         for debts in self.debts.values():
-            debts.note_paid(index)
+            debts.mark_redone(index)
 
     def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
         """Resolve a dead worker's transactions. Call before the shards learn of its replacement."""

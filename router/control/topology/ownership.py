@@ -283,7 +283,7 @@ class Change:
         try:
             # Record the old owners first. That is harmless if the change then fails.
             if self._moved:
-                slot_files.note_moved(self._path.parent, int(time.time()), self._moved)
+                slot_files.record_moves(self._path.parent, int(time.time()), self._moved)
             durable.put_in_place(beside, self._path)
         except OSError as error:
             with contextlib.suppress(OSError):  # the rename may have succeeded

@@ -18,7 +18,7 @@ from dashboard.connection import Target
 from dashboard.history import POINTS_MAX, STEP_SECONDS, History, SlotHistory
 from dashboard.metrics import scrape
 from dashboard.panels import readable, unescaped
-from dashboard.stats import Look, grown, merged, percentile, shown, skews, slot_columns
+from dashboard.stats import InfoSample, grown, merged, percentile, shown, skews, slot_columns
 from router.control.info.keys import escaped
 from tests.meta.sources import ROOT
 
@@ -67,8 +67,8 @@ QUIET: dict[str, Any] = {
 }
 
 
-def look(at: float = 0.0, **changes: Any) -> Look:
-    found = Look.of(INFO.format(**{**QUIET, **changes}))
+def look(at: float = 0.0, **changes: Any) -> InfoSample:
+    found = InfoSample.of(INFO.format(**{**QUIET, **changes}))
     found.at = found.status.taken = at
     return found
 
@@ -243,7 +243,7 @@ def test_bytes_that_are_no_text_stay_readable() -> None:
 
 
 def test_the_health_check_fails_on_a_damaged_server() -> None:
-    damaged = Look.of(INFO.format(**QUIET) + "damaged:1\r\ndamaged_reason:shard-1\r\n")
+    damaged = InfoSample.of(INFO.format(**QUIET) + "damaged:1\r\ndamaged_reason:shard-1\r\n")
     app: Any = SimpleNamespace(sampler=SimpleNamespace(look=damaged, refresh=AsyncMock()))
     response = asyncio.run(Pages.health(app, Mock()))
     assert (response.status_code, response.body) == (503, b'{"status":"damaged","down":[]}')

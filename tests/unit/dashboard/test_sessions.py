@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from dashboard.connection import Credentials, Refusal
-from dashboard.sessions import ATTEMPTS_WAITING_MAX, Gate, Overrun, Visitor, Visitors
+from dashboard.sessions import ATTEMPTS_WAITING_MAX, Gate, Session, Sessions, TooManyAttempts
 
 
 async def right() -> str:
@@ -35,7 +35,7 @@ def test_a_flood_of_wrong_passwords_keeps_out_its_own_address_only(
             asyncio.ensure_future(gate.attempt("here", wrong)) for _ in range(ATTEMPTS_WAITING_MAX)
         ]
         await begun.wait()
-        with pytest.raises(Overrun):
+        with pytest.raises(TooManyAttempts):
             await gate.attempt("here", right)
         assert await gate.attempt("there", right) == "in"
         assert not any(guess.done() for guess in guesses), "each costs a pause"
@@ -49,21 +49,21 @@ def test_a_flood_of_wrong_passwords_keeps_out_its_own_address_only(
 
 def test_who_has_signed_in_is_not_displaced_by_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each request for the page without a cookie is a visit, and kept a connection for a minute."""
-    resting: list[Visitor] = []
+    resting: list[Session] = []
 
-    async def call(self: Visitor, *words: object) -> bytes:
+    async def call(self: Session, *words: object) -> bytes:
         return b"OK"
 
     async def run() -> None:
-        visitors = Visitors(Mock())
-        secret, _ = await visitors.enter(Credentials("someone", "secret"))
+        sessions = Sessions(Mock())
+        secret, _ = await sessions.enter(Credentials("someone", "secret"))
         for _ in range(5):
-            await visitors.enter(Credentials())
-        assert visitors.find(secret) is not None
-        assert len(visitors.credentials()) == 3
+            await sessions.enter(Credentials())
+        assert sessions.find(secret) is not None
+        assert len(sessions.credentials()) == 3
         assert len(resting) >= 6
 
-    monkeypatch.setattr("dashboard.sessions.VISITORS_MAX", 3)
-    monkeypatch.setattr(Visitor, "call", call)
-    monkeypatch.setattr(Visitor, "rest", lambda visitor: resting.append(visitor))
+    monkeypatch.setattr("dashboard.sessions.SESSIONS_MAX", 3)
+    monkeypatch.setattr(Session, "call", call)
+    monkeypatch.setattr(Session, "rest", lambda session: resting.append(session))
     asyncio.run(run())

@@ -168,7 +168,7 @@ def test_one_shard_does_not_start_empty_over_an_aof_without_a_manifest(tmp_path)
 def test_a_stale_slot_map_deletes_no_aof(tmp_path):
     logs(tmp_path, [A], [A], [B])
     (tmp_path / "shards.slots").write_text(slot_files.slot_map(SLOTS, began=3))
-    log_layout.follow_map(tmp_path, "appendonlydir", Names().read_manifest)
+    log_layout.rename_to_shard_count(tmp_path, "appendonlydir", Names().read_manifest)
     (kept,) = tmp_path.glob("before-resharding/shard-2/*/*.incr.aof")
     assert kept.read_bytes() == B
 
@@ -186,7 +186,7 @@ def test_an_aof_is_newer_than_the_foreign_snapshot_that_it_outlasted(tmp_path):
     logs(tmp_path, [A])
     write_rdb(tmp_path / DUMP)
     files = tmp_path, "appendonlydir", NAME, tmp_path, DUMP
-    recency.note_end(*files)
+    recency.record_end(*files)
     assert recency.which_is_newer(*files) is Newer.AOF
     write_rdb(tmp_path / DUMP, created=NOW + 1)
     assert recency.which_is_newer(*files) is Newer.UNKNOWN
@@ -194,7 +194,7 @@ def test_an_aof_is_newer_than_the_foreign_snapshot_that_it_outlasted(tmp_path):
 
 def test_the_pointer_to_an_aof_survives_a_move_to_another_disk(tmp_path):
     (tmp_path / "old dir").mkdir()
-    log_layout.note_place(tmp_path / "old dir", tmp_path)
+    log_layout.write_pointer(tmp_path / "old dir", tmp_path)
     shutil.copytree(tmp_path / "old dir", tmp_path / "new")
     shutil.rmtree(tmp_path / "old dir")
     assert log_layout.place_of(tmp_path / "new") == tmp_path
@@ -206,7 +206,7 @@ def test_the_pointer_to_an_aof_survives_a_move_to_another_disk(tmp_path):
         (lambda path: disk.truncate_to(path, 1), b"o"),
         (lambda path: disk.overwrite(path, 0, b"x"), b"xld\n"),
         (lambda path: os.close(disk.create_file(path)), b""),
-        (lambda path: slot_files.note_moved(path.parent, 1, [(2, 3, 0)]), b"old\n1 0 2-3\n"),
+        (lambda path: slot_files.record_moves(path.parent, 1, [(2, 3, 0)]), b"old\n1 0 2-3\n"),
     ],
 )
 def test_no_change_reaches_another_hard_link(tmp_path, change, result):

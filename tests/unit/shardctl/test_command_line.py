@@ -18,7 +18,7 @@ from shardctl.common.client import Client, ProtocolError, Target
 from shardctl.main import main
 from tests.support.resp_client import ReplySplitter, parse
 from tests.support.servers import ROOT, free_port
-from tests.unit.shardctl.common.test_figures import info
+from tests.unit.shardctl.common.test_status import info
 
 Answer = Callable[[list[str]], bytes]
 NO_AUTH = b"-NOAUTH Authentication required.\r\n"

@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout, nesting
-from persistence.aof.recency import Newer, note_end, which_is_newer
+from persistence.aof.recency import Newer, record_end, which_is_newer
 from persistence.aof.signpost import is_signpost
 from persistence.aof.stored import AofName, stored_names
 from persistence.files import layout, replacement, slot_files, snapshot_set
@@ -182,7 +182,7 @@ class AofLocation:
             self._find_elsewhere()
             nesting.require_root(self.base, self._name)
         self._find_nested(self.base)
-        log_layout.finish_beginning(self.path)
+        log_layout.install_first_rewrite(self.path)
         if self.is_loaded:
             self.is_loaded = self._counts()
         if not self.is_loaded:
@@ -191,7 +191,7 @@ class AofLocation:
             self._require_restored_name()
         self._find_unloaded()
         if self.is_loaded:
-            log_layout.forget_beginning(self.path)  # it will not match the AOF after new writes
+            log_layout.unmark_first_rewrite(self.path)  # it will not match the AOF after new writes
             slot_files.restore_logged_map(self.path)
 
     @property
@@ -280,7 +280,7 @@ class AofLocation:
         return not all(map(is_signpost, paths))
 
     def _counts(self) -> bool:
-        if log_layout.are_begun(self.path):
+        if log_layout.has_all_bases(self.path):
             return True
         if self._which_is_newer() is Newer.AOF:
             logger.warning(
@@ -316,7 +316,7 @@ class AofLocation:
         def forget() -> None:
             if not self._has_logs(directory):
                 with contextlib.suppress(OSError):  # a server started there would use our AOF
-                    log_layout.forget_place(directory)
+                    log_layout.remove_pointer(directory)
 
         directory = Path(self._config["dir"])
         if directory not in (self.base, *self._starts):
@@ -327,14 +327,14 @@ class AofLocation:
         self._forget_note()
         DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
         if is_whole:
-            DATA_DISK.post(note_end, *self._files())
+            DATA_DISK.post(record_end, *self._files())
         self._elsewhere = None
 
     def _close_logs(self, place: Path, *, is_whole: bool) -> None:
         """A disk job."""
         with contextlib.suppress(OSError):  # the next start then creates a new AOF
-            log_layout.finish_beginning(place)
-            log_layout.forget_beginning(place)
+            log_layout.install_first_rewrite(place)
+            log_layout.unmark_first_rewrite(place)
             if is_whole:
                 slot_files.keep_logged_map(place)
             else:
@@ -350,19 +350,19 @@ class AofLocation:
         before, directory = self.base, root
         if root.parts[-2:] == (self._name.folder, log_layout.NESTED):
             nesting.seal(directory := root.parent.parent, self._name)
-        log_layout.forget_place(directory)
+        log_layout.remove_pointer(directory)
         self._find_nested(directory)
         self._elsewhere = directory if directory != Path(self._config["dir"]) else None
         self.hold()
         logger.info("Moved the AOF to %s. The AOF files in %s are obsolete", directory, before)
         for start in {before, *self._starts} - {directory}:
             with contextlib.suppress(OSError):  # a server started there would load the old AOF
-                log_layout.note_place(start, directory)
+                log_layout.write_pointer(start, directory)
 
 
 def _note_place(directory: Path, place: Path) -> None:
     try:
-        log_layout.note_place(directory, place)
+        log_layout.write_pointer(directory, place)
     except OSError as error:
         logger.warning(
             "The AOF files stay in %s until the next rewrite. Until then, a restart with dir "

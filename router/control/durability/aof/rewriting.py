@@ -51,8 +51,8 @@ from persistence.files.slot_files import (
     MOVED_SLOTS,
     SLOT_MAP,
     copy_slot_map,
-    forget_moved,
     slot_map,
+    trim_history,
 )
 from router.common.log import logger
 from router.config import Config
@@ -171,7 +171,7 @@ class Rewriter:
                 await self._mark_pending(directory)
             elif not self.is_on:
                 # A shard may have died during the last commit, which must not cover this rewrite.
-                await _on_disk(log_layout.finish_beginning, directory)
+                await _on_disk(log_layout.install_first_rewrite, directory)
             self._require_unswitched(switched)
             epochs = await self._cut(self._target, base=True)
         except BaseException:
@@ -349,7 +349,7 @@ class Rewriter:
             self._end(None)
             return
         try:
-            await DATA_DISK.run(forget_moved, self._directory, second)
+            await DATA_DISK.run(trim_history, self._directory, second)
         except OSError:
             pass  # the next rewrite retries it
         except LayoutError as error:
@@ -361,7 +361,7 @@ class Rewriter:
             self.has_base = True
             self.is_whole.set()
             with contextlib.suppress(OSError):  # the next start retries it
-                await DATA_DISK.run(log_layout.finish_beginning, self._directory)
+                await DATA_DISK.run(log_layout.install_first_rewrite, self._directory)
         self._end(time.monotonic() - began)
 
     async def _commit_detached(self) -> None:
@@ -387,7 +387,7 @@ class Rewriter:
         """
         async with self._scheduler.run(Operation.COMMIT_AOF):
             self._require_unswitched(switched)
-            await _on_disk(log_layout.let_begin, self._directory)
+            await _on_disk(log_layout.commit_first_rewrite, self._directory)
 
     async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
         """Make the new base and incr files in `directory` the AOF, leaving the old files behind.
@@ -396,8 +396,8 @@ class Rewriter:
         """
 
         def move() -> None:
-            log_layout.let_begin(directory)
-            log_layout.finish_beginning(directory)
+            log_layout.commit_first_rewrite(directory)
+            log_layout.install_first_rewrite(directory)
             copy_slot_map(self._directory, directory)
             remember_mode(directory)
             self.place.move(directory)
@@ -499,13 +499,13 @@ class Rewriter:
             if directory.name == log_layout.NESTED:
                 make_directory(directory.parent)
                 make_directory(directory)
-            log_layout.finish_beginning(directory)  # a shard died before finishing it
+            log_layout.install_first_rewrite(directory)  # a shard died before finishing it
             if has_stale_aof:  # slots can move after a failed rewrite, and a start may load it
                 self.place.keep_logged_map(directory)
             remember_groups(directory)
-            log_layout.note_beginning(directory, paths)
+            log_layout.mark_first_rewrite(directory, paths)
             if directory == self._directory:
-                log_layout.forget_place(directory)
+                log_layout.remove_pointer(directory)
 
         try:
             async with self._scheduler.run(Operation.COMMIT_AOF):

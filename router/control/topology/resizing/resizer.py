@@ -34,7 +34,7 @@ from protocol.cluster_mode import has_shard_ports, is_cluster_node
 from router.common.listeners import ListenError
 from router.common.log import logger
 from router.config import Config, set_failed
-from router.config.sizing import AUTO, default_shards, note_shards
+from router.config.sizing import AUTO, default_shards, record_shard_count
 from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
@@ -208,7 +208,7 @@ class Resizer:
 
     def _set_count(self, count: int) -> None:
         self._wanted = count
-        note_shards(self._config, count)
+        record_shard_count(self._config, count)
 
     async def wait(self, seconds: float) -> bool:
         """Wait at most this long for the resize to end, and return whether it has."""

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from persistence.aof.backup import BackupError, check, cut_at
-from persistence.aof.log_layout import are_begun, log_directory, note_beginning, owner_of
+from persistence.aof.log_layout import has_all_bases, log_directory, mark_first_rewrite, owner_of
 from persistence.aof.manifest import Manifest, write
 from shardctl.storage.backup import restore
 from shardctl.storage.files import import_
@@ -103,9 +103,9 @@ def test_what_is_restored_or_imported_is_on_the_disk(
     data, source = tmp_path / "data", tmp_path / "backup"
     data.mkdir()
     logs(source, [A], [B])
-    note_beginning(data, [data / "appendonlydir" / NAME])
+    mark_first_rewrite(data, [data / "appendonlydir" / NAME])
     restore.callback(source, data, None, force=False)  # type: ignore[misc]
-    assert are_begun(data), "the next start loads them"
+    assert has_all_bases(data), "the next start loads them"
     dump = tmp_path / "dump.rdb"
     dump.write_bytes(b"REDIS0011\xff" + bytes(8))
     import_.callback(

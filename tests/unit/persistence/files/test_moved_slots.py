@@ -1,4 +1,4 @@
-"""Whose slots were which at an earlier moment: persistence/files/slot_files.go_back."""
+"""Whose slots were which at an earlier moment: persistence/files/slot_files.roll_back_map."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ def files_limited_to(size: int) -> Iterator[None]:
 def directory(tmp_path: Path) -> Path:
     """Shard 0 had slots 0 to 199 until 10; 50 to 99 came back, and left again at 20."""
     durable.replace_file(tmp_path / slot_files.SLOT_MAP, slot_files.slot_map(NOW))
-    slot_files.note_moved(tmp_path, 10, [(0, 99, 0)])
-    slot_files.note_moved(tmp_path, 15, [(50, 99, 1)])
-    slot_files.note_moved(tmp_path, 20, [(50, 99, 0)])
+    slot_files.record_moves(tmp_path, 10, [(0, 99, 0)])
+    slot_files.record_moves(tmp_path, 15, [(50, 99, 1)])
+    slot_files.record_moves(tmp_path, 20, [(50, 99, 0)])
     return tmp_path
 
 
@@ -51,23 +51,23 @@ def directory(tmp_path: Path) -> Path:
 def test_the_map_is_that_of_the_end_of_the_second(
     directory: Path, second: int, slots: tuple[layout.Ranges, ...]
 ) -> None:
-    slot_files.go_back(directory, second)
+    slot_files.roll_back_map(directory, second)
     assert slot_files.read_slot_map(directory) == slots
-    slot_files.go_back(directory, second)
+    slot_files.roll_back_map(directory, second)
     assert slot_files.read_slot_map(directory) == slots
 
 
 def test_nobody_goes_back_to_a_shard_that_has_gone(directory: Path) -> None:
-    slot_files.note_moved(directory, 30, [(7, 7, 2)])
+    slot_files.record_moves(directory, 30, [(7, 7, 2)])
     with pytest.raises(layout.LayoutError, match="shard 2, which has been removed"):
-        slot_files.go_back(directory, 29)
-    slot_files.go_back(directory, 30)
+        slot_files.roll_back_map(directory, 29)
+    slot_files.roll_back_map(directory, 30)
 
 
 def test_the_history_tells_how_many_shards_each_second_needs(directory: Path) -> None:
-    slot_files.note_moved(directory, 30, [(7, 7, 1)])
-    slot_files.note_moved(directory, 40, [(8, 8, 3)])
-    slot_files.note_moved(directory, 40, [(8, 8, 1)])
+    slot_files.record_moves(directory, 30, [(7, 7, 1)])
+    slot_files.record_moves(directory, 40, [(8, 8, 3)])
+    slot_files.record_moves(directory, 40, [(8, 8, 1)])
     counts = slot_files.shard_counts(directory)
     assert list(counts) == sorted(counts)
     assert (counts[30], counts[40]) == (4, 2)
@@ -91,9 +91,9 @@ def test_a_backup_covers_the_times_of_the_shards_that_it_has(counts, begun, expe
 def test_a_line_that_a_power_failure_has_cut_is_forgotten(directory: Path) -> None:
     with (directory / slot_files.MOVED_SLOTS).open("a") as file:
         file.write("30 0 5-")
-    slot_files.go_back(directory, 14)
+    slot_files.roll_back_map(directory, 14)
     assert slot_files.read_slot_map(directory) == NOW
-    slot_files.note_moved(directory, 40, [(7, 7, 1)])
+    slot_files.record_moves(directory, 40, [(7, 7, 1)])
     assert (directory / slot_files.MOVED_SLOTS).read_text() == "10 0 0-99\n40 1 7-7\n"
 
 
@@ -101,16 +101,16 @@ def test_a_damaged_line_is_named(directory: Path) -> None:
     path = directory / slot_files.MOVED_SLOTS
     for broken in ("x 0 5-6\n", "30\n", "30 0 6-5\n", "30 0 5-16384\n", f"30 {'9' * 5000} 5-6\n"):
         path.write_text(broken)
-        for use in (slot_files.go_back, slot_files.forget_moved):
+        for use in (slot_files.roll_back_map, slot_files.trim_history):
             with pytest.raises(layout.LayoutError, match=r"shards.moved has an invalid line"):
                 use(directory, 20)
 
 
 def test_what_logs_do_not_reach_is_forgotten(directory: Path) -> None:
-    slot_files.forget_moved(directory, 15)
+    slot_files.trim_history(directory, 15)
     assert (directory / slot_files.MOVED_SLOTS).read_text() == "15 1 50-99\n20 0 50-99\n"
-    slot_files.forget_moved(directory, 21)
-    slot_files.forget_moved(directory, 21)
+    slot_files.trim_history(directory, 21)
+    slot_files.trim_history(directory, 21)
     assert not (directory / slot_files.MOVED_SLOTS).exists()
 
 
@@ -119,11 +119,11 @@ def test_a_line_that_did_not_fit_is_left_out(directory: Path) -> None:
     path = directory / slot_files.MOVED_SLOTS
     before = path.read_text()
     with files_limited_to(len(before) + 5), pytest.raises(OSError, match="File too large"):
-        slot_files.note_moved(directory, 30, [(300, 399, 1)])
+        slot_files.record_moves(directory, 30, [(300, 399, 1)])
     assert path.read_text() == before + "30 1 "
-    slot_files.go_back(directory, 20)
+    slot_files.roll_back_map(directory, 20)
     assert slot_files.read_slot_map(directory) == NOW
-    slot_files.note_moved(directory, 40, [(200, 299, 0)])
+    slot_files.record_moves(directory, 40, [(200, 299, 0)])
     assert path.read_text() == before + "40 0 200-299\n"
 
 

@@ -9,7 +9,7 @@ from shardctl.common import render
 from shardctl.common.client import Target
 from shardctl.common.status import add_rates, status_from
 from shardctl.lifecycle.config import quoted
-from tests.unit.shardctl.common.test_figures import info
+from tests.unit.shardctl.common.test_status import info
 
 
 def text(what: object) -> str:

@@ -9,7 +9,7 @@ from shardctl.common.nodes import parse_cluster
 from shardctl.common.status import parse_info, status_from
 from shardctl.diagnosis.doctor import CHECKS, Facts, Finding, _is_public, cluster_nodes, stuck
 from shardctl.monitoring.slowlog import Entry
-from tests.unit.shardctl.common.test_figures import info
+from tests.unit.shardctl.common.test_status import info
 
 NOW = 1_000_000.0
 SETTINGS = {

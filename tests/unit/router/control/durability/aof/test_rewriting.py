@@ -296,7 +296,7 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
     base = b"REDIS0011\xfa\x05ctime\xc2" + (1500).to_bytes(4, "little")
     (log / manifest.new_base(is_rdb=True).name).write_bytes(base)
     write(log, manifest)
-    log_layout.note_beginning(tmp_path, [path_of(log, manifest.name)])
+    log_layout.mark_first_rewrite(tmp_path, [path_of(log, manifest.name)])
     if saved is not None:
         dump = b"REDIS0011\xfa\x05ctime\xc2" + saved.to_bytes(4, "little")
         (tmp_path / "dump.rdb").write_bytes(dump)
@@ -307,11 +307,11 @@ def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Pa
     """The note of its beginning was left there, and true again with another number of shards."""
     manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
     manifest.parent.mkdir()
-    log_layout.note_beginning(tmp_path, [manifest])
+    log_layout.mark_first_rewrite(tmp_path, [manifest])
     manifest.touch()
     assert loads_log(tmp_path)
     manifest.unlink()
-    assert log_layout.are_begun(tmp_path)
+    assert log_layout.has_all_bases(tmp_path)
 
 
 def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
@@ -321,10 +321,10 @@ def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
         path.parent.mkdir()
         path.write_text("old")
         log_layout.next_of(path).write_text("new")
-    log_layout.note_beginning(tmp_path, paths)
-    log_layout.finish_beginning(tmp_path)
+    log_layout.mark_first_rewrite(tmp_path, paths)
+    log_layout.install_first_rewrite(tmp_path)
     assert [path.read_text() for path in paths] == ["old", "old"]
-    log_layout.let_begin(tmp_path)
+    log_layout.commit_first_rewrite(tmp_path)
     log_layout.next_of(paths[0]).rename(paths[0])  # then the server is killed
     assert loads_log(tmp_path)
     assert [path.read_text() for path in paths] == ["new", "new"]
@@ -367,12 +367,12 @@ def test_logs_of_another_number_of_shards_count_no_more_once_new_ones_have_begun
     for folder in (old, *(path.parent for path in paths)):
         folder.mkdir(parents=True)
     (old / "log").write_text("of one shard")
-    log_layout.note_beginning(tmp_path, paths)
+    log_layout.mark_first_rewrite(tmp_path, paths)
     for path in paths:
         log_layout.next_of(path).write_text("new")
-    log_layout.let_begin(tmp_path)
-    log_layout.finish_beginning(tmp_path)
+    log_layout.commit_first_rewrite(tmp_path)
+    log_layout.install_first_rewrite(tmp_path)
     assert [path.read_text() for path in paths] == ["new", "new"]
     assert not old.exists()
     assert (tmp_path / "before-resharding/appendonlydir/log").read_text() == "of one shard"
-    log_layout.finish_beginning(tmp_path)  # again is once
+    log_layout.install_first_rewrite(tmp_path)  # again is once
