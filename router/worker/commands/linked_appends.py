@@ -23,6 +23,9 @@ CALLS_MAX: Final = 512
 """Of one group."""
 TURN_SECONDS_MAX: Final = 0.01
 """A group waits this long for the previous one, which may be waiting for a lock."""
+HINT_BYTES_MAX: Final = 8 << 20
+NAME_BYTES: Final = 64
+"""The overhead of remembering a key."""
 
 
 @dataclass(slots=True)
@@ -44,6 +47,8 @@ class LinkedAppends:
         self._host = services.host
         self._open: dict[tuple[int, ...], Group] = {}  # by what its members have in common
         self.count = 0  # of the samples, for `shards auto`
+        self._destinations: dict[bytes, list[bytes]] = {}  # a hint that saves a retry
+        self._hint_bytes = 0
         self._latest: asyncio.Task[None] | None = None
 
     def take(self, session: Session, command: Command, args: list[bytes]) -> bool:
@@ -115,6 +120,8 @@ class LinkedAppends:
         keys = [args[1] for call in calls for args in single_key_calls(*call)]
         needs.keys = dict.fromkeys(keys, True)
         self.count += len(keys)
+        for key in needs.announced:
+            needs.keys.update(dict.fromkeys(self._destinations.get(key, ()), True))
 
         async def attempt() -> list[bytes]:
             shards.transaction.begin_undo()
@@ -123,4 +130,14 @@ class LinkedAppends:
                 await shards.transaction.commit()
             return replies
 
-        return await shards.transact(needs, attempt)
+        replies = await shards.transact(needs, attempt)
+        self._remember(needs.destinations)
+        return replies
+
+    def _remember(self, destinations: dict[bytes, list[bytes]]) -> None:
+        for key, names in destinations.items():
+            if self._destinations.get(key) != names:
+                self._destinations[key] = names
+                self._hint_bytes += len(key) + sum(map(len, names)) + NAME_BYTES * (2 + len(names))
+        if self._hint_bytes > HINT_BYTES_MAX:
+            self._destinations, self._hint_bytes = {}, 0

@@ -95,7 +95,8 @@ async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
     """The keys that hold a series. None if outputs may go to one, so that their order matters."""
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
-    series, destinations = set(), set()
+    series: set[bytes] = set()
+    destinations: set[bytes] = set()
     for (_, ask), answer in zip(asks, await shards.transaction.look(asks), strict=True):
         for key, names in zip(ask[1:], msgpack.unpackb(bulk(answer)), strict=True):
             if names is not None:
@@ -104,6 +105,7 @@ async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
                     return None
                 if key in moving:
                     destinations.update(names)
+                    shards.needs.destinations[key] = names
     shards.needs.require(dict.fromkeys(destinations, True))  # before any work is wasted
     return series
 
@@ -123,6 +125,8 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
         reply, more = _parse(answer)
         replies.append(iter(items(reply)) if reply.startswith(b"*") else repeat(reply))
         outputs += more
+    if outputs and len(calls) == 1:  # there was no survey
+        shards.needs.destinations[calls[0][1]] = outputs[::2]
     if outputs:
         await shards.transaction.write(await _deliveries(shards, outputs))
     return [next(replies[place]) for place in places]

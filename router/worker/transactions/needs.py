@@ -53,6 +53,7 @@ class Needs:
         self.mode = KEYS_ONLY  # otherwise all shards take part
         self.shards: set[int] = set()  # that take part even without a key
         self.announced: set[bytes] = set()  # see announcements.py
+        self.destinations: dict[bytes, list[bytes]] = {}  # found for announced keys; see links.py
 
     def add(self, command: Command, keys: Sequence[bytes]) -> None:
         # Even a write's sources: a reader could expire one, and log that DEL before the write.
