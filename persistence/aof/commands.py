@@ -8,10 +8,12 @@ a `commands` hook, such as streams and module types, are written as RESTORE.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from mmap import mmap
 from typing import Final
 
 from persistence.aof.value_commands import value_commands
+from persistence.files.crc64 import checksum
 from persistence.rdb.definitions import definitions_in, search_commands
 from persistence.rdb.dump import as_restore
 from persistence.rdb.loader import RdbLoader
@@ -21,6 +23,10 @@ from shards.lane.context import Context, Settings
 
 PIECE_WORDS: Final = 256
 """A chunk of commands is yielded once it has this many arguments."""
+PIECE_BYTES: Final = 256 << 10
+MODULE_TYPE: Final = b"\x07"
+FOOTER_BYTES: Final = 10
+"""Of a DUMP payload: its RDB version and checksum."""
 
 
 def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
@@ -32,6 +38,8 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
     done = False
     while not done:
         done = loader.step(1)
+        if loader.is_in_value:
+            yield b""
         for database in range(databases):
             keys = list(keyspace.keys(database))
             if not keys:
@@ -39,12 +47,35 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
             if database != selected:
                 selected = context.database = database
                 yield encode([b"SELECT", b"%d" % database])
-            yield from joined(command for key in keys for command in commands_for_key(context, key))
+            spans = {key: loader.spans.pop((database, key), None) for key in keys}
+            small = (key for key, span in spans.items() if span is None)
+            yield from joined(
+                command for key in small for command in commands_for_key(context, key)
+            )
+            for key, span in spans.items():
+                if span is not None:
+                    expire_ms = max(context.expire_ms(key) or 0, 0)
+                    yield from restoring(key, expire_ms, data, span, loader.version)
             keyspace.flush(database)
     for code in loader.libraries:
         yield encode([b"FUNCTION", b"LOAD", code])
     if indexes := search_commands(definitions_in(loader)):
         yield from joined([[b"SELECT", b"0"], *indexes])
+
+
+def restoring(
+    key: bytes, expire_ms: int, data: bytes | mmap, span: tuple[int, int], version: int
+) -> Iterator[bytes]:
+    """Yield the RESTORE of a large module value in chunks, straight from its bytes in the file."""
+    start, end = span
+    head = [b"RESTORE", key, b"%d" % expire_ms]
+    yield b"*6%b$%d\r\n" % (encode(head).removeprefix(b"*3"), 1 + end - start + FOOTER_BYTES)
+    crc = 0
+    value = (data[at : min(at + PIECE_BYTES, end)] for at in range(start, end, PIECE_BYTES))
+    for piece in chain([MODULE_TYPE], value, [version.to_bytes(2, "little")]):
+        crc = checksum(piece, crc)
+        yield piece
+    yield crc.to_bytes(8, "little") + encode([b"REPLACE", b"ABSTTL"]).removeprefix(b"*2")
 
 
 def joined(commands: Iterable[Sequence[bytes]]) -> Iterator[bytes]:

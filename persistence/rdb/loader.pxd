@@ -3,6 +3,7 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from persistence.rdb.reader cimport Reader
+from persistence.rdb.stepwise cimport Steps
 from shards.keyspace.keyspace cimport Key, Keyspace
 
 cdef class RdbLoader:
@@ -20,6 +21,9 @@ cdef class RdbLoader:
     cdef int64_t expire_ms              # of the next key
     cdef int64_t idle_seconds
     cdef int frequency
+    cdef Steps steps                    # of the next key's value, or None
+    cdef readonly bint is_in_value      # they have more to do
+    cdef readonly dict spans            # of the large values that were decoded in steps
     cdef readonly int version           # of the file; 0: not known yet
     cdef readonly bint done
     cdef readonly uint64_t loaded       # keys

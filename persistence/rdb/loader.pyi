@@ -18,6 +18,8 @@ class RdbLoader:
 
     version: int  # the file's RDB version; 0 until it is read
     done: bool
+    is_in_value: bool  # a value that is decoded in steps is unfinished
+    spans: dict[tuple[int, bytes], tuple[int, int]]  # of large such values, by database and key
     loaded: int  # keys
     expired: int  # keys skipped because they had expired
     empty: list[bytes]  # keys skipped because they had no elements

@@ -27,6 +27,7 @@ from persistence.rdb.dialect cimport (
     OPCODE_KEY_METADATA, OPCODE_SLOT_IMPORT, OPCODE_SLOT_INFO, VERSION_REDIS_MAX, VERSION_VALKEY,
     value_type,
 )
+from persistence.rdb.module_format cimport RDB_MODULE
 from persistence.rdb.rdb cimport (
     CHECKSUM_BYTES, OPCODE_AUX, OPCODE_EOF, OPCODE_EXPIRETIME, OPCODE_EXPIRETIME_MS, OPCODE_FREQ,
     OPCODE_FUNCTION2, OPCODE_FUNCTION_PRE_GA, OPCODE_IDLE, OPCODE_MODULE_AUX, OPCODE_RESIZEDB,
@@ -34,6 +35,7 @@ from persistence.rdb.rdb cimport (
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
 from persistence.rdb.skip cimport skip_module_fields, skip_value
+from persistence.rdb.stepwise cimport steps_for, take_value
 from persistence.rdb.unsupported cimport skip_key_metadata, unsupported_value
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, load32, load64
 from protocol.slots cimport SLOTS, key_slot
@@ -48,6 +50,7 @@ from shards.types.registry cimport VERSION_BITS, module_name
 
 cdef enum:
     KEYS_PER_CLOCK = 32         # between two looks at the clock
+    STEPS_BYTES_MIN = 1 << 19   # with less input left, a value is decoded at once
     VERSION_CHECKSUM = 5        # the first with a checksum
 
 
@@ -76,6 +79,7 @@ cdef class RdbLoader:
         self.aux = []
         self.libraries = []
         self.remarks = []
+        self.spans = {}
         self.database = keyspace.store.physical[0]
         PyObject_GetBuffer(data, &self.view, PyBUF_SIMPLE)
         memset(&self.reader, 0, sizeof(Reader))
@@ -94,7 +98,7 @@ cdef class RdbLoader:
     def step(self, int64_t budget_us) -> bool:
         """Go on for about so long; whether all is loaded. Raises RdbError.
 
-        A single large value takes as long as it takes.
+        A single large value takes as long as it takes, unless its type has steps (stepwise.pxd).
         """
         cdef int64_t deadline = clock_ns(CLOCK_MONOTONIC) + budget_us * 1000
         cdef Store *store = self.keyspace.store
@@ -105,6 +109,11 @@ cdef class RdbLoader:
         store.listening &= LISTEN_BEFORE
         try:
             while not self.done:
+                if self.is_in_value:
+                    self.is_in_value = self.steps.step()
+                    if clock_ns(CLOCK_MONOTONIC) >= deadline:
+                        break
+                    continue
                 left -= 1
                 if left == 0:
                     left = KEYS_PER_CLOCK
@@ -242,6 +251,8 @@ cdef class RdbLoader:
 
     cdef int read_key(self, uint8_t type) except -1:
         cdef Store *store = self.keyspace.store
+        cdef const uint8_t *record = self.reader.p - 1
+        cdef size_t at
         cdef Text name
         cdef Key key
         if not read_string(&self.reader, &name):
@@ -259,11 +270,18 @@ cdef class RdbLoader:
                 if not skip_value(value_type(self.version, type), &self.reader):
                     self.refuse(type, &key)
                 self.expired += 1
+            elif self.steps is None and begin_steps(self, type):
+                self.reader.p = record      # it is read again when they are done
+                return 0
             else:
                 key.hash = store_hash(store, key.data, key.length)
+                at = self.reader.p - self.start
                 self.read_value(type, &key)
+                if self.steps is not None and self.position - at >= STEPS_BYTES_MIN:
+                    self.spans[key.database, key.data[:key.length]] = at, self.position
         finally:
             text_free(&name)
+        self.steps = None
         self.forget_label()
         return 0
 
@@ -273,8 +291,10 @@ cdef class RdbLoader:
         cdef Entry *entry
         cdef Blob *blob
         cdef uint64_t before
-        if not decode_value(store, key.database, value_type(self.version, type), &self.reader,
-                            &decoded):
+        cdef bint is_decoded = self.steps is not None and take_value(
+            self.steps, store, key.database, &self.reader, &decoded)
+        if not is_decoded and not decode_value(
+                store, key.database, value_type(self.version, type), &self.reader, &decoded):
             if not self.reader.empty:
                 self.refuse(type, key)
             self.empty.append(PyBytes_FromStringAndSize(key.data, key.length))
@@ -319,6 +339,14 @@ cdef class RdbLoader:
                 f"Unknown RDB type or corrupt value (type {type}): integrity check failed"
             )
         )
+
+
+cdef bint begin_steps(RdbLoader loader, uint8_t type) except -1:
+    """Take the first step of the value at the reader, if it has steps; whether more remain."""
+    if type == RDB_MODULE and loader.reader.end - loader.reader.p >= STEPS_BYTES_MIN:
+        loader.steps = steps_for(&loader.reader)
+        loader.is_in_value = loader.steps is not None and loader.steps.step()
+    return loader.is_in_value
 
 
 cdef int read_module_aux(RdbLoader loader) except -1:

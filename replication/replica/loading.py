@@ -62,7 +62,7 @@ class Loading:
     def __init__(self, host: Host, total_bytes: int, *, checked: bool) -> None:
         self._host = host
         self._total_bytes = total_bytes
-        self._in_flight: list[asyncio.Future[bytes]] = []
+        self._in_flight: list[tuple[int, asyncio.Future[bytes]]] = []
         self._reported_at = 0.0
         self.rdb = RdbSplitter(host.databases, host.shard_client.ranges, checked=checked)
 
@@ -73,8 +73,7 @@ class Loading:
         while pieces := self.rdb.take_pieces():
             await self._wait_for_shards()
             for shard, piece, is_last in pieces:
-                stage = [b"SHARDIS.STAGE", piece, b"%d" % is_last]
-                self._in_flight.append(self._host.shard_client.call(shard, stage))
+                self._stage(shard, piece, is_last=is_last)
         await asyncio.sleep(0)
         await self._report()
         await self._delay(self.rdb.loaded - before)
@@ -82,12 +81,19 @@ class Loading:
             await self._wait_for_shards()
             logger.info("Done loading RDB, keys loaded: %d, keys expired: 0.", self.rdb.loaded)
 
+    def _stage(self, shard: int, piece: bytes, *, is_last: bool) -> None:
+        stage = [b"SHARDIS.STAGE", piece, b"%d" % is_last]
+        self._in_flight.append((shard, self._host.shard_client.call(shard, stage)))
+
     async def _wait_for_shards(self) -> None:
         while self._in_flight:
+            shard, call = self._in_flight.pop(0)
             try:
-                reply = await self._in_flight.pop()
+                reply = await call
             except ShardLost:
                 raise LinkError(INTERRUPTED) from None
+            if reply == b":1\r\n":  # it has paused, to serve its clients
+                self._stage(shard, b"", is_last=True)
             if reply.startswith(b"-ERR "):
                 raise BadData(printable(reply[5:-2]))
             if reply.startswith(b"-"):

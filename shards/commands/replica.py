@@ -48,9 +48,11 @@ def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.STAGE", arity=3, flags=READS)
 def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Load a piece of an RDB file beside the dataset: piece, and 1 if it is the last. O(N)"""
-    ctx.replica.stage(args[1], is_last=args[2] == b"1")
-    reply.ok()
+    """Load a piece of an RDB file beside the dataset: piece, and 1 if it is the last. O(N)
+
+    The reply is 1 if loading has paused. An empty last piece continues it.
+    """
+    reply.integer(ctx.replica.stage(args[1], is_last=args[2] == b"1"))
 
 
 @command("SHARDIS.PACK", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))

@@ -20,7 +20,7 @@ from shards.modules.definitions import restore_definitions
 from shards.replica.local_expiry import LocalExpiry
 from shards.replica.operands import Operands
 
-LOAD_STEP_US = 1_000_000
+LOAD_STEP_US = 4000
 
 Outcome = tuple[bytes, list[bytes], list[bytes]]
 """The result of applying a part: exported replies, announcements and failures."""
@@ -41,6 +41,7 @@ class ShardReplica:
         self._staging: Staging | None = None
         self._staged = TransitAccount(runner.memory_limit)
         self._pieces = bytearray()
+        self._loader: RdbLoader | None = None
         self._large_part = Assembly()
         self._lazy_flush = False
         self.loaded = 0  # keys loaded by the last full sync
@@ -79,25 +80,30 @@ class ShardReplica:
             raise CommandError(LOADING)
         return run_replicated(self._runner, part, is_ordered)
 
-    def stage(self, piece: bytes, *, is_last: bool) -> None:
+    def stage(self, piece: bytes, *, is_last: bool) -> bool:
         """Buffer a chunk of RDB data, and load it into the staging area after the last chunk.
 
+        True: it has paused in a large value, and continues when called with an empty last chunk.
         Raises CommandError: LOADING if the sync was aborted, or an error for invalid data.
         """
         if self._staging is None:
             raise CommandError(LOADING)
         self._pieces += piece
         if not is_last:
-            return
+            return False
         data, self._pieces = self._pieces, bytearray()
         with self._staging, self._staged:
-            loader = RdbLoader(self._keyspace, data, preamble=True, checked=False)
+            loader = self._loader or RdbLoader(self._keyspace, data, preamble=True, checked=False)
+            self._loader = None
             try:
                 while not loader.step(LOAD_STEP_US):
-                    pass
+                    if loader.is_in_value:
+                        self._loader = loader
+                        return True
             except RdbError as error:
                 raise CommandError(b"ERR " + " ".join(str(error).split()).encode()) from None
         self.loaded += loader.loaded
+        return False
 
     def answer(self, message: SyncStep) -> int:
         """Take one step of a full sync. Returns the number of keys in the dataset."""
@@ -132,7 +138,7 @@ class ShardReplica:
         self.local_expiry.clear()
 
     def _abort(self) -> None:
-        self._pieces, self._large_part = bytearray(), Assembly()
+        self._pieces, self._large_part, self._loader = bytearray(), Assembly(), None
         if self._staging is not None:
             self._staging.discard()
             self._staged.close()

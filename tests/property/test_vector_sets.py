@@ -8,16 +8,22 @@ from random import Random
 
 import pytest
 
+from persistence.aof.commands import commands_of
 from persistence.rdb.dump import restore
+from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.snapshot.snapshot import Snapshot
+from protocol.replies import replies
+from protocol.requests import decode
 from shards.execution.undo.undo import Undo
 from shards.migration.sizing import measure_slot
 from shards.modules.vectorset.filters import FILTER_BYTES_MAX
+from shards.replica import replica
 from tests.property.test_moving_values import Logged, digests
+from tests.support.rollbacks import new_shard
 from tests.support.shard import Shard
 from tests.support.sides import Pair
 from tests.support.slots import slot
-from tests.support.snapshots import load
+from tests.support.snapshots import digest, load, save
 from tests.support.vector_sets import ATTRIBUTES, blob, execute, expression, gaussian, query
 
 FOOTER = b"\x0b" + bytes(9)
@@ -356,3 +362,43 @@ def test_bad_input_changes_nothing(shard, command, error):
     assert error in execute(shard, *command)
     assert (query(shard, "DUMP", "k"), shard.keyspace.used_memory) == before
     assert len(query(shard, "VSIM", "k", "ELE", 0, "COUNT", 2**63 - 1, "FILTER-EF", 2**63 - 1)) == 3
+
+
+@pytest.fixture(scope="module")
+def large():
+    """A shard with two sets that are decoded in steps, and its RDB file."""
+    shard = Shard()
+    fill(shard, Random(0), 200, 1024, "NOQUANT", "EF", 4)
+    for command in (("COPY", "k", "j"), ("PEXPIREAT", "k", 2**42), ("SET", "other", 1)):
+        query(shard, *command)
+    return shard, save(shard.keyspace)
+
+
+def test_a_full_sync_pauses_in_a_large_set_and_may_end_there(large, monkeypatch):
+    monkeypatch.setattr(replica, "LOAD_STEP_US", 0)
+    follower = replica.ShardReplica((shard := new_shard()).executor.runner)
+    for _ in range(2):
+        follower.answer({"step": "begin"})
+        assert follower.stage(large[1], is_last=True)
+    pauses = sum(iter(lambda: follower.stage(b"", is_last=True), False))
+    assert follower.answer({"step": "commit", "libraries": []}) == 3
+    assert pauses > 20
+    assert digest(shard) == digest(large[0])
+    shard.keyspace.check()
+
+
+def test_an_aof_rewrite_converts_a_large_set_in_pieces(large, shard):
+    pieces = list(commands_of(large[1], 16))
+    assert max(map(len, pieces)) < len(large[1]) / 4
+    for command in replies(b"".join(pieces)):
+        if (words := decode(command))[0] != b"SELECT":
+            assert shard.call(*words) == b"+OK\r\n"
+    assert digest(shard) == digest(large[0])
+    assert shard.call("PEXPIRETIME", "k") == b":%d\r\n" % 2**42
+
+
+@pytest.mark.parametrize("share", [0.4, 0.9])
+def test_a_large_set_that_is_cut_short_is_refused(large, shard, share):
+    loader = RdbLoader(shard.keyspace, large[1][: int(len(large[1]) * share)])
+    with pytest.raises(RdbError):
+        loader.step(10**9)

@@ -14,6 +14,7 @@ from persistence.rdb.module_io cimport (
     save_unsigned,
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, take, text_free
+from persistence.rdb.stepwise cimport Steps, register_steps
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from shards.memory.allocation cimport Pool
 from shards.modules.vectorset.elements cimport (
@@ -36,6 +37,15 @@ cdef enum:
     LAYOUT_SHIFT = 24           # in the field that holds an element's level
     LAYOUT_WITH_DISTANCES = 1
     BYTES_PER_BLOCK = 128       # a rough average
+    PARTS_PER_STEP = 8
+
+cdef enum Pass:                 # over the elements of a set that is being decoded
+    READING
+    INDEXING
+    RESOLVING
+    CHECKING
+    COMPLETE
+    FAILED
 
 cdef struct Header:
     Space space
@@ -50,6 +60,11 @@ cdef struct Loading:
     Buffer ids                  # otherwise: uint64_t, of the elements
     Buffer targets              # and of all their links, in order
     Buffer links                # of the current element
+    Buffer table                # see `place_of`
+    Pass phase
+    uint32_t done               # elements, in this pass
+    size_t resolved             # of the targets
+    uint64_t unmatched          # see `has_valid_edges`
 
 
 # Encoding
@@ -219,30 +234,37 @@ cdef inline uint32_t *place_of(Buffer *table, const uint64_t *ids, uint64_t id) 
     return &places[at]
 
 
-cdef bint resolve(Loading *loading, Buffer *table) noexcept:
-    """Turn the IDs of the links into sorted numbers. O(links)"""
-    cdef VectorSet *vectors = loading.vectors
+cdef bint index_ids(Loading *loading, uint32_t end) noexcept:
     cdef const uint64_t *ids = <const uint64_t *>loading.ids.data
-    cdef const uint64_t *target = <const uint64_t *>loading.targets.data
-    cdef uint32_t *links
+    cdef Buffer *table = &loading.table
     cdef uint32_t *place
-    cdef uint32_t number, i
-    cdef uint8_t layer
-    buffer_reserve(table, <size_t>2 * vectors.count * sizeof(uint32_t))     # a power of two
-    memset(table.data, 0, table.size)
-    for number in range(vectors.count):
+    cdef uint32_t number
+    if loading.done == 0:       # its size is a power of two
+        buffer_reserve(table, <size_t>2 * loading.vectors.count * sizeof(uint32_t))
+        memset(table.data, 0, table.size)
+    for number in range(loading.done, end):
         place = place_of(table, ids, ids[number])
         if place[0]:
             return False
         place[0] = number + 1
-    for number in range(vectors.count):
-        for layer in range(vectors.levels[number] + 1):
-            links = links_of(vectors, number, layer)
+    return True
+
+
+cdef void resolve(Loading *loading, uint32_t end) noexcept:
+    """Turn the IDs of the links into sorted numbers. O(links)"""
+    cdef const uint64_t *ids = <const uint64_t *>loading.ids.data
+    cdef const uint64_t *target
+    cdef uint32_t *links
+    cdef uint32_t number, i
+    cdef uint8_t layer
+    for number in range(loading.done, end):
+        for layer in range(loading.vectors.levels[number] + 1):
+            links = links_of(loading.vectors, number, layer)
+            target = <const uint64_t *>loading.targets.data + loading.resolved
             for i in range(links[0]):
-                links[i + 1] = place_of(table, ids, target[i])[0] - 1
-            target += links[0]
+                links[i + 1] = place_of(&loading.table, ids, target[i])[0] - 1
+            loading.resolved += links[0]
             sort_numbers(links + 1, links[0])
-    return has_valid_edges(vectors)
 
 
 cdef void sort_numbers(uint32_t *numbers, uint32_t count) noexcept:
@@ -274,24 +296,71 @@ cdef VectorSet *load_empty(Decoder *decoder, const Header *header) noexcept:
     return vectors
 
 
-cdef void *decode(Decoder *decoder) except? NULL:
-    cdef Buffer table = Buffer(NULL, 0, 0)
-    cdef Loading loading
-    memset(&loading, 0, sizeof(loading))
-    if load_header(decoder, &loading.header):
+cdef bint advance(Decoder *decoder, Loading *loading) noexcept:
+    """Take one step of decoding, and return whether more remain."""
+    cdef bint is_valid = True
+    if loading.vectors == NULL and load_header(decoder, &loading.header):
         loading.vectors = load_empty(decoder, &loading.header)
-    if loading.vectors == NULL:
-        return NULL
-    while loading.vectors.count < loading.header.count and load_element(decoder, &loading):
-        pass
-    if loading.vectors.count < loading.header.count or not resolve(&loading, &table):
-        set_free(decoder.pool, loading.vectors)
-        loading.vectors = NULL
-    buffer_free(&table)
+    cdef VectorSet *vectors = loading.vectors
+    if vectors == NULL:
+        loading.phase = FAILED
+        return False
+    cdef uint32_t end = min(
+        loading.header.count, <uint64_t>loading.done + PARTS_PER_STEP * vectors.part_elements)
+    if loading.phase == READING:
+        while is_valid and vectors.count < end:
+            is_valid = load_element(decoder, loading)
+    elif loading.phase == INDEXING:
+        is_valid = index_ids(loading, end)
+    elif loading.phase == RESOLVING:
+        resolve(loading, end)
+    else:
+        is_valid = has_valid_edges(vectors, loading.done, end, &loading.unmatched) and (
+            end < vectors.count or loading.unmatched == 0)
+    loading.done = end
+    if not is_valid:
+        loading.phase = FAILED
+    elif end == loading.header.count:
+        loading.phase, loading.done = <Pass>(<int>loading.phase + 1), 0
+    return loading.phase < COMPLETE
+
+
+cdef VectorSet *finish(Pool *pool, Loading *loading) noexcept:
+    """Return the set if it is complete, and free everything else."""
+    cdef VectorSet *vectors = loading.vectors if loading.phase == COMPLETE else NULL
+    if loading.vectors != vectors:
+        set_free(pool, loading.vectors)
+    loading.vectors = NULL
+    buffer_free(&loading.table)
     buffer_free(&loading.ids)
     buffer_free(&loading.targets)
     buffer_free(&loading.links)
-    return loading.vectors
+    return vectors
+
+
+cdef void *decode(Decoder *decoder) except? NULL:
+    cdef Loading loading
+    memset(&loading, 0, sizeof(loading))
+    while advance(decoder, &loading):
+        pass
+    return finish(decoder.pool, &loading)
+
+
+@cython.final
+@cython.internal
+cdef class DecodingSteps(Steps):
+    cdef Loading loading
+
+    def __dealloc__(self):
+        finish(&self.pool, &self.loading)
+        if self.value != NULL:
+            set_free(&self.pool, <VectorSet *>self.value)
+
+    cdef bint step(self) except -1:
+        if advance(&self.decoder, &self.loading):
+            return True
+        self.value = finish(&self.pool, &self.loading)
+        return False
 
 
 @cython.final
@@ -409,3 +478,4 @@ hooks.part_count = part_count
 hooks.encode_part = encode_part
 TYPE_VECTOR_SET = register_type("vectorset", &hooks)
 register_streaming(TYPE_VECTOR_SET, None, PartReceiver)
+register_steps(TYPE_VECTOR_SET, DecodingSteps)

@@ -73,7 +73,9 @@ cdef Element *find_element(const VectorSet *vectors, Bytes name) noexcept nogil 
 cdef bint visit_from(const Element *root, Bytes name, Visit visit, void *context) noexcept nogil
 cdef int compare_name(const Element *element, Bytes name) noexcept nogil
 cdef bint has_link(const uint32_t *links, uint32_t number) noexcept nogil               # O(log M)
-cdef bint has_valid_edges(const VectorSet *vectors) noexcept nogil                      # O(edges)
+# For a range of elements. Over all of them, `unmatched` must then add up to 0. O(their edges)
+cdef bint has_valid_edges(const VectorSet *vectors, uint32_t first, uint32_t end,
+                          uint64_t *unmatched) noexcept nogil
 cdef int set_check(const VectorSet *vectors) except -1
 
 # Changes. An empty attribute is none.

@@ -418,13 +418,13 @@ cdef void set_revert(Pool *pool, void *value, const char *data, size_t n) noexce
 
 # Checks
 
-cdef bint has_valid_edges(const VectorSet *vectors) noexcept nogil:
+cdef bint has_valid_edges(const VectorSet *vectors, uint32_t first, uint32_t end,
+                          uint64_t *unmatched) noexcept nogil:
     """Each link to a later element has its counterpart, and there are no others."""
     cdef const uint32_t *links
-    cdef uint64_t forward = 0, backward = 0
     cdef uint32_t number, other, i
     cdef uint8_t layer
-    for number in range(vectors.count):
+    for number in range(first, end):
         for layer in range(vectors.levels[number] + 1):
             links = links_of(vectors, number, layer)
             for i in range(1, links[0] + 1):
@@ -433,12 +433,12 @@ cdef bint has_valid_edges(const VectorSet *vectors) noexcept nogil:
                         or (i > 1 and other <= links[i - 1])):
                     return False
                 if other < number:
-                    backward += 1
+                    unmatched[0] -= 1
                 elif has_link(links_of(vectors, other, layer), number):
-                    forward += 1
+                    unmatched[0] += 1
                 else:
                     return False
-    return forward == backward
+    return True
 
 
 cdef uint64_t tree_size(const Element *root) noexcept nogil:
@@ -451,6 +451,7 @@ cdef int set_check(const VectorSet *vectors) except -1:
         + malloc_usable_size(vectors.elements) + malloc_usable_size(vectors.levels))
     cdef const Element *element
     cdef const uint32_t *top
+    cdef uint64_t unmatched = 0
     cdef uint32_t number, attributes = 0
     for number in range(vectors.count):
         element = vectors.elements[number]
@@ -462,7 +463,8 @@ cdef int set_check(const VectorSet *vectors) except -1:
         attributes += element.attribute != NULL
         size += (malloc_usable_size(block_of(element)) + malloc_usable_size(element.links)
                  + malloc_usable_size(element.attribute))
-    if not has_valid_edges(vectors) or vectors.entry != first_highest(vectors):
+    if (not has_valid_edges(vectors, 0, vectors.count, &unmatched) or unmatched
+            or vectors.entry != first_highest(vectors)):
         raise AssertionError("the graph of a vector set is inconsistent")
     if (size != vectors.bytes or attributes != vectors.attribute_count
             or tree_size(vectors.root) != vectors.count):
