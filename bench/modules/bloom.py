@@ -1,6 +1,6 @@
 """Pipelined commands on Bloom filters and the other sketches, in the default shape.
 
-    python -m bench.modules.bloom [--quick] [--redisbloom PATH/redisbloom.so]
+    python -m bench.modules.bloom [--quick] [--only PREFIX] [--redisbloom PATH/redisbloom.so]
 
 With RedisBloom's module, the same rows run on Redis 8 for comparison.
 """
@@ -39,7 +39,7 @@ def reserve(server: Server) -> None:
     load.pipeline(server, [(b"".join(map(encode, calls)), len(calls))])
 
 
-def measure(servers: dict[str, Server], requests: int, rounds: int) -> None:
+def measure(servers: dict[str, Server], prefix_wanted: str, requests: int, rounds: int) -> None:
     rows = {
         f"{command}, {name}": [command, key, ITEM]
         for name, key in KEYS.items()
@@ -50,6 +50,7 @@ def measure(servers: dict[str, Server], requests: int, rounds: int) -> None:
             rows[f"{prefix}.{name}"] = [f"{prefix}.{name}", prefix, ITEM, *rest]
     for name, *rest in map(str.split, T_DIGEST):
         rows[f"TDIGEST.{name}"] = [f"TDIGEST.{name}", "TDIGEST", *rest]
+    rows = {row: words for row, words in rows.items() if row.startswith(prefix_wanted)}
     samples: dict[tuple[str, str], list[load.Sample]] = {}
     for _ in range(rounds):
         for name, server in servers.items():
@@ -71,10 +72,11 @@ def measure(servers: dict[str, Server], requests: int, rounds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Benchmark RedisBloom's commands.")
     parser.add_argument("--quick", action="store_true", help="few requests and one round")
+    parser.add_argument("--only", metavar="PREFIX", default="", help="such as TDIGEST")
     parser.add_argument("--redisbloom", metavar="PATH", help="the module to compare with")
     options = parser.parse_args()
     with with_reference("RedisBloom", "redis8", options.redisbloom) as servers:
-        measure(servers, *((50_000, 1) if options.quick else (400_000, 5)))
+        measure(servers, options.only, *((50_000, 1) if options.quick else (400_000, 5)))
 
 
 if __name__ == "__main__":

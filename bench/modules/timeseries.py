@@ -54,7 +54,9 @@ def workloads(length: int) -> Iterator[tuple[str, list[str]]]:
     for name, (line, count) in QUERIES.items():
         yield name, [line.format(key=f"a{n % SERIES}") for n in range(count)]
     yield "", [f"TS.CREATERULE r{n} d{n} AGGREGATION avg 60000" for n in range(SERIES)]
-    yield "TS.ADD with a rule", [f"TS.ADD {sample}" for sample in samples("r", length // 10)]
+    yield "TS.ADD with a rule", [f"TS.ADD {sample}" for sample in samples("r", length)]
+    later = range(length, length + 20_000)
+    yield "TS.ADD with a rule, 1 series", [f"TS.ADD r0 {second * 1000} 20.5" for second in later]
 
 
 def cost(server: Server, lines: list[str]) -> tuple[float, float]:

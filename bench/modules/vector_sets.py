@@ -117,7 +117,7 @@ def longest_wait(server: Server, work: Callable[[], object]) -> tuple[float, flo
     return slowest * 1e3, busiest / 1e6
 
 
-def report_waits(server: Server) -> None:
+def report_waits(server: Server, primary: Server) -> None:
     client = connect(server)
     call = client.execute_command
 
@@ -132,6 +132,17 @@ def report_waits(server: Server) -> None:
         while json.loads(call("SHARDIS", "MOVES"))[0]["state"] in ("waiting", "moving"):
             time.sleep(0.05)
 
+    def rewrite_as_commands() -> None:
+        call("CONFIG", "SET", "aof-use-rdb-preamble", "no")
+        persist("BGREWRITEAOF")
+        call("CONFIG", "SET", "appendonly", "no")
+
+    def synchronize() -> None:
+        connect(primary).config_set("repl-diskless-sync-delay", 0)
+        call("REPLICAOF", "127.0.0.1", primary.port)
+        while client.info("replication")["master_link_status"] != "up":
+            time.sleep(0.05)
+
     exact = ("VSIM", KEY, "ELE", "item:1", "TRUTH")
     steps: dict[str, Callable[[], object]] = {
         "VSIM TRUTH": lambda: call(*exact),
@@ -141,8 +152,11 @@ def report_waits(server: Server) -> None:
         "COPY to another shard": lambda: call("COPY", KEY, OTHER_KEY),
         "DEL": lambda: call("DEL", OTHER_KEY),
         "slot move": move,
+        "an AOF rewrite as commands": rewrite_as_commands,
         "COPY within a shard": lambda: call("COPY", KEY, OTHER_KEY),
         "DUMP and RESTORE": lambda: client.restore(OTHER_KEY, 0, client.dump(KEY), replace=True),
+        "FLUSHALL": lambda: call("FLUSHALL"),
+        "a full sync": synchronize,
     }
     for name, work in steps.items():
         waited, cpu = longest_wait(server, work)
@@ -164,7 +178,7 @@ def main() -> None:
         for name, value in rows[0].items():
             other = rows[1][name]
             sys.stdout.write(f"{name:<32}{value:>10.3f}{other:>10.3f}{value / other:>8.2f}\n")
-        report_waits(ours)
+        report_waits(ours, theirs)
 
 
 if __name__ == "__main__":
