@@ -13,7 +13,8 @@ const panel = find("#panel");
 const filter = find("#filter");
 const tabs = [...document.querySelectorAll('[role="tab"]')];
 
-const plural = (type) => ({ string: "bytes", hash: "fields", stream: "entries" })[type] || "elements";
+const plural = (type) =>
+  ({ string: "bytes", hash: "fields", stream: "entries", "TSDB-TYPE": "samples", "TDIS-TYPE": "observations" })[type] || "elements";
 
 const LARGEST = [
   { title: "Largest keys", wide: true, node: (row) => keyButton(row) },
