@@ -1,11 +1,12 @@
-"""Run Redis 7.2's tests/sentinel, tests/cluster and unit/cluster against shardis.
+"""Run Redis 7.4's tests/sentinel, tests/cluster and unit/cluster against shardis.
 
 python -m scripts.redis_suite.cluster CHECKOUT                         everything
 python -m scripts.redis_suite.cluster CHECKOUT sentinel                one suite
 python -m scripts.redis_suite.cluster CHECKOUT cluster/02 unit/links   files that start like this
 
 Needs Tcl with its tls package, openssl and util-linux.
-RESULTS.md has the results, and lists the edits made to the suites.
+The suites are edited to use this script's ports and directory, to allow a minute for a server to
+start, and to complete TLS handshakes at once. No assertion is changed.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
         file = folder / "tests" / name
         text, count = re.subn(pattern, str(replacement), file.read_text())
         if not count:
-            raise SystemExit(f"tests/{name} is not from Redis 7.2: it lacks {pattern}")
+            raise SystemExit(f"tests/{name} is not from Redis 7.4: it lacks {pattern}")
         file.write_text(text)
     for suite in ("cluster", "sentinel"):
         (folder / "tests" / suite / "tmp").mkdir()
@@ -81,7 +82,6 @@ def command_for(suite: str, files: list[Path], options: argparse.Namespace) -> l
         "bind": "127.0.0.1",
         "pidfile": "redis.pid",
         "sched-batch": "no",  # as on a machine with a CPU for each process
-        "redis-version": "7.2.6",
         "shards": str(options.shards),
         "io-workers": str(options.workers),
     }
@@ -152,7 +152,7 @@ def main() -> None:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("checkout", type=Path, help="Redis 7.2 source tree")
+    parser.add_argument("checkout", type=Path, help="Redis 7.4 source tree")
     parser.add_argument("names", nargs="*", default=[""], help="prefixes of SUITE/FILE")
     parser.add_argument("--logs", type=Path, default=runner.ROOT / "build/redis-suite/cluster")
     parser.add_argument("--shards", type=int, default=2)

@@ -22,6 +22,9 @@ SKIPPED_CODE = {
 NO_FORK = "The test expects a forked child process, but shardis saves without forking."
 FILE_LAYOUT = "The test accesses the RDB or AOF at Redis's path, but each shard has its own files."
 TRACKING_LIMIT = "`tracking-table-max-keys` is divided among the shards."
+HASH_TABLE = "The test inspects Redis's chained hash table, which shardis does not use."
+EXPIRED_FIELDS = "The test expects expired hash fields to be counted until they are accessed."
+LOG_LINE = "The test expects a specific line in the server log."
 BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates only on demand."
 
 # Tests that fail and then hang or break their unit. They count as failed without running.
@@ -30,11 +33,17 @@ DISRUPTIVE = {
         "An unknown command from the primary stops the link instead of being skipped."
     ),
     "^diskless replication child being killed|^replication child dies when parent": NO_FORK,
-    "^WAITAOF local if AOFRW was postponed": NO_FORK,
+    "^WAITAOF local if AOFRW was postponed|^failed bgsave prevents writes": NO_FORK,
+    "^Multi Part AOF can upgrade when when two redis share the same server dir$": (
+        "A server locks its data directory, so two cannot share one."
+    ),
     "^Don't rehash if redis has child process": NO_FORK,
     "^AOF multiple rewrite failures|^AOF rewrite doesn't open new aof": NO_FORK,
     "^AOF will (trigger limit when|open a temporary INCR)|^AOF enable during BGSAVE": NO_FORK,
     r"^AOF\+(LMPOP|ZMPOP)": FILE_LAYOUT,
+    # These leave active expiry disabled.
+    r"^Lazy Expire - (fields are lazy deleted \(|HLEN does count|verify various)": EXPIRED_FIELDS,
+    "^Test HSCAN with mostly expired fields": EXPIRED_FIELDS,
     "^Server is able to evacuate enough keys": TRACKING_LIMIT,
     "^Tracking invalidation message of eviction keys should be before response": (
         "The invalidation for an evicted key is sent after the reply."
@@ -87,17 +96,23 @@ FAILURES = {
     "eviction due to .* client eviction: false|eviction feedback loop": (
         "Client buffers count towards `maxmemory-clients`, but not towards `maxmemory`."
     ),
-    "^integration/corrupt-dump: .*(not found in log|count_message_lines)": (
-        "The test expects a specific line in the server log."
+    "^integration/corrupt-dump: .*(not found in log|count_message_lines)": LOG_LINE,
+    "Stacktraces generated on SIGALRM.*not found in|limit errors will.*count_log_message": LOG_LINE,
+    "hash listpackex (with unordered TTL|field without TTL should not be followed)": (
+        "The test expects a hash to be refused unless its fields are sorted by TTL. shardis does "
+        "not depend on that order, and loads it."
     ),
-    "^integration/corrupt-dump:": (
+    '^integration/corrupt-dump: .*(count_log_message|"pid" not known)': (
         "The test expects a corrupt payload to be accepted. shardis always validates payloads."
     ),
     "Crash report generated on DEBUG SEGFAULT": "`DEBUG` refuses to crash the server.",
     "No response for multi commands in pipeline": (
         "`DEBUG SLEEP` blocks the shards, but the workers keep answering commands such as `PING`."
     ),
-    "failed bgsave prevents writes|Test child sending info": NO_FORK,
+    "Test child sending info": NO_FORK,
+    "AOF enable/disable auto gc|AOF can produce consecutive sequence number": (
+        "The test expects the file numbers left by earlier tests, which need a forked child."
+    ),
     "^integration/aof-multi-part: .*count_message_lines": (
         "The test expects an error to be logged once, but several shards log it."
     ),
@@ -109,6 +124,25 @@ FAILURES = {
     ),
     "^unit/shutdown:": FILE_LAYOUT,
     "command-line hinting - latest server": "`COMMAND DOCS` includes the options of Redis 8.",
+    "command-line hinting - no server": "The test needs `redis-cli` 7.4, and uses no server.",
+    "async function flush rebuilds.*lazyfreed_objects|blocking FLUSHALL ASYNC.*lazyfreed_objects": (
+        "The test expects `FLUSHALL SYNC` or `FUNCTION FLUSH ASYNC` to count in "
+        "`lazyfreed_objects`. shardis frees that memory in the foreground."
+    ),
+    "pubsub overhead and rehashing dict count|Redis can resize empty dict": HASH_TABLE,
+    "arguments for 'dict-resizing'": HASH_TABLE,
+    "lazy deleted and propagated to replicas.*HLEN": EXPIRED_FIELDS,
+    "Test listpack converts to ht and active expiry works.*'listpackex'": EXPIRED_FIELDS,
+    "Statistics - Hashes with HFEs: Hash field expiry statistics failed": (
+        "Active expiry is still disabled, because the test before it failed."
+    ),
+    "Test listpack debug listpack": "`DEBUG LISTPACK` refuses a hash with field TTLs.",
+    r"hash-field-expire: .*propagat.*Expected '(hdel|hpexpireat|\{select)": (
+        "`HEXPIRE` is propagated without its condition, and expired fields as a single `HDEL`."
+    ),
+    "WAITAOF local (copy before fsync|wait and then stop aof|on server with aof disabled)": (
+        "By default `WAITAOF` starts an fsync. The tests need `waitaof-forces-fsync no`."
+    ),
     "PFCOUNT (updates cache|doesn't use expired key) on readonly replica": (
         "A replica does not cache `PFCOUNT`'s result, so that its data equals its primary's. The "
         "second test finds the key that the first one left behind."
@@ -119,9 +153,7 @@ FAILURES = {
     ),
     "Process title set": "The test expects the program to be named `redis-server`.",
     "EVAL does not leak": "`used_memory_lua` is the sum over the interpreters of all processes.",
-    "SRANDMEMBER with a dict containing long chain": (
-        "The test inspects Redis's chained hash table, which shardis does not use."
-    ),
+    "SRANDMEMBER with a dict containing long chain": HASH_TABLE,
     "LATENCY of expire events": "Large values are freed in the background, so no spike occurs.",
     "FLUSHDB ASYNC can reclaim memory": "The data takes less memory than the test expects.",
     "EVAL timeout with slow verbatim Lua script from AOF": (

@@ -15,6 +15,9 @@ HUNG = re.compile(r"^sock\w+ => \(IN PROGRESS\) (.*)$", re.MULTILINE)
 SUFFIX = re.compile(
     r" \(\d+ ms\)$| in tests/\S+\.tcl$|(?:^|: )(?:Tag: (\S+) denied|large memory flag.*)$"
 )
+START_ERROR = re.compile(r"^\[err\]: Can't start the Redis server.*(?:\n(?!\[).*)*", re.MULTILINE)
+STARTED_FOR = re.compile(r"^### Starting server for test (.*) in tests/", re.MULTILINE)
+NO_SERVER = "The server did not start."
 FINISHED = re.compile(r"^\[\d+/\d+ done\]", re.MULTILINE)
 
 
@@ -34,10 +37,17 @@ def parse(log: str, tests: Sequence[Definition]) -> Result:
     """Count the tests in the log, and once each the definitions that it never mentions."""
     result = Result(failed=HUNG.findall(log))
     reported = set(result.failed)
+    # If a server does not start, the suite skips the code that needs it, and reports success.
+    unstarted = {
+        name for error in START_ERROR.findall(log) for name in STARTED_FOR.findall(error)[-1:]
+    }
     for status, text, error in EVENT.findall(log):
         suffix, name = SUFFIX.search(text), SUFFIX.sub("", text)
         reported.add(name)
-        if status == "ok":
+        if status == "ok" and name in unstarted:
+            result.failed.append(name)
+            result.errors[name] = NO_SERVER
+        elif status == "ok":
             result.passed += 1
         elif status == "exception" or (status == "err" and not suffix):
             result.note = "Error outside a test"

@@ -14,13 +14,13 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event
-from typing import NamedTuple
+from typing import Any
 
 from bench.macro import machine
 from scripts import oracles
@@ -29,7 +29,7 @@ from scripts.redis_suite.inventory import Definition, definitions, skip_patterns
 
 ROOT = machine.ROOT
 MANIFEST = "run.json"
-SHARDS, WORKERS = 3, 2
+UNIT_FOLDERS = ("integration", "unit", "unit/type", "unit/cluster")
 TOOLS = ("redis-cli", "redis-benchmark", "redis-check-aof", "redis-check-rdb")
 JOBS_MAX = 8
 # The suite also uses the 32 ports below each range, and every port + 10000.
@@ -63,11 +63,14 @@ foreach name {create_aof_dir clean_aof_persistence} {
 }
 """
 """Tcl that removes the last server's per-shard AOFs, which would override a test's new AOF."""
-
-
-class Shape(NamedTuple):
-    shards: int
-    workers: int
+SERVERS_AS_NODES = """
+rename start_cluster start_plain_cluster
+proc start_cluster {masters replicas options args} {
+    lappend options overrides {cluster-member server}
+    start_plain_cluster $masters $replicas $options {*}$args
+}
+"""
+"""Tcl for tests that assign slots to servers. By default, each shard would be a node already."""
 
 
 def log_path(logs: Path, unit: str) -> Path:
@@ -75,20 +78,35 @@ def log_path(logs: Path, unit: str) -> Path:
 
 
 def run(
-    checkout: Path, units: Sequence[str], logs: Path, jobs: int, timeout: int, shape: Shape
+    checkout: Path,
+    units: Sequence[str],
+    logs: Path,
+    jobs: int,
+    timeout: int,
+    settings: Mapping[str, int],
+    *,
+    update: bool = False,
 ) -> None:
-    """Run the units, or all of them. The manifest is written last, to mark a finished run."""
-    if missing := [name for name in ("tclsh", *TOOLS) if not oracles.tool(name)]:
-        raise SystemExit(f"Not found: {', '.join(missing)}. Install Tcl and run `make oracles`.")
+    """Run the units, or all of them. The manifest is written last, to mark a finished run.
+
+    With `update`, the results replace those of the same units in the finished run in `logs`.
+    """
+    if not shutil.which("tclsh"):
+        raise SystemExit("tclsh not found. Install Tcl 8.6.")
     inventory = _inventory(checkout, units)
     manifest = {
         "machine": machine.describe(),
         "suite": re.findall(r'"(.+)"', (checkout / "src/version.h").read_text())[0],
-        **shape._asdict(),
+        "tools": oracles.version(_tools() / "redis-server"),
+        "settings": settings,
         "units": {unit: list(map(asdict, tests)) for unit, tests in inventory.items()},
+        "reruns": {},
     }
-    logs.mkdir(parents=True, exist_ok=True)
-    (logs / MANIFEST).unlink(missing_ok=True)
+    if update:
+        manifest = with_rerun(json.loads((logs / MANIFEST).read_text()), manifest)
+    else:
+        logs.mkdir(parents=True, exist_ok=True)
+        (logs / MANIFEST).unlink(missing_ok=True)
     stop = Event()
     ports: SimpleQueue[int] = SimpleQueue()
     for job in range(jobs):
@@ -105,7 +123,7 @@ def run(
                 prepare(checkout, Path(folder), inventory[unit])
                 source = Path(folder, f"tests/{unit}.tcl")
                 source.write_bytes(with_dead_primary(source.read_bytes(), dead.getsockname()[1]))
-                execute(_command(unit, port, timeout, shape), Path(folder), log, timeout, stop)
+                execute(_command(unit, port, timeout, settings), Path(folder), log, timeout, stop)
         finally:
             ports.put(port)
         print(f"{unit}: {time.monotonic() - started:.0f} s", file=sys.stderr)
@@ -117,6 +135,17 @@ def run(
         finally:
             stop.set()
     (logs / MANIFEST).write_text(json.dumps(manifest))
+
+
+def with_rerun(earlier: dict[str, Any], rerun: dict[str, Any]) -> dict[str, Any]:
+    """Merge two manifests, recording the code that each repeated unit ran against."""
+    for name in ("suite", "tools", "settings"):
+        if earlier[name] != rerun[name]:
+            raise SystemExit(f"The earlier run used {name} {earlier[name]}, not {rerun[name]}.")
+    return earlier | {
+        "units": earlier["units"] | rerun["units"],
+        "reruns": earlier["reruns"] | dict.fromkeys(rerun["units"], rerun["machine"]),
+    }
 
 
 def with_dead_primary(source: bytes, port: int) -> bytes:
@@ -153,29 +182,44 @@ def execute(command: list[str], folder: Path, log: Path, timeout: float, stop: E
 
 
 def _inventory(checkout: Path, units: Sequence[str]) -> dict[str, list[Definition]]:
-    helper = checkout / "tests/test_helper.tcl"
-    listed = helper.exists() and re.search(r"set ::all_tests \{([^}]+)\}", helper.read_text())
-    if not listed:
-        raise SystemExit(f"{checkout} is not a Redis 7.2 source tree.")
-    if unknown := set(units) - set(listed[1].split()):
+    listed = [
+        f"{folder}/{file.stem}"
+        for folder in UNIT_FOLDERS
+        for file in sorted((checkout / "tests" / folder).glob("*.tcl"))
+    ]
+    if "unit/type/hash-field-expire" not in listed:
+        raise SystemExit(f"{checkout} is not a Redis 7.4 source tree.")
+    if unknown := set(units) - set(listed):
         raise SystemExit(f"Unknown units: {', '.join(sorted(unknown))}")
     return {
         unit: definitions(unit, (checkout / f"tests/{unit}.tcl").read_text(errors="replace"))
-        for unit in units or listed[1].split()
+        for unit in units or listed
     }
+
+
+def _tools() -> Path:
+    """Return the folder with redis-cli and the other tools. Those of 7.2 are too old."""
+    server = oracles.find("redis8")
+    if server is None or not all(server.with_name(name).exists() for name in TOOLS):
+        raise SystemExit(oracles.advice("redis8"))
+    return server.parent
 
 
 def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     """Lay out the folder like a built Redis tree whose redis-server is shardis."""
     shutil.copytree(checkout / "tests", folder / "tests", ignore=shutil.ignore_patterns("tmp"))
     (folder / "tests/tmp").mkdir()
-    with (folder / "tests/support/util.tcl").open("a") as helpers:
-        helpers.write(PAUSE_WHOLE_SERVER)
-    with (folder / "tests/support/aofmanifest.tcl").open("a") as helpers:
-        helpers.write(FORGET_SHARD_AOFS)
+    for name, code in (
+        ("util", PAUSE_WHOLE_SERVER),
+        ("aofmanifest", FORGET_SHARD_AOFS),
+        ("cluster_util", SERVERS_AS_NODES),
+    ):
+        with (folder / f"tests/support/{name}.tcl").open("a") as helpers:
+            helpers.write(code)
     (folder / "src").mkdir()
+    tools = _tools()
     for name in TOOLS:
-        (folder / "src" / name).symlink_to(str(oracles.tool(name)))
+        (folder / "src" / name).symlink_to(tools / name)
     server = folder / "src/redis-server"
     # Without a bytecode cache, each of a thousand servers would compile every module.
     variables = "PYTHONDONTWRITEBYTECODE=", f"PYTHONPATH={ROOT}"
@@ -185,15 +229,12 @@ def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     (folder / "skipfile").write_text("".join(f"/{pattern}\n" for pattern in skip_patterns(tests)))
 
 
-def _command(unit: str, port: int, timeout: int, shape: Shape) -> list[str]:
+def _command(unit: str, port: int, timeout: int, settings: Mapping[str, int]) -> list[str]:
     return [
         *("tclsh", "tests/test_helper.tcl", "--single", unit, "--durable", "--clients", "1"),
         *("--baseport", str(port), "--portcount", str(PORTS_PER_JOB)),
         *("--timeout", str(timeout // TESTS_PER_TIMEOUT), "--skipfile", "skipfile"),
         *("--tags", " ".join(f"-{tag}" for tag in known.SKIPPED_TAGS)),
-        *("--config", "shards", str(shape.shards), "--config", "io-workers", str(shape.workers)),
-        *("--config", "redis-version", "7.2.6"),
-        *("--config", "waitaof-forces-fsync", "no"),
-        *("--config", "sched-batch", "no"),  # or parallel units delay every round trip
+        *(word for name, value in settings.items() for word in ("--config", name, str(value))),
         *("--config", "pidfile", "redis.pid"),  # the suite's default is the system-wide file
     ]

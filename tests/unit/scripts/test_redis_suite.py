@@ -7,10 +7,12 @@ import re
 from pathlib import Path
 from threading import Event
 
+import pytest
+
 from scripts.redis_suite import known
 from scripts.redis_suite.inventory import definitions, skip_patterns
 from scripts.redis_suite.results import parse
-from scripts.redis_suite.runner import execute, with_dead_primary
+from scripts.redis_suite.runner import execute, with_dead_primary, with_rerun
 from tests.support.polling import is_readable
 
 TESTS = definitions(
@@ -58,6 +60,30 @@ def test_every_test_is_counted_once() -> None:
 def test_a_known_failure_that_is_not_run_counts_as_failed() -> None:
     name = "Client output buffer hard limit is enforced"
     assert parse(f"[skip]: {name}\n[1/1 done]: unit/multi\n", []).failed == [name]
+
+
+def test_a_test_whose_server_did_not_start_has_not_passed() -> None:
+    log = """\
+[ok]: earlier (1 ms)
+[err]: Can't start the Redis server
+ERROR:
+### Starting server for test earlier in tests/unit/sample.tcl
+### Starting server for test refused in tests/unit/sample.tcl
+
+[ok]: refused (5000 ms)
+[ok]: later (1 ms)
+"""
+    result = parse(log, [])
+    assert (result.passed, result.failed) == (2, ["refused"])
+
+
+def test_a_rerun_records_its_own_commit_and_needs_the_same_settings() -> None:
+    same = {"suite": "7.4.0", "tools": "8.8.0", "settings": {}, "reruns": {}}
+    earlier = same | {"machine": "old", "units": {"a": [], "b": []}}
+    rerun = same | {"machine": "new", "units": {"b": []}}
+    assert with_rerun(earlier, rerun) == earlier | {"reruns": {"b": "new"}}
+    with pytest.raises(SystemExit, match="settings"):
+        with_rerun(earlier, rerun | {"settings": {"shards": 3}})
 
 
 def test_a_variable_name_does_not_skip_the_whole_unit() -> None:
