@@ -40,7 +40,8 @@ from shards.views.field_expiry cimport has_due_fields
 cdef extern from "<strings.h>" nogil:
     int strcasecmp(const char *, const char *)
 
-DENIED = b"ERR %b option of SORT denied in Cluster mode."
+DENIED = b"ERR %b option of SORT denied in Cluster mode%b."
+OTHER_SLOTS = b" when keys formed by the pattern may be in different slots"
 TAGGED = re.compile(rb"[^{*]*\{[^}*]+\}")
 NOT_A_NUMBER = b"ERR One or more scores can't be converted into double"
 
@@ -311,5 +312,5 @@ cdef int require_same_slot(bytes option, bytes pattern, bytes key) except -1:
     tagged = TAGGED.match(pattern)
     is_local = pattern == b"#" or (tagged is not None and key_slot(tagged[0]) == key_slot(key))
     if not (is_local and REPORTED.has_74):
-        raise CommandError(DENIED % option)
+        raise CommandError(DENIED % (option, OTHER_SLOTS if REPORTED.has_74 else b""))
     return 0

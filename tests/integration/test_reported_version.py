@@ -209,7 +209,10 @@ def test_sort_patterns_in_the_same_slot_work_in_cluster_mode(
         found = ask(client, "SORT", "{a}list", "BY", "{a}*", "GET", "#", "GET", "{a}*")
         assert found == [b"2", b"8", b"1", b"9"]
         for pattern in ("{b}*", "*{a}", "{a*}", "{}{a}*"):
-            assert b"denied" in client.call("SORT", "{a}list", "BY", pattern)
+            assert client.call("SORT", "{a}list", "BY", pattern) == (
+                b"-ERR BY option of SORT denied in Cluster mode when keys formed by the pattern "
+                b"may be in different slots.\r\n"
+            )
 
 
 def test_a_library_can_read_valkeys_constants(shardis: Shardis, valkey9: Oracle) -> None:
