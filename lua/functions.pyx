@@ -224,21 +224,22 @@ cdef class Functions(Registrar):
 
     cdef int join(self, list libraries, bint replace) except -1:
         """Add libraries in the place of those with their names, unless functions collide."""
-        by_name = dict(self.by_name)
+        added = {}
         replaced = [
             self.libraries[library.name] for library in libraries if library.name in self.libraries
         ]
-        for library in replaced:
-            for name in library.functions:
-                del by_name[name.lower()]
+        removed = {name.lower() for library in replaced for name in library.functions}
         for library in libraries:
             for name, function in library.functions.items():
-                if name.lower() in by_name:
+                lower = name.lower()
+                if lower in added or (lower in self.by_name and lower not in removed):
                     raise CommandError(b"ERR Function %b already exists" % name)
-                by_name[name.lower()] = function
+                added[lower] = function
         for library in replaced:
             self.release(library.functions.values())
-        self.by_name = by_name
+        for lower in removed:
+            del self.by_name[lower]
+        self.by_name.update(added)
         self.libraries.update({library.name: library for library in libraries})
         return 0
 

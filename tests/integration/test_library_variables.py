@@ -55,3 +55,21 @@ def test_runs_that_count_keep_their_variables(client):
 def test_a_library_of_constants_is_not_reloaded(client):
     load(client, "redis.call('GET', redis.call('INCR', 'a') * 7919 % 1000) return tostring(t)")
     assert len({client.call(*CALL) for _ in range(30)}) <= 4  # an instance per shard and worker
+
+
+def test_a_replacement_changes_all_functions_or_none(client):
+    def replace(library, *names):
+        body = (f"redis.register_function('{name}', function() return 1 end)" for name in names)
+        return client.call(
+            "FUNCTION", "LOAD", "REPLACE", "\n".join([f"#!lua name={library}", *body])
+        )
+
+    def callable_names():
+        return [name for name in "fghi" if client.call("FCALL", name, 0) == b":1\r\n"]
+
+    assert (replace("one", "f", "g"), replace("two", "h")) == (bulk(b"one"), bulk(b"two"))
+    assert replace("one", "i", "H") == b"-ERR Function H already exists\r\n"
+    assert replace("one", "i", "I").endswith(b" already exists\r\n")
+    assert callable_names() == ["f", "g", "h"]
+    assert replace("one", "G", "i") == bulk(b"one")
+    assert callable_names() == ["g", "h", "i"]
