@@ -136,6 +136,12 @@ FAILURES = {
     "Statistics - Hashes with HFEs: Hash field expiry statistics failed": (
         "Active expiry is still disabled, because the test before it failed."
     ),
+    "ACL LOG entries are still present on update": (
+        "Lowering `acllog-max-len` trims the ACL log at once. Redis waits for the next entry."
+    ),
+    "XREADGROUP ACK would propagate entries-read.*Expected '[12]?' to": (
+        "The test reads from the replica without waiting for it to catch up."
+    ),
     "Test listpack debug listpack": "`DEBUG LISTPACK` refuses a hash with field TTLs.",
     r"hash-field-expire: .*propagat.*Expected '(hdel|hpexpireat|\{select)": (
         "`HEXPIRE` is propagated without its condition, and expired fields as a single `HDEL`."
