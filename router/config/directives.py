@@ -126,7 +126,7 @@ OWN: Final = (
     Directive("sentinel-servers", Endpoints(), "", IMMUTABLE),
     Directive("sentinel-auth-user", Text(unset=True), "", Mark.SENSITIVE),
     Directive("sentinel-auth-pass", Text(unset=True, binary=True), "", Mark.SENSITIVE),
-    Directive("shared-config-quorum", Bool(), "yes"),
+    Directive("shared-config-quorum", Choice(("auto", "yes", "no")), "auto"),
     Directive("handover-on-sigterm", Bool(), "no", IMMUTABLE),
     Directive("handover-timeout", Integer(1, 3600), "30"),
     Directive("key-survey", Choice(("on-demand", "always")), "on-demand"),

@@ -124,7 +124,7 @@ def test_changes_reach_every_member_and_survive_failures(fleet):
 
 def test_without_min_sync_replicas_the_one_address_revives_no_password(fleet):
     front = free_ports(3)
-    common = "user app on >leaked ~* +@all", "min-replicas-max-lag 3"
+    common = "user app on >leaked ~* +@all", "min-replicas-max-lag 3", "shared-config-quorum yes"
     lines = [(*common, f"primary-port {front + number}") for number in range(3)]
     group = Group(fleet, lines=[lines[0], (*lines[1], "replica-priority 0"), lines[2]])
     a, b, c = group.servers

@@ -240,9 +240,9 @@ class Sharing:
             yield f"this member cannot apply {labels(SETTING + name for name in rejected)}"
         if not state.accepts(state.login):
             yield "the ACL users reject this member's masteruser and masterauth"
-        if not self._config["shared-config-quorum"]:
+        if self._config["min-sync-replicas"] and not self._wants_quorum:
             yield "changes are accepted without a second copy, because shared-config-quorum is no"
-        elif self._config["sentinel-servers"] and not self._can_confirm:
+        elif self._wants_quorum and self._config["sentinel-servers"] and not self._can_confirm:
             yield "changes are accepted without a second copy"
         for peer in self._members:
             if peer.error:
@@ -263,12 +263,16 @@ class Sharing:
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
 
+    @property
+    def _wants_quorum(self) -> bool:
+        """Not by default: startup scripts configure each member before the others are up."""
+        setting = self._config["shared-config-quorum"]
+        return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
+
     def _needs_quorum(self, is_script: bool) -> bool:
         """Clients reload a lost script by themselves, and are stuck if that is refused."""
         config = self._config
-        is_wanted = config["shared-config-quorum"] and (
-            config["min-sync-replicas"] or not is_script
-        )
+        is_wanted = self._wants_quorum and (config["min-sync-replicas"] or not is_script)
         has_others = config["sentinel-servers"] and self.peers.size
         return bool(is_wanted and has_others and self._can_confirm)
 
@@ -337,16 +341,17 @@ class Sharing:
                 round = await peers.run_round(lambda at: not is_strict or self._copies(at) > 1)
         finally:
             self._changes -= 1
-        if is_strict and needs_quorum():
-            if self._copies(round) < 2:
+        if self._copies(round) < 2:
+            if is_strict and needs_quorum():
                 raise CommandError(UNCONFIRMED)
+        elif not client.get("exec"):  # that suspends all clients, including the sentinels
             with self._waits():
                 await self._outlast_primary(round, stamp)
 
     async def _outlast_primary(self, round: int, stamp: int) -> None:
         """A primary that is cut off admits revoked passwords on primary-port until it is fenced.
 
-        So a change to the users after `stamp` waits for that, or until a primary has it.
+        So a revocation after `stamp` waits for that, or until a primary has it.
         """
         config = self._config
 
@@ -359,7 +364,7 @@ class Sharing:
 
         if has_arrived() or not (config["primary-port"] and config["min-replicas-to-write"]):
             return
-        if any(one.stamp > stamp for _, one in self.state.ledger.newest_first(USER)):
+        if users.has_restricted(self.state.ledger, stamp):
             # The lag is counted in whole seconds. Meanwhile, `run` keeps exchanging the ledger.
             deadline = time.monotonic() + config["min-replicas-max-lag"] + FENCE_SLACK_SECONDS
             while time.monotonic() < deadline and not has_arrived():  # noqa: ASYNC110

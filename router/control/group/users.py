@@ -79,6 +79,17 @@ def loses_access(before: Facets, after: Facets) -> bool:
     return any(after.get(facet) != value for facet, value in before.items() if facet != RULES)
 
 
+def has_restricted(ledger: Ledger, stamp: int) -> bool:
+    """Whether the changes after `stamp` may have taken anything away from an existing user."""
+    changes = by_user((key, one.value) for key, one in ledger.entries.items() if one.stamp > stamp)
+    return any(
+        facet == RULES or value == "off" or value.startswith(REMOVED)
+        for facets in changes.values()
+        if facets.get(EXISTS) != YES
+        for facet, value in facets.items()
+    )
+
+
 def record_change(
     ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, *, is_in_file: bool
 ) -> None:

@@ -32,6 +32,7 @@ requirepass old
 masterauth old
 """
 STRICT = FILE + "min-sync-replicas 1\n"
+QUORUM = FILE + "shared-config-quorum yes\n"
 CALLER = {"id": 1, "user": b"default"}
 
 
@@ -145,7 +146,24 @@ def test_a_group_that_has_disabled_its_masteruser_can_enable_it_again():
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("text", [FILE, STRICT], ids=["loose", "strict"])
+def test_by_default_a_startup_script_can_configure_the_first_member():
+    async def main():
+        network = {}
+        a = Member(network, 1)
+        await a.set_user("app", "on >pass")
+        async with a.sharing.change(CALLER, ["hz"]):
+            await a.configure([(b"hz", b"20")])
+        b, c = Member(network, 2), Member(network, 3)
+        for one in b, c, a:
+            await one.meet()
+        for one in a, b, c:
+            assert (one.state.accepts(("app", "pass")), one.config["hz"]) == (True, 20)
+        assert "drift" not in str(a.sharing.fields)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("text", [QUORUM, STRICT], ids=["quorum", "strict"])
 def test_a_member_that_is_cut_off_refuses_changes_unless_the_operator_insists(text):
     async def main():
         network, a, b, c = await group(text + "user app on >leaked")
@@ -162,7 +180,7 @@ def test_a_member_that_is_cut_off_refuses_changes_unless_the_operator_insists(te
                 pass
         await c.configure([(b"shared-config-quorum", b"no")])
         await c.set_user("rescue", "on >rescue")
-        assert "shared-config-quorum is no" in str(c.sharing.fields)
+        assert ("shared-config-quorum is no" in str(c.sharing.fields)) == (text == STRICT)
         c.network, network[3] = network, c
         for one in c, a:
             await one.meet()
@@ -190,6 +208,36 @@ def test_a_revocation_waits_for_a_silent_primary(monkeypatch):
         await b.meet()
         await revoking
         assert a.state.accepts(("app", "leaked"))
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("name", "rules", "in_exec", "waits"),
+    [
+        ("new", "on >pass +get", False, False),
+        ("app", ">second", False, False),
+        ("app", "<leaked", False, True),
+        ("app", "off", False, True),
+        ("app", "-get", False, True),
+        ("app", "<leaked", True, False),
+    ],
+)
+def test_only_a_revocation_outside_exec_waits_for_a_silent_primary(
+    monkeypatch, name, rules, in_exec, waits
+):
+    async def main():
+        monkeypatch.setattr(sharing, "TICK_SECONDS", 0)
+        monkeypatch.setitem(CALLER, "exec", in_exec)
+        lines = "primary-port 7\nmin-replicas-max-lag 3600\nuser app on >leaked +@all"
+        network, _, b, _ = await group(FILE + lines)
+        del network[1]
+        changing = asyncio.ensure_future(b.set_user(name, rules))
+        for _ in range(10):
+            await b.meet()
+        assert changing.done() != waits
+        b.replication.primary = None
+        await changing
 
     asyncio.run(main())
 
