@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Final
 
-ORDER: Final = "replication-order"
-REPORT: Final = "replication-report"
-"""The replicator's notice that something in its `Status` has changed which the router acts on."""
+from actors.ipc.messages import GiveOrder
 
 
 @dataclass(frozen=True)
 class Order:
-    def encode(self) -> dict[str, Any]:
-        return {"op": ORDER, "order": type(self).__name__, "fields": asdict(self)}
+    def encode(self) -> GiveOrder:
+        return {"op": "replication-order", "order": type(self).__name__, "fields": asdict(self)}
 
     @staticmethod
-    def decode(message: dict[str, Any]) -> Order:
+    def decode(message: GiveOrder) -> Order:
         return _BY_NAME[message["order"]](**message["fields"])
 
 

@@ -1,56 +1,4 @@
-"""The startup parameters of worker and shard processes, and their control messages.
-
-Control messages are framed msgpack maps, sent over one socket pair per process (`ControlLink`).
-Every request gets a reply. The router sends:
-
-    {"op": "topology", "version": int, "shards": [[index, epoch, up], ...],
-     "workers": [[index, epoch], ...], "slots": [[first, last, shard], ...],
-     "nodes": [fields, ...]}
-                                    to all, whenever a process starts, becomes ready or dies
-    {"op": "config", "changes": {directive: value}}
-    {"op": "stats"}                 -> a map of statistics: see router/control/stats/stats.py
-    {"op": "resetstat"}             reset the statistics (CONFIG RESETSTAT)
-    {"op": "listeners", "kinds": [kind, ...]}
-                                    replace the listening sockets (see actors/ipc/listening.py)
-    {"op": "fence", "worker": int, "epoch": int, "parts": [run, ...]}
-                                    (to shards) -> see router/control/supervisor/fence.py
-    {"op": "complete", "transactions": [[id, number], ...], "times": [[id, ms], ...]}  (to shards)
-                                    execute the held parts of these transactions, then reply
-    {"op": "end-transactions", "transactions": [id, ...]}       (to shards)
-                                    release the locks of these transactions
-    {"op": "leave", "seconds": float}       (to workers) exit after the last client, or the timeout
-    {"op": "stay"}                  (to workers) cancel "leave"
-    {"op": "end-commits"}           (to workers) wait for commits in flight -> is any in doubt?
-    {"op": "links", "worker": int, "epoch": int, "turn": int}       (to shards)
-                                    bind new links for this worker, then reply
-    {"op": "links", "shard": int, "epoch": int, "turn": int}        (to workers)
-                                    reconnect to this shard
-    {"op": "pause-cron", "paused": bool}    pause or resume periodic work (DEBUG PAUSE-CRON)
-    {"op": "refuse", ...}           see router/control/clients/refusals.py
-    {"op": "open-slots", "slots": [[node, slot, other node, gives], ...]}
-                                    see router/control/topology/shard_ports/open_slots.py
-    {"op": "slot-size", "slot": int}        (to shards) -> the number of keys in the slot
-    {"op": "join"}                  (to a new shard) adopt the shared state and start the AOF
-    {"op": "hold"}, {"op": "save"}, ...     (to shards) -> see shards/durability/saving.py
-    {"op": "libraries"}             (to shards) -> the source code of all function libraries
-    {"op": "drain", "grace": seconds, "alone": bool}
-                                    (to processes with clients) see sessions/host/draining.py
-    {"op": "hand-back"}             (to shards) return blocked commands to their workers; see
-                                    router/control/lifecycle/restarting.py
-    {"op": "shutdown", "at_once": bool}     finish admitted requests unless at_once, reply, exit 0
-
-Workers and shards send:
-
-    {"op": "loading"}                               (shards) the shard is loading its data
-    {"op": "ready"}                                 the process is serving
-    {"op": "libraries"}                             (shards) -> the function libraries of another
-                                                    running shard, or None
-    {"op": "broken", "shard": int}                  (workers) the worker has disconnected from this
-                                                    live shard, because it sent invalid data
-    {"op": "admin", "caller": {...}, "args": [..]}  -> {"reply": RESP bytes}
-                                    (for ADMIN commands; a shard names itself as caller["node"])
-    {"op": "info", ...}                             (workers) see router/common/info.py
-"""
+"""The startup parameters of worker and shard processes."""
 
 from __future__ import annotations
 
@@ -63,6 +11,7 @@ from actors.ipc.aof_records import AofRecord
 from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.health import Health
 from actors.ipc.listening import Listener
+from actors.ipc.messages import SetTopology
 from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
 from actors.ipc.rounds import Rounds
@@ -100,7 +49,7 @@ class Topology:
     slots: list[tuple[int, int, int]]  # (first, last, shard), both ends included
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node
 
-    def message(self) -> dict[str, Any]:
+    def message(self) -> SetTopology:
         """Encode the topology as a control message."""
         return {
             "op": "topology",
@@ -112,7 +61,7 @@ class Topology:
         }
 
     @classmethod
-    def of(cls, message: dict[str, Any]) -> Topology:
+    def of(cls, message: SetTopology) -> Topology:
         """Decode a topology from a control message."""
         return cls(
             message["version"],

@@ -22,9 +22,9 @@ import socket
 import struct
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 import msgpack
 
@@ -48,8 +48,8 @@ DISK_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.
 
 _log = logging.getLogger("shardis")
 
-Message = dict[str, Any]
-OnRequest = Callable[[Message], "Any | Awaitable[Any]"]
+M = TypeVar("M", bound=Mapping[str, object], contravariant=True)
+OnRequest = Callable[[Any], "Any | Awaitable[Any]"]
 
 
 class ControlClosed(ConnectionError):
@@ -158,8 +158,8 @@ def _failed(error: Exception) -> asyncio.Future[Any]:
     return future
 
 
-class ControlLink(asyncio.Protocol):
-    """One end of a control link on an asyncio loop (the standard one or uvloop).
+class ControlLink(asyncio.Protocol, Generic[M]):
+    """One end of a control link on an asyncio loop, which sends messages of type M (messages.py).
 
     `on_request` handles the peer's requests and notifications. Its result, awaited if necessary, is
     the reply. Handlers start in arrival order, and asynchronous ones may overlap. `on_close` is
@@ -189,7 +189,7 @@ class ControlLink(asyncio.Protocol):
         end: socket.socket,
         on_request: OnRequest | None = None,
         on_close: Callable[[], None] | None = None,
-    ) -> ControlLink:
+    ) -> ControlLink[M]:
         """Take over one end of a socket pair; the link owns it from now on."""
         end.setblocking(False)
         loop = asyncio.get_running_loop()
@@ -200,7 +200,7 @@ class ControlLink(asyncio.Protocol):
     def closed(self) -> bool:
         return self._closed
 
-    def start_request(self, message: Message) -> asyncio.Future[Any]:
+    def start_request(self, message: M) -> asyncio.Future[Any]:
         """Send a request now. The future gets the reply, ControlFailure or ControlClosed."""
         if self._closed or self._transport is None:
             return _failed(ControlClosed("the control link is closed"))
@@ -214,7 +214,7 @@ class ControlLink(asyncio.Protocol):
         future.add_done_callback(lambda _: self._waiting.pop(number, None))
         return future
 
-    def _next_request(self, message: Message) -> tuple[int, bytes]:
+    def _next_request(self, message: M) -> tuple[int, bytes]:
         """Number and encode a request. Raises ControlFailure if it is too long."""
         self._number += 1
         try:
@@ -222,7 +222,7 @@ class ControlLink(asyncio.Protocol):
         except ValueError as error:
             raise ControlFailure(str(error)) from None
 
-    async def request(self, message: Message, timeout: float | None = None) -> Any:  # noqa: ASYNC109
+    async def request(self, message: M, timeout: float | None = None) -> Any:  # noqa: ASYNC109
         """Send a request and return its reply.
 
         Raises ControlClosed, ControlFailure, TimeoutError.
@@ -232,7 +232,7 @@ class ControlLink(asyncio.Protocol):
         async with asyncio.timeout(timeout):
             return await self.start_request(message)
 
-    def request_now(self, message: Message, on_request: OnRequest, seconds_max: float) -> Any:
+    def request_now(self, message: M, on_request: OnRequest, seconds_max: float) -> Any:
         """Send a request and block the event loop until it is answered, for code that can't await.
 
         `on_request` handles the peer's requests in the meantime. If it returns NotImplemented, the
@@ -262,7 +262,7 @@ class ControlLink(asyncio.Protocol):
             if self._arrived:
                 asyncio.get_event_loop().call_soon(self._receive_all)
 
-    def notify(self, message: Message) -> None:
+    def notify(self, message: M) -> None:
         """Send a notification. It is silently dropped if the peer has exited."""
         try:
             self._write(Frames.encode(NOTICE, 0, message))

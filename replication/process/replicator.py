@@ -16,7 +16,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from actors.ipc.boot import Boot
-from actors.ipc.control import ControlLink, Message
+from actors.ipc.control import ControlLink
+from actors.ipc.messages import GiveOrder, ToChild, ToRouter
 from actors.system.scheduling import apply_scheduling
 from protocol.replica_mode import has_fence
 from protocol.requests import encode
@@ -149,7 +150,7 @@ class Replicator(Worker):
             self._checkpoint.save(self.history, self.stream.cursors, data)
 
     async def _serve_status(self) -> None:
-        def describe(message: Message) -> Awaitable[dict[str, Any]]:
+        def describe(message: GiveOrder) -> Awaitable[dict[str, Any]]:
             self._report()
             return self._obey(orders.Describe(**message["fields"]))
 
@@ -162,9 +163,9 @@ class Replicator(Worker):
     def connection_closed(self, session: Session) -> None:
         """Do nothing: the primary's session does not count towards maxclients."""
 
-    def _on_control(self, message: Message) -> Any:
+    def _on_control(self, message: ToChild) -> Any:
         match message["op"]:
-            case orders.ORDER:
+            case "replication-order":
                 return self._obey(orders.Order.decode(message))
             case "stream-cut":
                 return self.stream.cut(message["path"])
@@ -176,7 +177,7 @@ class Replicator(Worker):
                 self.replicas.stats = SyncStats(input_bytes=-self._link_status.input_bytes)
         return super()._on_control(message)
 
-    async def _ask(self, message: Message) -> Any:
+    async def _ask(self, message: ToRouter) -> Any:
         assert self.control is not None
         return await self.control.request(message)
 
@@ -452,7 +453,7 @@ class Replicator(Worker):
         )
         if facts != self._reported and self.control is not None:
             self._reported = facts
-            self.control.notify({"op": orders.REPORT, "status": self._status().encode()})
+            self.control.notify({"op": "replication-report", "status": self._status().encode()})
 
     def _status(self, *, drained: bool = False) -> Status:
         history, replicas, link = self.history, self.replicas, self._link_status

@@ -30,10 +30,10 @@ from replication.replica.rdb_splitter import RdbSplitter
 from replication.replica.tasks import uninterrupted
 
 if TYPE_CHECKING:
+    from actors.ipc.messages import ResyncStep
     from replication.history import History
     from replication.replica.connection import Connection
     from replication.replica.handshake import Resync
-    from replication.replica.messages import Step
     from replication.status import LinkStatus
     from router.worker.host import Host
 
@@ -88,7 +88,7 @@ class FullSync:
         self._connection.unread(payload.rest)
         logger.info("%s Finished with success", PREFIX)
 
-    async def _ask(self, step: Step) -> bool:
+    async def _ask(self, step: ResyncStep) -> bool:
         return await ask_router(self._host, {"op": "resync", "step": step})
 
     async def _read(self, payload: Payload) -> bytes:

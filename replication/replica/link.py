@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from actors.ipc.messages import AdmitPrimary
 from protocol.cluster_mode import is_cluster_node
 from replication.replica import handshake
 from replication.replica.acks import Acks
@@ -17,12 +18,10 @@ from replication.replica.connection import Connection
 from replication.replica.errors import BadData, LinkError, PartlyApplied
 from replication.replica.full_sync import PREFIX, FullSync
 from replication.replica.loading import ask_router
-from replication.replica.messages import ADMIT
 from replication.replica.tasks import uninterrupted
 from replication.status import LinkState, LinkStatus
 
 if TYPE_CHECKING:
-    from actors.ipc.control import Message
     from actors.ipc.health import Health
     from replication.history import History
     from router.worker.host import Host
@@ -174,7 +173,7 @@ class PrimaryLink:
         if not (is_due and host.settings.get("sentinel-group")):
             return
         assert host.control is not None
-        request: Message = {"op": ADMIT, "primary": list(self._address)}
+        request: AdmitPrimary = {"op": "admit-primary", "primary": list(self._address)}
         if resync is not None:
             request |= {"resync": list(resync[:3]), "at": [history.replid, history.offset]}
         if reason := await host.control.request(request):

@@ -8,11 +8,11 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.control import ControlFailure
+from actors.ipc.messages import ResyncAnswer, ResyncRequest
 from persistence.rdb.definitions import definitions_in, search_commands
 from persistence.rdb.loader import RdbLoader
 from protocol.errors import CommandError
 from replication.replica.errors import BadData, LinkError, printable
-from replication.replica.messages import ResyncAnswer, ResyncRequest
 from replication.replica.rdb_splitter import RdbSplitter
 from router.worker.transactions.shard_client import ShardLost
 
@@ -29,7 +29,7 @@ async def ask_router(host: Host, request: ResyncRequest) -> bool:
     """Send a resync request to the router. Raises LinkError."""
     assert host.control is not None
     try:
-        answer: ResyncAnswer = await host.control.request(dict(request))
+        answer: ResyncAnswer = await host.control.request(request)
     except ControlFailure as error:
         answer = {"error": str(error), "result": False}
     if answer["error"]:

@@ -1,4 +1,4 @@
-"""Where shards find the replicator, and the control messages of the stream.
+"""Where shards find the replicator.
 
 The stream is on while the replicator listens at `stream_path`. Each shard connects and passes its
 ring. The connection then carries only wake-ups, and closes when either side stops or dies.
@@ -8,28 +8,11 @@ from __future__ import annotations
 
 import socket
 from pathlib import Path
-from typing import Final, Literal, TypedDict
+from typing import Final, TypedDict
 
 from actors.ipc.page import ROOM_FOR_SHARDS
 
 WAKEUPS_AT_ONCE: Final = 4096
-
-
-class Switch(TypedDict):
-    """Replicator to router, and on to each shard: start or stop recording."""
-
-    op: Literal["stream-switch"]
-    on: bool
-
-
-class SnapshotRequest(TypedDict):
-    """Replicator to router: have the shards send a snapshot to the socket at `path`."""
-
-    op: Literal["stream-snapshot"]
-    path: str
-    diskless: bool
-    only_functions: bool
-    starts_stream: bool
 
 
 class SnapshotReply(TypedDict):
@@ -37,22 +20,6 @@ class SnapshotReply(TypedDict):
     directory: str  # for the temporary file
     checked: bool  # rdbchecksum
     sizes: list[list[tuple[int, int, int]]]  # by shard: (database, keys, keys with a TTL)
-
-
-class Cut(TypedDict):
-    """Router to replicator, with all shards held. The reply is the position; None: cancelled."""
-
-    op: Literal["stream-cut"]
-    path: str
-
-
-class Export(TypedDict):
-    """Router to a paused shard: send a snapshot to `path`, and resume. The reply has its sizes."""
-
-    op: Literal["export"]
-    path: str
-    position: tuple[str, int, int] | None  # for the one shard that sends aux fields and functions
-    only_functions: bool
 
 
 def stream_path(directory: str) -> Path:

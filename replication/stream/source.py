@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from actors.ipc.boot import Boot
-from actors.ipc.control import ControlFailure, Message
+from actors.ipc.control import ControlFailure
+from actors.ipc.messages import SnapshotRequest, ToRouter
 from replication.stream.collector import Collector
-from replication.stream.endpoint import SnapshotReply, SnapshotRequest, Switch, listen, stream_path
+from replication.stream.endpoint import SnapshotReply, listen, stream_path
 from replication.stream.snapshot import Rdb, SyncError, receive, spool
 from sessions.net.poller import Poller
 
@@ -38,7 +39,7 @@ class Stream:
         loop: asyncio.AbstractEventLoop,
         emit: Callable[[bytes], None],
         broken: Callable[[str], None],
-        ask: Callable[[Message], Awaitable[Any]],
+        ask: Callable[[ToRouter], Awaitable[Any]],
     ) -> None:
         self._directory = boot.directory
         self._rounds = boot.rounds
@@ -70,7 +71,7 @@ class Stream:
         try:
             if self.collector is None:
                 self._open()
-            await self._ask({**Switch(op="stream-switch", on=True)})
+            await self._ask({"op": "stream-switch", "on": True})
         except (OSError, ControlFailure) as error:
             self._break(f"can't start the replication stream: {error}")
 
@@ -84,20 +85,20 @@ class Stream:
                 return True
         self._close()
         stream_path(self._directory).unlink(missing_ok=True)
-        await self._ask({**Switch(op="stream-switch", on=False)})
+        await self._ask({"op": "stream-switch", "on": False})
         return False
 
     async def _rewind(self, cursors: Cursors) -> bool:
         self._is_urgent = True  # as in the predecessor, so that turning it off drops the cursors
         collector = self._open()
         collector.is_suspended = True
-        await self._ask({**Switch(op="stream-switch", on=True)})
+        await self._ask({"op": "stream-switch", "on": True})
         rings = collector.rings
         if collector.closed or rings.keys() != cursors[0].keys():
             return False
         collector.merger.rewind(*cursors)
         # After this round trip, a write that has overlapped with the copy is visible.
-        await self._ask({**Switch(op="stream-switch", on=True)})
+        await self._ask({"op": "stream-switch", "on": True})
         is_intact = all(rings[id].still_has(position) for id, position in cursors[0].items())
         self.cursors = cursors
         return is_intact and not collector.closed
@@ -135,7 +136,7 @@ class Stream:
         from_boot = path.is_file()
         path.unlink(missing_ok=True)
         if from_boot:  # the shards have no connection that could close
-            await self._ask({**Switch(op="stream-switch", on=False)})
+            await self._ask({"op": "stream-switch", "on": False})
 
     def after_drain(self, callback: Callable[[], None]) -> None:
         """Call back when every write so far has been emitted, or the stream has stopped."""
@@ -231,7 +232,7 @@ class Stream:
             stack.callback(path.unlink, missing_ok=True)
             try:
                 listener = stack.enter_context(listen(path))
-                reply: SnapshotReply = await self._ask({**request})
+                reply: SnapshotReply = await self._ask(request)
                 if reply["error"]:
                     if request["starts_stream"] and self.running:  # perhaps after the hold ended
                         self._break(reply["error"])

@@ -6,8 +6,9 @@ import os
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from actors.ipc.messages import ChangeUsers
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import CommandTable
 from protocol.table import NativeTable
@@ -28,7 +29,7 @@ from router.acl.rules import (
 from router.common.log import logger
 from router.config.reader import normalized
 from router.config.rewriter import replace_file
-from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER, OPERATION
+from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER
 from sessions.acl.permissions import PERMITTED, Permissions
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ class Acl:
 
     # Changes
 
-    def set_user(self, name: bytes, rules: Sequence[bytes]) -> dict[str, Any]:
+    def set_user(self, name: bytes, rules: Sequence[bytes]) -> ChangeUsers:
         """Create or modify a user. Raises RuleError, in which case nothing has changed."""
         old = self.users.get(name)
         new = self._rules().changed(old or self.rules.new_user(name), rules)
@@ -127,14 +128,14 @@ class Acl:
             [new], lost={name: remaining_channels_if_revoked(old, new)} if old else {}
         )
 
-    def delete(self, names: Iterable[bytes]) -> dict[str, Any]:
+    def delete(self, names: Iterable[bytes]) -> ChangeUsers:
         """Delete these users, ignoring unknown names."""
         found = [name for name in dict.fromkeys(names) if name in self.users]
         for name in found:
             del self.users[name]
         return self._message([], removed=[self.numbers.pop(name) for name in found])
 
-    def set_password(self, password: str) -> dict[str, Any]:
+    def set_password(self, password: str) -> ChangeUsers:
         """Apply requirepass: set the default user's only password, or nopass if it is empty."""
         user = self.default
         user.passwords = {hashed(bytes_of(password)): None} if password else {}
@@ -149,7 +150,7 @@ class Acl:
 
     # Updates for other processes
 
-    def snapshot(self) -> dict[str, Any]:
+    def snapshot(self) -> ChangeUsers:
         """Return an update with all users, for a process that is starting."""
         return self._message(self.users.values())
 
@@ -158,9 +159,9 @@ class Acl:
         changed: Iterable[User],
         removed: Sequence[int] = (),
         lost: dict[bytes, list[bytes] | None] | None = None,
-    ) -> dict[str, Any]:
+    ) -> ChangeUsers:
         return {
-            "op": OPERATION,
+            "op": "users",
             "changed": [
                 [
                     self.numbers[user.name],
@@ -225,7 +226,7 @@ class Acl:
         users.setdefault(DEFAULT_USER, self._open_user())
         return {} if errors else {name: user.definition() for name, user in users.items()}
 
-    def load_file(self, content: bytes | None = None) -> dict[str, Any]:
+    def load_file(self, content: bytes | None = None) -> ChangeUsers:
         """Replace all users with the ACL file's. Raises UsersError, leaving them unchanged."""
         content = self.read_file() if content is None else content
         users, errors = self._parse(content, bytes_of(self.config["aclfile"]))

@@ -1,9 +1,9 @@
-"""INFO's section names, and the messages that workers and the router exchange about it."""
+"""INFO's section names, and the sections that the router renders for workers."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final, Literal, TypedDict
+from typing import Any, Final, TypedDict
 
 Fields = list[tuple[str, Any]]
 
@@ -32,16 +32,6 @@ WORKER_COUNTERS: Final = {
     "total_writes_processed": "writes",
 }
 """The INFO fields that commands handled within a worker can change, mapped to its stat for each."""
-
-
-class SectionsRequest(TypedDict):
-    """A worker's request for INFO sections. Stats must not predate its times (monotonic ns)."""
-
-    op: Literal["info"]
-    sections: list[str]
-    since: int
-    shards_since: int  # applies to shards that have answered a command since then
-    own_since: int  # applies to the requesting worker
 
 
 class Sections(TypedDict):

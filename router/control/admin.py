@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar, Unpack
 
-from actors.ipc.control import Message
+from actors.ipc.messages import Caller, RunAdmin
 from protocol import commands
 from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.commands import Command, CommandTable, F, Place
@@ -27,7 +27,6 @@ from sessions.stats.slowlog import REDACTED
 NO_PERMISSION: Final = b"NOPERM User %b has no permissions to run the '%b' command"
 RENAMED: Final = b"ERR '%b' is disabled because '%b' is renamed and 'shardis' is not"
 
-Caller = dict[str, Any]
 _log = logging.getLogger("shardis")
 
 
@@ -70,11 +69,11 @@ class Admin:
         self.config, self.table = components["config"], components["table"]
         self.acl, self.stats = components["acl"], components["stats"]
 
-    async def dispatch(self, message: Message) -> Message:
+    async def dispatch(self, message: RunAdmin) -> dict[str, bytes]:
         """Run an ADMIN command forwarded by a worker, and return a message with its reply."""
-        caller: Caller = message["caller"]
+        caller = message["caller"]
         aliased = aliased_command(self.config, self.table, message["args"])
-        args: list[bytes] = aliased or message["args"]
+        args = aliased or message["args"]
         reply = Reply(caller.get("resp", 2))
         command = self._find(args)
         if isinstance(command, bytes):

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ToRouter
 from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
 from cluster.slot_map import Slots, store_if_unusable
@@ -372,7 +372,7 @@ class Assembly:
             BOOT_VIEW: None if self.node_data is None else self.node_data.shared_view,
         }
 
-    def _answer(self, child: Child, message: Message) -> Any:
+    def _answer(self, child: Child, message: ToRouter) -> Any:
         return self._publisher.answer(child, message)
 
     def _publish(self) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from actors.ipc.messages import Caller
 from actors.system.descriptors import fit_maxclients
 from actors.system.disk_queue import DATA_DISK
 from persistence.files.ownership import DirectoryInUse
@@ -62,7 +63,7 @@ class Configurator:
     bus: Bus | None
 
     async def set_directives(
-        self, caller: dict[str, Any], pairs: list[tuple[bytes, bytes]], local: bool = False
+        self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
     ) -> None:
         """Run a client's CONFIG SET. Raises CommandError, SetError."""
         in_exec = bool(caller.get("exec"))

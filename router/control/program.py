@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from actors.ipc.boot import Boot
+from actors.ipc.messages import SectionsRequest
 from protocol.commands import CommandTable
-from router.common.info import Sections, SectionsRequest
+from router.common.info import Sections
 from router.control.components import Components
 from router.control.supervisor.child import Child
 

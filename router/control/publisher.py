@@ -6,10 +6,9 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, cast
+from typing import Any, Final
 
-from actors.ipc.control import Message
-from router.common.info import SectionsRequest
+from actors.ipc.messages import ToRouter
 from router.control.components import Components
 from router.control.program import Program
 from router.control.supervisor.child import Child
@@ -25,7 +24,7 @@ class Publisher:
     """
 
     def __init__(
-        self, parts: Components, program: Program, answer: Callable[[Child, Message], Any]
+        self, parts: Components, program: Program, answer: Callable[[Child, ToRouter], Any]
     ) -> None:
         self._answer = answer
         self._sections = None if program.info_sections is None else program.info_sections(parts)
@@ -35,11 +34,11 @@ class Publisher:
         self._role: object = None
         self._state: object = None
 
-    def answer(self, child: Child, message: Message) -> Any:
+    def answer(self, child: Child, message: ToRouter) -> Any:
         """Handle a child's request, and note that it may change what INFO shows."""
-        op = message.get("op")
-        if op == "info" and self._sections is not None:
-            return self._sections(child, cast("SectionsRequest", message))
+        op = message["op"]
+        if message["op"] == "info" and self._sections is not None:
+            return self._sections(child, message)
         if op in LEAVE_INFO_ALONE:
             return self._answer(child, message)
         self.invalidate()

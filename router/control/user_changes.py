@@ -6,9 +6,8 @@ import contextlib
 from collections.abc import Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import Any
 
-from actors.ipc.control import Message
+from actors.ipc.messages import Caller, ChangeUsers
 from router.control.group.sharing import Sharing
 from router.control.supervisor.supervisor import Supervisor
 
@@ -20,7 +19,7 @@ class UserChanges:
 
     def group_change(
         self,
-        caller: dict[str, Any],
+        caller: Caller,
         settings: Collection[str] = (),
         passwords: Iterable[bytes] = (),
     ) -> AbstractAsyncContextManager[None]:
@@ -33,14 +32,14 @@ class UserChanges:
         """The context in which to write the config file or the ACL file."""
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
-    async def tell_users(self, message: Message, named: Iterable[bytes] = ()) -> None:
+    async def tell_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
         """Publish a command's ACL change. `named` are users that only other members may have."""
         if self.sharing is not None:
             self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])
         if message["changed"] or message["removed"]:
             await self.send_users(message)
 
-    async def send_users(self, message: Message) -> None:
+    async def send_users(self, message: ChangeUsers) -> None:
         """Send an ACL change to all processes. On return, the old permissions apply nowhere.
 
         A stuck worker could resume with the old permissions, so it is killed.

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
+from actors.ipc.messages import DeleteSlots, ViewChanged
 from actors.ipc.page import SharedPage
 from protocol.errors import CommandError
 from protocol.replies import elements
@@ -15,12 +16,10 @@ from router.worker.transactions.merge import bulk
 from router.worker.transactions.shard_client import ShardLost
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.gate import Gate
-from sessions.cluster.messages import DeleteSlots, ViewChanged
 from sessions.cluster.shared_view import SharedView
 from sessions.cluster.view import ClusterView
 from sessions.net.tls_context import migration_context
 
-OPERATIONS: Final = frozenset({"cluster-view", "cluster-delete"})
 DELETE_BATCH_KEYS: Final = 256
 
 

@@ -10,14 +10,16 @@ import socket
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import uvloop
 import zmq
 
+from actors.ipc import messages
 from actors.ipc.boot import REPLICATOR, Boot, Topology, coordinator, link_path
 from actors.ipc.control import ControlLink
 from actors.ipc.links import SocketLink, open_links
+from actors.ipc.messages import is_a
 from actors.ipc.unread import UnreadInput
 from actors.ipc.vitals import ROUTER
 from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats, trim_links
@@ -48,12 +50,10 @@ from router.worker.polls.polls import Polls
 from router.worker.polls.role import RoleView
 from router.worker.primary_port.port import PrimaryPort
 from router.worker.queue_probe import QueueProbe
-from sessions.acl import accounts, denials
 from sessions.acl.renames import use_renames
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.messages import BOOT_VIEW
 from sessions.core.session import Session
-from sessions.host import clients
 from sessions.host.clients import sessions_of
 from sessions.host.draining import drain, has_clients
 from sessions.host.guard import NO_REFUSALS, Guard
@@ -63,8 +63,6 @@ from sessions.net.balancer import Balancer
 from sessions.net.connections import Connections
 from sessions.net.fused_loop import FusedLoop, Unsupported
 from sessions.net.spinning import AUTOMATIC, Spinning
-from sessions.push import monitors
-from sessions.stats import slowlog
 from sessions.stats.slowlog import Monitor
 
 GARBAGE_INTERVAL_SECONDS = 5.0
@@ -304,7 +302,7 @@ class Worker(Host):
             return b"-%b%b\r\n" % (STUCK, self.boot.health.fault.encode())
         return await super().ask_router(session, args, in_exec=in_exec, resp=resp)
 
-    def _on_control(self, message: dict[str, Any]) -> Any:
+    def _on_control(self, message: messages.ToChild) -> Any:
         match message["op"]:
             case "topology":
                 topology = Topology.of(message)
@@ -349,8 +347,6 @@ class Worker(Host):
                 return self.queue_probe.longest_wait()
             case "slowlog":
                 return {**self.monitor.answer(message), "clients": self.slow_clients}
-            case operation if operation in slowlog.OPERATIONS:
-                return self.monitor.answer(message)
             case "leave":
                 self.connections.listen(())
                 self.leaving = self.loop.create_task(self._leave(message["seconds"]))
@@ -364,9 +360,9 @@ class Worker(Host):
             case "open-slots":
                 self.set_open_slots(message["slots"])
                 return self.clients.settle()
-            case operation if self.cluster_node is not None and operation in node.OPERATIONS:
-                return self.cluster_node.answer(cast("Any", message))
-            case operation if operation in key_moves.OPERATIONS:
+            case "cluster-view" | "cluster-delete" if self.cluster_node is not None:
+                return self.cluster_node.answer(message)
+            case "move-keys" | "gather-slot":
                 return key_moves.answer(self.transactions, message)
             case "idle-indexes":
                 self.idle_indexes.drop_soon()
@@ -376,20 +372,25 @@ class Worker(Host):
                 return self._drain(message["grace"], alone=message["alone"])
             case "shutdown":
                 return self._shut_down(message.get("at_once", False))
-            case accounts.OPERATION:
+            case "users":
                 self.dispatcher.change_users(message)
                 self.schedule_flush()
-            case denials.OPERATION:
+            case "denials":
                 return self.dispatcher.accounts.denials.take()
-            case operation if operation in monitors.OPERATIONS:
-                return self.monitors.answer(message)
-            case operation if operation in clients.OPERATIONS:
-                if self.primary_port is not None:  # a role change begins with a pause
-                    self.primary_port.refresh()
-                return self.clients.answer(message)
-            case operation:
-                raise ValueError(f"unknown control operation {operation!r}")
+            case _:
+                return self._delegate(message)
         return None
+
+    def _delegate(self, message: messages.ToChild) -> Any:
+        if is_a(message, messages.Slowlog):
+            return self.monitor.answer(message)
+        if is_a(message, messages.Monitor):
+            return self.monitors.answer(message)
+        if is_a(message, messages.Clients):
+            if self.primary_port is not None:  # a role change begins with a pause
+                self.primary_port.refresh()
+            return self.clients.answer(message)
+        raise ValueError(f"unknown control operation {message['op']!r}")
 
     async def _resolve(self, host: str) -> list[str]:
         """A DNS lookup for the router, which must not start threads. IPv4 comes first."""

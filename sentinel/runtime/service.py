@@ -10,6 +10,7 @@ import os
 import time
 from typing import Any, Final
 
+from actors.ipc.messages import ChangeUsers, Clients
 from protocol.errors import CommandError
 from protocol.glob import match
 from protocol.reply import Reply
@@ -144,12 +145,12 @@ class Service(Barriers):
     def writing_files(self) -> contextlib.nullcontext[None]:
         return contextlib.nullcontext()
 
-    async def tell_users(self, message: dict[str, Any], named: object = ()) -> None:
+    async def tell_users(self, message: ChangeUsers, named: object = ()) -> None:
         self.dispatcher.change_users(message)
 
-    async def ask_client_holders(self, request: dict[str, Any], node: None = None) -> list[Any]:
+    async def ask_client_holders(self, request: Clients, node: None = None) -> list[Any]:
         answer = self.clients.answer(request)
         return [await answer if inspect.isawaitable(answer) else answer]
 
-    async def broadcast(self, request: dict[str, Any]) -> None:
+    async def broadcast(self, request: Clients) -> None:
         await self.ask_client_holders(request)

@@ -1,9 +1,6 @@
 """One process's copy of the ACL users, for authentication and permission checks.
 
-The router owns the users (router/acl), and sends every change to every process:
-
-    {"op": "users", "changed": [user, ...], "removed": [number, ...], "caller": client id}
-                            -> replies once the new rules apply to all of this process's clients
+The router owns the users (router/acl), and sends every change to every process.
 
 A user is [number, name, enabled, nopass, [password hash, ...], [selector, ...], [channel, ...] or
 None], with selectors as for `Permissions.assign`. If the user has lost channels, the last item
@@ -15,8 +12,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from hashlib import sha256
 from hmac import compare_digest
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
+from actors.ipc.messages import ChangeUsers
 from protocol.numbers import parse_int64
 from sessions.acl.denials import LUA, MULTI, TOPLEVEL, Denials
 from sessions.acl.permissions import (
@@ -37,7 +35,6 @@ if TYPE_CHECKING:
 
 DEFAULT_USER: Final = b"default"
 DEFAULT_NUMBER: Final = 1
-OPERATION: Final = "users"
 PATTERNS: Final = 2
 """The index of pattern subscriptions in `Subscribed.by_kind`."""
 
@@ -106,7 +103,7 @@ class Accounts:
             for name in names
         )
 
-    def apply(self, message: dict[str, Any]) -> dict[int, list[bytes]]:
+    def apply(self, message: ChangeUsers) -> dict[int, list[bytes]]:
         """Apply an update from the router. Return the remaining channels of users who lost any."""
         for number in message["removed"]:
             account = self.by_number.pop(number)

@@ -1,7 +1,5 @@
 """Records one process's ACL denials, for ACL LOG and INFO.
 
-    {"op": "denials"}   -> the fields of each `Denial`, oldest first; the process then drops them
-
 As in Redis, repeats within a minute are merged into one entry.
 """
 
@@ -33,7 +31,6 @@ SIMILAR_NS: Final = 60_000_000_000
 """Similar denials within this interval are merged into one entry."""
 LOOKED_AT: Final = 10
 """The number of recent entries that a new one is compared with."""
-OPERATION: Final = "denials"
 
 
 @dataclass(slots=True)

@@ -8,13 +8,12 @@ from contextlib import asynccontextmanager
 from typing import Final, TypedDict
 
 from actors.ipc.control import ControlLink
+from actors.ipc.messages import ToRouter
 from protocol.commands import Place
 from protocol.errors import CommandError
 from sessions.core.session import Session
 from sessions.host.clients import ClientControl, Readmit
 
-BEGIN: Final = "begin-admin-block"
-END: Final = "end-admin-block"
 ABORTED: Final = b"EXECABORT Transaction discarded because of: "
 ABOUT_THE_CALLER: Final = frozenset({"WAIT", "WAITAOF"})
 """Admin commands that need no isolation, since they only report on the client's earlier writes.
@@ -32,7 +31,7 @@ class Grant(TypedDict):
 
 @asynccontextmanager
 async def isolated(
-    router: ControlLink | None, clients: ClientControl, session: Session
+    router: ControlLink[ToRouter] | None, clients: ClientControl, session: Session
 ) -> AsyncIterator[None]:
     """Get exclusive use of the server if the queued commands need it.
 
@@ -45,7 +44,7 @@ async def isolated(
     task = asyncio.current_task()
     clients.admin_blocks.add(task)
     try:
-        grant: Grant = await router.request({"op": BEGIN, "names": sorted(names)})
+        grant: Grant = await router.request({"op": "begin-admin-block", "names": sorted(names)})
     finally:
         clients.admin_blocks.discard(task)
     if grant["error"]:
@@ -56,7 +55,7 @@ async def isolated(
     try:
         yield
     finally:
-        router.notify({"op": END})
+        router.notify({"op": "end-admin-block"})
 
 
 def _admin_commands(session: Session) -> set[str]:

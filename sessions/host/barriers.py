@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
+from actors.ipc.messages import Caller, ToRouter
 from protocol.commands import Command, F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
 from protocol.requests import encode
@@ -56,7 +57,7 @@ class Barriers:
     reactor: Reactor
     clients: ClientControl
     monitors: Monitors
-    control: ControlLink | None = None  # to the router
+    control: ControlLink[ToRouter] | None = None  # to the router
     node: int | None = None  # the shard whose own port this is
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -76,7 +77,7 @@ class Barriers:
         `in_exec` means that an EXEC is running it, and holds its transaction's locks. `resp`
         overrides the client's protocol version, as a script may.
         """
-        caller = {
+        caller: Caller = {
             "id": session.id,
             "name": session.name,
             "address": session.address,

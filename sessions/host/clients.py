@@ -1,32 +1,7 @@
 """One process's part in the commands that apply to the clients of all processes.
 
 CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK run in the router, which sends control messages to
-every worker and shard that may hold connections:
-
-    {"op": "clients", "kind", "ids"}   -> [[id, line], ...]
-    {"op": "kill", filters, "caller"}  -> the number of clients closed
-    {"op": "revoke", "caller"}         close the other clients whose password has been revoked
-                                       -> [id, address] of such replicas, which stay connected
-    {"op": "unblock", "id", "error"}   -> whether the client was blocked here, and is now unblocked
-    {"op": "demoted"}                  disconnect the blocked clients: the primary has changed
-    {"op": "pause", "mode", "until"}   -> replies once no command that the pause forbids is running.
-                                          With "at_once" it does not wait. With "for_block" it does
-                                          not wait for commands that ask to run an admin block
-    {"op": "hold-slots", "slots", "shard"}
-                                       -> True once no running command may need keys of these slots
-                                          (a mask), which are in that shard, or in several (-1).
-                                          A mask of None resumes the held commands. With WRITES_HELD
-                                          the reply is immediate, so some keys may still change
-    {"op": "handover", "step"}         see router/worker/blocking/handover.py
-    {"op": "settle"}                   -> True once all commands now running have finished
-    {"op": "regroup", "groups", "generation"}
-                                       -> the same, after switching to these key groups
-    {"op": "leave-shard", "shard"}     -> replies once nothing is outstanding on that shard
-    {"op": "redirect-to", "id", "directory"}
-                                       -> the socket, in that directory, that takes this client's
-                                          invalidations; None if the client is not here
-
-`ClientControl` handles them for any process that has a Dispatcher.
+every worker and shard that may hold connections. `ClientControl` handles them.
 """
 
 from __future__ import annotations
@@ -37,6 +12,7 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc.messages import Clients, HandoverStep, Pause
 from protocol.key_groups import KeyGroups
 from protocol.regrouping import change_groups
 from sessions.core.dispatcher import WRITES_HELD
@@ -48,12 +24,6 @@ if TYPE_CHECKING:
     from sessions.push.tracking import Trackers
 
 POLL_SECONDS: Final = 0.001
-OPERATIONS: Final = frozenset(
-    {
-        *("clients", "kill", "pause", "hold-slots", "settle", "leave-shard", "unblock"),
-        *("redirect-to", "demoted", "handover", "regroup", "revoke"),
-    }
-)
 EXCLUSIVE: Final = "exclusive"
 """The pause while an EXEC with admin commands runs: router/control/clients/admin_blocks."""
 FENCE: Final = "fence"
@@ -192,10 +162,10 @@ class ClientControl:
         self.on_held: Callable[[bytes | None], None] = lambda slots: None
         self.on_pause: Callable[[bool], None] = lambda is_paused: None
         self.on_regroup: Callable[[], None] = lambda: None
-        self.on_handover: Callable[[dict[str, Any]], Any] = lambda message: None
+        self.on_handover: Callable[[HandoverStep], Any] = lambda message: None
 
-    def answer(self, message: dict[str, Any]) -> Any:
-        """Handle a control message whose "op" is in OPERATIONS. The result may be awaitable."""
+    def answer(self, message: Clients) -> Any:
+        """Return the reply, or an awaitable of it."""
         match message["op"]:
             case "clients":
                 self.dispatcher.evict_clients()  # so that evicted clients are not listed
@@ -235,8 +205,6 @@ class ClientControl:
                 if (target := self.find(message["id"])) is not None:
                     self.dispatcher.trackers.add_target(target)
                     return self.redirect_listener.listen(message["directory"])
-            case operation:
-                raise ValueError(f"unknown control operation {operation!r}")
         return None
 
     def _deliver_redirected(self, entries: list[Entry]) -> list[int]:
@@ -309,7 +277,7 @@ class ClientControl:
             return {}
         return {"paused_clients": sum(one.paused for one in self._before_block[2])}
 
-    async def _pause(self, message: dict[str, Any]) -> None:
+    async def _pause(self, message: Pause) -> None:
         """Start a pause and wait for commands in flight, since +OK promises no further changes."""
         self.set_pause(message["mode"], message["until"])
         if message["mode"] and not message.get("at_once"):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
 from actors.ipc.health import Health
+from actors.ipc.messages import Refuse
 from protocol.commands import F
 from protocol.errors import NO_REPLICAS, STUCK, UNCONFIRMED
 from sessions.core.dispatcher import Dispatcher
@@ -103,7 +104,7 @@ class Guard:
     def is_loading(self) -> bool:
         return bool(self._applied["loading"])
 
-    def order(self, refusals: Mapping[str, Any]) -> None:
+    def order(self, refusals: Refuse) -> None:
         """Apply the refusals that the router has ordered: see router/control/clients/refusals."""
         self._ordered = {name: value for name, value in refusals.items() if name != "op"}
         self.refresh()

@@ -1,17 +1,7 @@
 """MONITOR within one process: records its clients' commands, and serves its monitor clients.
 
-The router merges the streams of all processes (router/control/clients/monitor_stream), using these
-control messages:
-
-    {"op": "monitored", "on"}     whether any client is monitoring
-    {"op": "feed-take"}           -> the lines since the last call (Feed.take), and the number
-                                  of chunks that remain if they were split
-    {"op": "feed-rest"}           -> the next chunk
-    {"op": "feed-show", "lines"}  the merged lines, in order -> the number of monitor clients.
-                                  "cut" means that more chunks follow
-    {"op": "feed-lost"}           lines were lost, so disconnect the monitor clients
-
-The process sends {"op": "feed-due"} to the router when it has new lines.
+The router merges the streams of all processes (router/control/clients/monitor_stream). After a
+"feed-due", it fetches the new lines ("feed-take", "feed-rest") and sends all back ("feed-show").
 """
 
 from __future__ import annotations
@@ -19,9 +9,10 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.control import cut
+from actors.ipc.messages import Monitor, ToRouter
 from sessions.core.push_state import Monitoring
 from sessions.stats.feed import Feed, text
 
@@ -30,7 +21,6 @@ if TYPE_CHECKING:
     from sessions.core.dispatcher import Dispatcher
     from sessions.core.session import Session
 
-OPERATIONS: Final = frozenset({"monitored", "feed-take", "feed-rest", "feed-show", "feed-lost"})
 logger = logging.getLogger("shardis")
 
 
@@ -54,7 +44,7 @@ class Monitors:
         self._untaken: deque[bytes] = deque()  # chunks not yet fetched by the router
         self._unshown: list[bytes] = []  # chunks received so far of an incomplete "feed-show"
 
-    def tell_router(self, control: ControlLink) -> None:
+    def tell_router(self, control: ControlLink[ToRouter]) -> None:
         """Notify the router over this link whenever there are new lines."""
         self.feed.on_due = lambda: control.notify({"op": "feed-due"})
 
@@ -97,8 +87,7 @@ class Monitors:
         if commands:
             self.feed.settle_all()
 
-    def answer(self, message: dict[str, Any]) -> Any:
-        """Handle a control message whose "op" is in OPERATIONS, and return the reply."""
+    def answer(self, message: Monitor) -> Any:
         match message["op"]:
             case "monitored":
                 self.set_on(message["on"])
@@ -120,8 +109,6 @@ class Monitors:
                         "MONITOR output was dropped for client %s", session.description()
                     )
                     session.abort()
-            case operation:
-                raise ValueError(f"unknown control operation {operation!r}")
         return None
 
     def _current(self) -> list[Session]:

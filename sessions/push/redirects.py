@@ -12,10 +12,11 @@ import os
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Literal, NotRequired
 from weakref import WeakSet
 
-from actors.ipc.control import ControlLink, Message
+from actors.ipc.control import ControlLink
+from actors.ipc.messages import Op
 from protocol.knobs import knob
 
 BATCH_BYTES_MAX: Final = knob("redirect-batch-bytes", 256 << 10, lowest=64)
@@ -29,6 +30,10 @@ Entry = tuple[int, int, bytes | None]
 logger = logging.getLogger("shardis")
 
 
+class Redirection(Op[Literal["redirected", "drain"]]):
+    entries: NotRequired[list[Entry]]  # with "redirected"
+
+
 class RedirectListener:
     """The receiving end. `deliver` returns the tracking clients whose target has gone."""
 
@@ -39,7 +44,7 @@ class RedirectListener:
         self._deliver = deliver
         self._server: asyncio.AbstractServer | None = None
         self._opening = asyncio.Lock()
-        self._links: WeakSet[ControlLink] = WeakSet()
+        self._links: WeakSet[ControlLink[Redirection]] = WeakSet()
 
     async def listen(self, directory: str) -> str:
         """The socket's path. It is created on first use, and again if it has been deleted."""
@@ -59,12 +64,12 @@ class RedirectListener:
         requests = [link.start_request({"op": "drain"}) for link in self._links if not link.closed]
         await asyncio.gather(*requests, return_exceptions=True)
 
-    def _new_link(self) -> ControlLink:
-        link = ControlLink(self._receive)
+    def _new_link(self) -> ControlLink[Redirection]:
+        link: ControlLink[Redirection] = ControlLink(self._receive)
         self._links.add(link)
         return link
 
-    def _receive(self, message: Message) -> list[int]:
+    def _receive(self, message: Redirection) -> list[int]:
         return self._deliver(message["entries"])
 
 
@@ -77,7 +82,7 @@ class RedirectLink:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        link: ControlLink,
+        link: ControlLink[Redirection],
         on_broken: Callable[[list[int]], None],
     ) -> None:
         self.link = link
@@ -158,7 +163,7 @@ class RedirectLinks:
                 try:
                     async with asyncio.timeout(WAIT_SECONDS_MAX):
                         _, link = await self._loop.create_unix_connection(
-                            lambda: ControlLink(self._drain), path
+                            lambda: ControlLink[Redirection](self._drain), path
                         )
                 except OSError as error:
                     logger.warning("Cannot redirect invalidations to %s: %r", path, error)
@@ -166,7 +171,7 @@ class RedirectLinks:
                 self._links[path] = RedirectLink(self._loop, link, self._on_broken)
             return self._links[path]
 
-    async def _drain(self, message: Message) -> None:
+    async def _drain(self, message: Redirection) -> None:
         """See `RedirectListener.drain`. The answer follows the invalidations on the same link."""
         await self._hear_shards()
         for link in self._links.values():

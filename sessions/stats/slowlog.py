@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from actors.ipc.messages import Slowlog
 from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.version import REPORTED
 
@@ -27,8 +28,6 @@ DIRECTIVES = (
     "slowlog-max-len",
     "latency-monitor-threshold",
 )
-OPERATIONS = frozenset({"slowlog", "slowlog-reset", "latency", "latency-reset"})
-"""The control messages that a process's monitor answers."""
 Entry = list[Any]
 """[id, time (s), microseconds, arguments, client id, address, name]"""
 
@@ -136,8 +135,7 @@ class Monitor:
         if length != self.entries.maxlen:
             self.entries = deque(self.entries, maxlen=length)
 
-    def answer(self, message: dict[str, Any]) -> Any:
-        """Handle a control message whose "op" is in OPERATIONS."""
+    def answer(self, message: Slowlog) -> Any:
         match message["op"]:
             case "slowlog":
                 return {"entries": list(self.entries)}

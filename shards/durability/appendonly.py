@@ -25,6 +25,7 @@ from typing import Any
 from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecord
 from actors.ipc.mailbox import Link
+from actors.ipc.messages import Recovering
 from persistence.aof import manifest as manifests
 from persistence.aof.annotations import has_header
 from persistence.aof.log_layout import groups_of, groups_of_logs, owner_of, shards_of_logs
@@ -61,7 +62,7 @@ class AppendOnly:
         *,
         index: int = 0,
         shards: int = 1,
-        ask: Callable[[dict[str, Any]], Awaitable[Any]] | None = None,
+        ask: Callable[[Recovering], Awaitable[Any]] | None = None,
         record: AofRecord | None = None,
         board: AofBoard | None = None,
     ) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from actors.ipc.aof_board import CHECKSUM_MASK, AofBoard
+from actors.ipc.messages import Recovering, RecoveryResult
 from persistence.aof.annotations import PARTICIPANT_BITS, Generation
 from persistence.aof.conflicts import SlotMapFile, belongs_to, newest_generation
 from persistence.aof.manifest import Manifest
@@ -52,7 +53,7 @@ class LogRecovery:
     log_of: Callable[[int], tuple[Path, Manifest]]  # by shard; raises LoadError
     allow_torn: bool
 
-    async def run(self, ask: Callable[[dict[str, Any]], Awaitable[Any]]) -> Recovered:
+    async def run(self, ask: Callable[[Recovering], Awaitable[Any]]) -> Recovered:
         """Wait until this shard's AOF is repaired and fsynced. Raises LoadError."""
         answer = await ask({"op": "recover"})
         if "lead" in answer:
@@ -62,7 +63,7 @@ class LogRecovery:
             await _in_thread(self._recover_own, answer, recovered)
         return recovered
 
-    def _recover_all(self, order: dict[str, Any]) -> dict[str, Any]:
+    def _recover_all(self, order: dict[str, Any]) -> RecoveryResult:
         checksum = self.board.stamps[0] & CHECKSUM_MASK
         plan = recover(
             self.root,

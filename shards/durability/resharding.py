@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from actors.ipc.messages import Recovering
 from persistence.aof.log_layout import BEING_MADE, commit, log_directory, owner_of
 from persistence.aof.manifest import Manifest, write
 from persistence.aof.parts import LogError
@@ -75,7 +76,7 @@ class Resharding:
         numbers: tuple[int, int, int],
         *,
         old_groups: KeyGroups,
-        ask: Callable[[dict[str, Any]], Awaitable[Any]] | None,
+        ask: Callable[[Recovering], Awaitable[Any]] | None,
         cut: Callable[..., Snapshot],
         slots_of: Callable[[int], bytes | None],
         on_libraries: Callable[[list[bytes]], object],

@@ -1,19 +1,5 @@
 """A shard's side of saving and loading, driven by control messages from the router.
 
-    {"op": "hold", "alone"}     -> returns once no transaction is half done here and writes are
-                                paused (alone: reads too). With "position", the lock is requested
-                                at that future position of the global order
-    {"op": "seek-hold"}         that position has been taken
-    {"op": "hold-progress"}     -> a value that changes while the pause gets closer
-    {"op": "save", "path", "keep"}      -> {"changes", "keys", "slots"}: the snapshot point (cut)
-                                is taken, for these slots (persistence/files/layout.Ranges). The
-                                shard resumes unless "keep", and the file is written meanwhile
-    {"op": "export", ...}       the same for a full sync: see replication/stream/endpoint.py
-    {"op": "saved"}             -> {"error", "bytes", "copied"}: the result of the save
-    {"op": "changes"}           -> the change counter, to compare with its value at the cut
-    {"op": "reload", "sources", "flush", "replace"}     (paused) -> {"error"}: DEBUG RELOAD
-    {"op": "release", "abandon"}        resume; "abandon" also aborts a save in progress
-
 The router pauses all shards before any takes its cut. So all files reflect one point in time, at
 which each transaction has been applied everywhere or nowhere
 (router/control/durability/snapshots/saving).
@@ -35,6 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from actors.ipc.messages import Reload, Save, Snapshots
 from persistence.aof.log_layout import root_in
 from persistence.aof.recency import aof_ends
 from persistence.files.layout import ranges_in
@@ -64,10 +51,6 @@ EXPORT_BACKLOG_BYTES: Final = 256 << 20
 EXPORT_SPEEDUP: Final = 6
 """A full sync gets more of a busy shard's time, as writes pile up for the replica meanwhile."""
 
-OPERATIONS: Final = frozenset(
-    {"hold", "seek-hold", "hold-progress", "release"}
-    | {"save", "export", "saved", "changes", "reload"}
-)
 logger = logging.getLogger("shardis")
 
 
@@ -103,8 +86,8 @@ class Saving:
         self.loaded = 0  # keys loaded by the last load
         self.expired = 0
 
-    def answer(self, message: dict[str, Any]) -> Any:
-        """Handle a message whose "op" is in OPERATIONS. Return the reply, or an awaitable."""
+    def answer(self, message: Snapshots) -> Any:
+        """Return the reply, or an awaitable of it."""
         match message["op"]:
             case "hold":
                 return self.hold(message["alone"], message.get("position", 0))
@@ -139,8 +122,6 @@ class Saving:
                 return self.keyspace.changes
             case "reload":
                 return self.reload(message)
-            case operation:
-                raise ValueError(f"unknown control operation {operation!r}")
 
     # Pausing the shard
 
@@ -183,7 +164,7 @@ class Saving:
 
     # Saving
 
-    def _stamp(self, message: dict[str, Any]) -> list[tuple[bytes, bytes]]:
+    def _stamp(self, message: Save) -> list[tuple[bytes, bytes]]:
         """The aux fields that identify this file of a snapshot."""
         index, shards = message["index"], message["shards"]
         folder, name = self.values["appenddirname"], self.values["appendfilename"]
@@ -360,7 +341,7 @@ class Saving:
         self.loaded = loading.loaded
         self.expired = loading.expired
 
-    async def reload(self, message: dict[str, Any]) -> dict[str, Any]:
+    async def reload(self, message: Reload) -> dict[str, Any]:
         """Run DEBUG RELOAD: replace the data in memory with the files on disk."""
         if message["flush"]:
             for database in range(int(self.values["databases"])):

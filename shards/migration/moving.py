@@ -56,6 +56,7 @@ from struct import Struct
 from typing import Any, Final
 
 from actors.ipc.control import cut
+from actors.ipc.messages import Migration, PutSlots, ReadSlots, ToRouter
 from actors.ipc.passage import PLACE_BYTES, Passage
 from persistence.migration.parcel import Parcel
 from persistence.migration.piece_log import PieceLog
@@ -75,14 +76,6 @@ from shards.migration.following import Following
 from shards.migration.leaving import Changes
 from shards.migration.sizing import measure_slot
 
-OPERATIONS: Final = frozenset(
-    {
-        *("slots-leave", "slots-read", "slots-left", "slots-unseal", "slots-stay"),
-        *("slots-awaited", "slots-blocked", "slots-fit"),
-        *("slots-received", "slots-credit", "slots-charge"),
-        *("slots-await", "slots-put", "slots-drop", "slots-size", "slots-count", "slots-have"),
-    }
-)
 STEP_SECONDS: Final = 0.001
 """The longest time slice for migration work, before other work gets to run."""
 BYTES_AT_ONCE: Final = knob("move-message-bytes", 512 << 10, lowest=256)
@@ -437,8 +430,8 @@ class Moving:
         self._keyspace.hide_slots(found)
         self._runner.memory_limit.evictor.forget()  # its candidates may include these keys
 
-    def answer(self, message: dict[str, Any]) -> Any:
-        """Handle a control message whose "op" is in OPERATIONS. The result may be awaitable."""
+    def answer(self, message: Migration) -> Any:
+        """Return the reply, or an awaitable of it."""
         self._runner.refresh_time()
         match message["op"]:
             case "slots-read" | "slots-put" if not self._is_in_time(message):
@@ -486,7 +479,7 @@ class Moving:
                 return bytes(map(self._has, message["keys"]))
         return None
 
-    def _is_in_time(self, message: dict[str, Any]) -> bool:
+    def _is_in_time(self, message: ReadSlots | PutSlots) -> bool:
         return "until" not in message or self._clock() < message["until"]
 
     def _count(self, database: int | None, only: list[int] | None) -> bytes:
@@ -521,7 +514,7 @@ class Moving:
         self._leaving.keys_at_once = keys_at_once or sys.maxsize
         self._tell_search(slots)
 
-    def _read(self, message: dict[str, Any]) -> dict[str, Any]:
+    def _read(self, message: ReadSlots) -> dict[str, Any]:
         """Write the next keys to the passage, and report the progress. O(keys)"""
         place, seals = message["place"], message.get("seals", False)
         leaving = self._leaving
@@ -546,7 +539,7 @@ class Moving:
             "commands": self._runner.commands_processed,
         }
 
-    def _seal(self, message: dict[str, Any]) -> bool:
+    def _seal(self, message: ReadSlots) -> bool:
         """Stop serving the leaving slots. Return False if keys are locked or still unsent."""
         leaving = self._leaving
         if leaving is None or leaving.changes.is_void or not leaving.is_done:
@@ -628,7 +621,7 @@ class Moving:
             self._on_released()
         return size
 
-    def _put(self, message: dict[str, Any]) -> bool:
+    def _put(self, message: PutSlots) -> bool:
         """Store the next keys, and start serving the slots after the last ones. O(bytes)
 
         Return False if the transfer must restart because earlier keys may be missing, as after a
@@ -771,7 +764,7 @@ class Moving:
     def _has(self, key: bytes) -> bool:
         return self._keyspace.type(0, key, counted=False) is not None
 
-    async def forget_others(self, ask_router: Callable[[dict[str, Any]], Awaitable[Any]]) -> None:
+    async def forget_others(self, ask_router: Callable[[ToRouter], Awaitable[Any]]) -> None:
         """Delete loaded keys of open slots that the other shard now holds. O(keys in them)"""
         for slot, gives in list(self._open.items()):
             for database in self._keyspace.slot_databases(slot):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
+from actors.ipc.messages import Aof
 from persistence.aof.annotations import Generation
 from persistence.files.renaming import Rename
 from persistence.files.save_stamp import stamp_fields
@@ -13,31 +14,8 @@ from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
 from shards.execution.state.memory_limit import MemoryLimit
 
-OPERATIONS: Final = frozenset(
-    {
-        "flush-log",
-        "sync-log",
-        "sync-all-logs",
-        "settle-log",
-        "log-positions",
-        "log-sizes",
-        "log-pause",
-        "log-renamed",
-        "reload-log",
-        "rewrite-prepare",
-        "rewrite-cut",
-        "link-log",
-        "rewrite-finish",
-        "rewrite-commit",
-        "rewrite-forget",
-    }
-)
 
-
-def answer(
-    appendonly: AppendOnly, saving: Saving, recording: Recording, message: dict[str, Any]
-) -> Any:
-    """Handle a control message whose "op" is in OPERATIONS."""
+def answer(appendonly: AppendOnly, saving: Saving, recording: Recording, message: Aof) -> Any:
     match message["op"]:
         case "flush-log":
             return appendonly.writer.flush()

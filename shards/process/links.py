@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from typing import Any, Final
+from typing import Any
 
 import zmq
 
 from actors.ipc.boot import Boot, Topology, coordinator, link_path
 from actors.ipc.links import SocketLink, open_links
 from actors.ipc.mailbox import MemoryLink
+from actors.ipc.messages import Links
 from actors.ipc.rounds import port_receiver
 from actors.ipc.zmtp import ZmtpLink
 from shards.durability.appendonly import AppendOnly
@@ -20,7 +21,6 @@ from shards.port.hearing import Hearing
 from shards.port.port import ShardPort
 from shards.process.scheduler import Scheduler
 
-OPERATIONS: Final = frozenset({"links", "rebind", "fence"})
 PORTS = 1 << 12
 """Peer numbers from this one up are other shards' ports; lower ones are workers."""
 MEMBERS_SECONDS = 1.0
@@ -54,8 +54,7 @@ class ShardLinks:
         self._bound: dict[int, tuple[SocketLink, SocketLink]] = {}  # by link number
         self._deferred: dict[int, tuple[int, int]] = {}  # until "rebind": worker -> (epoch, turn)
 
-    def answer(self, message: dict[str, Any]) -> Any:
-        """Handle a control message whose "op" is in OPERATIONS."""
+    def answer(self, message: Links) -> Any:
         match message["op"]:
             case "links":
                 worker, epoch = message["worker"], message["epoch"]

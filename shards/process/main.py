@@ -8,12 +8,14 @@ from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import uvloop
 
+from actors.ipc import messages
 from actors.ipc.boot import Boot, Topology
 from actors.ipc.control import ControlLink
+from actors.ipc.messages import is_a
 from actors.ipc.vitals import FIRST_SHARD
 from actors.system.failure import run_process
 from actors.system.scheduling import apply_scheduling
@@ -23,23 +25,18 @@ from persistence.rdb.loading import restore_libraries
 from protocol.errors import CommandError
 from protocol.table import NativeTable
 from replication.stream.recording import Recording
-from sessions.acl import accounts, denials
 from sessions.acl.accounts import Accounts
 from sessions.acl.renames import use_renames
 from sessions.cluster.messages import BOOT_VIEW
 from sessions.core.session import Session
-from sessions.host import clients
 from sessions.host.draining import drain
 from sessions.host.guard import NO_REFUSALS, Guard
 from sessions.net.fused_loop import FusedLoop, Unsupported
 from sessions.net.spinning import Spinning
-from sessions.push import monitors
 from sessions.push.monitors import Monitors
-from sessions.stats import slowlog
 from sessions.stats.feed import Feed
 from sessions.stats.slowlog import Monitor
 from shards.durability.appendonly import AppendOnly
-from shards.durability.saving import OPERATIONS as SAVING
 from shards.durability.saving import Saving
 from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
@@ -50,11 +47,10 @@ from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
 from shards.memory.heap import trim_memory, tune_allocator
 from shards.migration.moving import ALL_SLOTS, Moving
-from shards.migration.moving import OPERATIONS as MOVING
 from shards.modules import native
 from shards.modules.definitions import current_definitions, restore_definitions
 from shards.port.port import ShardPort
-from shards.process import aof_control, links, node, stats
+from shards.process import aof_control, node
 from shards.process.cron import Cron
 from shards.process.flush_gate import FlushGate
 from shards.process.indexing import Indexing
@@ -64,18 +60,17 @@ from shards.process.live_config import LiveConfig
 from shards.process.loader import Loader
 from shards.process.memory_stats import MemoryStats
 from shards.process.ordered_census import OrderedCensus
-from shards.process.regrouping import OPERATIONS as REGROUPING
 from shards.process.regrouping import Regrouping
 from shards.process.router_client import RouterClient
 from shards.process.sampling import Sampling
 from shards.process.scheduler import Scheduler
 from shards.process.stats import StatsReporter
-from shards.replica.replica import ShardReplica, SyncStep
+from shards.replica.replica import ShardReplica
 
 HARMLESS = (
     frozenset({"heartbeat", "histogram", "histograms", "stats"})
     | {"load", "malloc", "purge", "slots-count", "survey"}
-    | slowlog.OPERATIONS
+    | messages.operations(messages.Slowlog)
 )
 """The control operations that are safe to handle in the middle of a script."""
 
@@ -330,21 +325,19 @@ class ShardProcess:
         self.appendonly.log.settle_output()
         self.census.before_reply()
 
-    def _answer_outside(self, message: dict[str, Any]) -> Any:
+    def _answer_outside(self, message: messages.ToChild) -> Any:
         """Handle a control message, after applying any list moves that clients saw complete."""
         self.executor.receive_deliveries()
         return self._on_control(message)
 
-    def _answer_inside(self, message: dict[str, Any]) -> Any:
+    def _answer_inside(self, message: messages.ToChild) -> Any:
         """Handle a control message in the middle of a script, or defer it if that is unsafe."""
         return self._on_control(message) if message["op"] in HARMLESS else NotImplemented
 
-    def _on_control(self, message: dict[str, Any]) -> Any:
+    def _on_control(self, message: messages.ToChild) -> Any:
         match message["op"]:
             case "topology":
                 self._install(Topology.of(message))
-            case operation if operation in links.OPERATIONS:
-                return self.links.answer(message)
             case "complete":
                 self.executor.complete(message["transactions"], message["times"])
                 self.appendonly.log.settle_output()  # log the writes before they become visible
@@ -366,17 +359,13 @@ class ShardProcess:
                 return self.loader.has_definitions()
             case "open-slots":
                 return self._open_slots(message["slots"], message["closing"])
-            case operation if self.node is not None and operation in node.OPERATIONS:
-                return self.node.answer(cast("Any", message))
+            case "cluster-view" | "cluster-deliver" if self.node is not None:
+                return self.node.answer(message)
             case "dropped-slots":
                 if self.port is not None:
                     self.port.drop_slots(message["slots"])
             case "heartbeat":
                 return None
-            case operation if operation in aof_control.OPERATIONS:
-                return aof_control.answer(self.appendonly, self.saving, self.recording, message)
-            case operation if operation in stats.OPERATIONS:
-                return self.stats.answer(message)
             case "survey":
                 return self.surveying.answer(slots=message["slots"])
             case "load":
@@ -395,20 +384,14 @@ class ShardProcess:
                 return self._load_scripts(message["texts"], flush=message["flush"])
             case "purge":
                 trim_memory()
-            case operation if operation in slowlog.OPERATIONS:
-                return self.monitor.answer(message)
-            case accounts.OPERATION:
+            case "users":
                 self._change_users(message)
-            case denials.OPERATION:
+            case "denials":
                 return self.accounts.denials.take()
-            case operation if operation in monitors.OPERATIONS:
-                return self.monitors.answer(message)
             case "pause":
                 self.cron.set_client_pause(message["mode"], message["until"])
                 if self.port is not None:
                     return self.port.clients.answer(message)
-            case operation if self.port is not None and operation in clients.OPERATIONS:
-                return self.port.clients.answer(message)
             case "listeners" if self.port is not None:
                 self.port.connections.take_over(self.boot.descriptors, message["kinds"])
             case "drain" if self.port is not None:
@@ -418,14 +401,8 @@ class ShardProcess:
                 self.scheduler.serve_more()
             case "refuse":
                 self.guard.order(message)
-            case operation if operation in MOVING:
-                return self.moving.answer(message)
-            case operation if operation in REGROUPING:
-                return self.regrouping.answer(message)
-            case operation if operation in SAVING:
-                return self.saving.answer(message)
             case "resync":
-                return self._resync(cast("SyncStep", message))
+                return self._resync(message)
             case "pause-cron":
                 self.cron.paused = bool(message["paused"])
             case "shutdown":
@@ -435,11 +412,32 @@ class ShardProcess:
                 while self.executor.has_more:
                     self.executor.service()
                 self.loop.call_soon(self._exit)
-            case operation:
-                raise ValueError(f"unknown control operation {operation!r}")
+            case _:
+                return self._delegate(message)
         return None
 
-    def _resync(self, message: SyncStep) -> int:
+    def _delegate(self, message: messages.ToChild) -> Any:
+        if is_a(message, messages.Links):
+            return self.links.answer(message)
+        if is_a(message, messages.Aof):
+            return aof_control.answer(self.appendonly, self.saving, self.recording, message)
+        if is_a(message, messages.Stats):
+            return self.stats.answer(message)
+        if is_a(message, messages.Slowlog):
+            return self.monitor.answer(message)
+        if is_a(message, messages.Monitor):
+            return self.monitors.answer(message)
+        if self.port is not None and is_a(message, messages.Clients):
+            return self.port.clients.answer(message)
+        if is_a(message, messages.Migration):
+            return self.moving.answer(message)
+        if is_a(message, messages.Regrouping):
+            return self.regrouping.answer(message)
+        if is_a(message, messages.Snapshots):
+            return self.saving.answer(message)
+        raise ValueError(f"unknown control operation {message['op']!r}")
+
+    def _resync(self, message: messages.SyncStep) -> int:
         if message["step"] == "stop-log":
             self.appendonly.writer.stop()  # the router starts a new one
         keys = self.replica.answer(message)
@@ -490,7 +488,7 @@ class ShardProcess:
                 results.append((b"", error.message))
         return results
 
-    def _change_users(self, message: dict[str, Any]) -> None:
+    def _change_users(self, message: messages.ChangeUsers) -> None:
         if self.port is None:
             self.accounts.apply(message)
         else:

@@ -5,20 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from actors.ipc.mailbox import MemoryLink
+from actors.ipc.messages import Deliver, Relay, ViewChanged
 from lua.flags import command_flags, flags_of_call
 from protocol.commands import F
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.gate import Gate
-from sessions.cluster.messages import (
-    BATCH_BYTES_MAX,
-    MESSAGE_OVERHEAD_BYTES,
-    Deliver,
-    Relay,
-    ViewChanged,
-)
+from sessions.cluster.messages import BATCH_BYTES_MAX, MESSAGE_OVERHEAD_BYTES
 from sessions.cluster.shared_view import SharedView
 from sessions.push.subscriptions import read_message
 from shards.durability.appendonly import AppendOnly
@@ -27,8 +22,6 @@ from shards.lane.channels import forwarded
 from shards.migration.moving import ALL_SLOTS
 from shards.process.router_client import RouterClient
 from shards.process.scheduler import Scheduler
-
-OPERATIONS: Final = frozenset({"cluster-view", "cluster-deliver"})
 
 logger = logging.getLogger("shardis")
 
@@ -98,11 +91,11 @@ class ShardNode:
                 logger.warning("Not sending a message of %d bytes to other cluster nodes", size)
                 continue
             if size > room:
-                control.notify({**batch})
+                control.notify(batch)
                 batch["messages"], room = [], BATCH_BYTES_MAX
             batch["messages"].append((time_ns, message))
             room -= size
-        control.start_request({**batch}).add_done_callback(partial(self._acknowledge, len(data)))
+        control.start_request(batch).add_done_callback(partial(self._acknowledge, len(data)))
 
     def _acknowledge(self, size: int, request: asyncio.Future[Any]) -> None:
         if not request.cancelled():

@@ -1,13 +1,10 @@
-"""The sole shard's part in changing the key groups (router/control/topology/key_groups/regrouping).
-
-{"op": "regroup-begin", "groups", "generation"}  -> "" once it has switched, or else the error
-{"op": "regroup-step"}     -> the number of relinked keys once all are done, or else None
-"""
+"""The sole shard's part in changing the key groups (router/control/topology/key_groups)."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc import messages
 from protocol.key_groups import KeyGroups
 from protocol.regrouping import begin_relinking, end_relinking
 from shards.keyspace.relinking import Relinker
@@ -17,7 +14,6 @@ if TYPE_CHECKING:
 
     from shards.execution.batch.executor import Executor
 
-OPERATIONS: Final = frozenset({"regroup-begin", "regroup-step"})
 STEP_US: Final = 2000
 DOCUMENTS_PER_STEP: Final = 5000
 
@@ -33,7 +29,7 @@ class Regrouping:
         self._record_groups = record_groups
         self._steps: Iterator[int | None] = iter(())
 
-    def answer(self, message: dict[str, Any]) -> Any:
+    def answer(self, message: messages.Regrouping) -> Any:
         if message["op"] == "regroup-begin":
             return self._begin(KeyGroups.decode(message["groups"]), message["generation"])
         return next(self._steps, 0)

@@ -10,6 +10,7 @@ from typing import Any
 from actors.ipc.aof_records import LOG_LOST
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
+from actors.ipc.messages import Caller, RunAdmin, ToChild, ToRouter
 from actors.ipc.page import ROOM_FOR_WORKERS
 from protocol.errors import INTERNAL_ERROR
 
@@ -24,13 +25,13 @@ class RouterClient:
 
     def __init__(self, boot: Boot) -> None:
         self.boot = boot
-        self.control: ControlLink | None = None
+        self.control: ControlLink[ToRouter] | None = None
 
-    def notify(self, message: dict[str, Any]) -> None:
+    def notify(self, message: ToRouter) -> None:
         assert self.control is not None
         self.control.notify(message)
 
-    async def ask(self, message: dict[str, Any]) -> Any:
+    async def ask(self, message: ToRouter) -> Any:
         assert self.control is not None
         return await self.control.request(message)
 
@@ -55,7 +56,7 @@ class RouterClient:
 
     def ask_for_script(
         self,
-        on_request: Callable[[dict[str, Any]], Any],
+        on_request: Callable[[ToChild], Any],
         args: list[bytes],
         database: int,
         resp: int,
@@ -63,11 +64,11 @@ class RouterClient:
     ) -> bytes:
         """Run an admin command in the router for a script, blocking until the reply arrives."""
         assert self.control is not None
-        caller = {"id": client, "name": b"", "address": "", "database": database, "resp": resp}
+        caller = Caller(id=client, name=b"", address="", database=database, resp=resp)
         caller |= {"user": b"default", "monitors": False, "exec": True, "script": True}
         if self.boot.topology.nodes:
             caller["node"] = self.boot.index
-        request = {"op": "admin", "caller": caller, "args": args}
+        request: RunAdmin = {"op": "admin", "caller": caller, "args": args}
         try:
             answer = self.control.request_now(request, on_request, SCRIPT_SECONDS_MAX)
         except (ControlClosed, ControlFailure) as error:

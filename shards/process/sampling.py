@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
+from actors.ipc.messages import TakeSample
 from shards.execution.call.runner import Runner
 from shards.inspect.request_sampler import RequestSampler, stored_keys
 
@@ -23,7 +24,7 @@ class Sampling:
         self._bursts_left = 0
         self._pause = 0.0
 
-    def answer(self, message: dict[str, Any]) -> dict[str, Any]:
+    def answer(self, message: TakeSample) -> dict[str, Any]:
         """Return the requests since the last call, and `message["keys"]` random stored keys."""
         self._bursts_left = BURSTS_MAX
         self._pause = message["tick"] / BURSTS_PER_TICK

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
+from actors.ipc.messages import Stats
 from actors.ipc.zmtp import link_stats, reset_link_stats
 from actors.system.process_stats import own_process_stats
 from sessions.net.fused_loop import FusedLoop
@@ -18,8 +19,6 @@ from shards.process.loader import Loader
 from shards.process.memory_stats import MemoryStats, used_memory
 from shards.process.scheduler import Scheduler
 from shards.views.field_expiry import expired_fields, hashes_with_field_ttls
-
-OPERATIONS: Final = frozenset({"stats", "histograms", "histogram", "malloc", "resetstat"})
 
 
 class StatsReporter:
@@ -53,8 +52,7 @@ class StatsReporter:
         self.lazyfreed_before = 0  # baselines for CONFIG RESETSTAT
         self.expired_fields_before = 0
 
-    def answer(self, message: dict[str, Any]) -> Any:
-        """Handle a control message whose "op" is in OPERATIONS."""
+    def answer(self, message: Stats) -> Any:
         match message["op"]:
             case "stats":
                 return self.statistics()

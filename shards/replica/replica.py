@@ -7,8 +7,9 @@ keys. They stay invisible until all shards commit together.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Literal, TypedDict
+from typing import Any
 
+from actors.ipc.messages import SyncStep
 from persistence.rdb.loader import RdbError, RdbLoader
 from protocol.errors import LOADING, CommandError
 from shards.execution.batch.replay import run_replicated
@@ -24,12 +25,6 @@ LOAD_STEP_US = 4000
 
 Outcome = tuple[bytes, list[bytes], list[bytes]]
 """The result of applying a part: exported replies, announcements and failures."""
-
-
-class SyncStep(TypedDict):
-    op: Literal["resync"]
-    step: Literal["count", "begin", "flush", "stop-log", "commit", "abort"]
-    libraries: list[bytes]  # and search indexes: see persistence/rdb/definitions
 
 
 class ShardReplica:

@@ -17,12 +17,11 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from actors.ipc.control import Message
 from actors.ipc.health import Health
+from actors.ipc.messages import ToChild
 from actors.ipc.vitals import Vitals
 from protocol.errors import CommandError
 from protocol.reply import Reply
-from replication import orders
 from replication.history import Position
 from replication.primary.request import waits_path
 from replication.primary.waits import ClientsLink
@@ -42,7 +41,6 @@ from router.control.replication.role import Replication
 from router.control.supervisor.child import Role
 from router.control.supervisor.supervisor import Supervisor
 from router.worker.worker import Worker
-from sessions.host import admin_blocks
 from sessions.host.guard import Guard
 from sessions.host.holding import Holding
 from shards.replica.replica import ShardReplica
@@ -232,7 +230,7 @@ class Server(World):
         self.recordings[shard.index] = recording
         recording.loaded()
 
-    def _tell_shard(self, index: int, message: Message) -> None:
+    def _tell_shard(self, index: int, message: ToChild) -> None:
         if message["op"] == "stream-switch":
             recording = self.recordings[index]
             (recording.follow if message["on"] else recording.stop)()
@@ -258,15 +256,15 @@ class Server(World):
 
     # The router
 
-    async def answer(self, sender: int, message: Message) -> Any:
+    async def answer(self, sender: int, message: ToChild) -> Any:
         match message["op"]:
-            case admin_blocks.BEGIN:
+            case "begin-admin-block":
                 return await self.blocks.begin(self.supervisor.everyone[sender], message["names"])
-            case admin_blocks.END:
+            case "end-admin-block":
                 return self.blocks.end(self.supervisor.everyone[sender])
             case "admin":
                 return {"reply": await self.admin(message["args"], message["caller"])}
-            case orders.REPORT:
+            case "replication-report":
                 return self.replication.replicator.receive(message["status"])
             case "locate-replicator":
                 return await self.replication.replicator.locate(waits_path)

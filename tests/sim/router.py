@@ -12,7 +12,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from actors.ipc.aof_board import AofBoard
-from actors.ipc.control import ControlClosed, Message
+from actors.ipc.control import ControlClosed
+from actors.ipc.messages import ToChild
 from actors.ipc.passage import Passage
 from protocol.slots import mask_of
 from router.config import Config
@@ -39,7 +40,7 @@ class Control:
         self.answers: list[Any] = []  # that take a while
         self.arrived_us = 0  # when the last message does, or the process has time for one
         self.begun: list[Any] = []  # what answers a message by and by
-        self.sent: Callable[[Message], object] = lambda message: None
+        self.sent: Callable[[ToChild], object] = lambda message: None
 
     def post(self, event: Callable[[], object]) -> None:
         """Let something happen in the process after all that it was sent before."""
@@ -47,17 +48,17 @@ class Control:
         self.arrived_us = max(self.arrived_us + 1, now)
         self.world.clock.at(self.arrived_us, lambda: event() if self.process.alive else None)
 
-    def start_request(self, message: Message) -> asyncio.Future[Any]:
+    def start_request(self, message: ToChild) -> asyncio.Future[Any]:
         self.sent(message)
         future = self.world.loop.create_future()
         self.waiting.append(future)
         self.post(lambda: self.deliver(message, future))
         return future
 
-    def notify(self, message: Message) -> None:
+    def notify(self, message: ToChild) -> None:
         self.start_request(message)
 
-    def deliver(self, message: Message, future: asyncio.Future[Any]) -> None:
+    def deliver(self, message: ToChild, future: asyncio.Future[Any]) -> None:
         if message["op"] == "heartbeat":
             answer = None
         elif isinstance(self.process, SimShard):
@@ -153,7 +154,7 @@ class SimSupervisor:
         """As in the page that all processes share."""
         return int(getattr(self.world.shards[shard].keyspace, name))
 
-    async def ask(self, children: Sequence[Child], message: Message, _: float = 0) -> list[Any]:
+    async def ask(self, children: Sequence[Child], message: ToChild, _: float = 0) -> list[Any]:
         asked = [child.link.start_request(message) for child in children if child.link]
         answers = await asyncio.gather(*asked, return_exceptions=True)
         return [None if isinstance(answer, BaseException) else answer for answer in answers]

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ToChild
 from protocol.slots import mask_of
 from router.control.topology import retry, slot_pauses
 from router.control.topology.slot_migration import copier, cutover, mover
@@ -50,7 +50,7 @@ class Watched(MovingWorld):
     """One that remembers what the moves ask for, and how commands were held."""
 
     def __init__(self, seed: int, directory: Path, moves: int = 1) -> None:
-        self.asked: list[Message] = []
+        self.asked: list[ToChild] = []
         super().__init__(seed, CALM, directory, moves)
 
     def control(self, process: SimShard | SimWorker) -> Control:
@@ -58,7 +58,7 @@ class Watched(MovingWorld):
         control.sent = self.asked.append
         return control
 
-    def of(self, *operations: str) -> list[Message]:
+    def of(self, *operations: str) -> list[ToChild]:
         return [message for message in self.asked if message["op"] in operations]
 
 
@@ -120,7 +120,7 @@ class Busy(MovingWorld):
         control.sent = partial(self.watch, control)
         return control
 
-    def watch(self, control: Control, message: Message) -> None:
+    def watch(self, control: Control, message: ToChild) -> None:
         if message["op"] == "hold-slots":
             if message["slots"] is not None:
                 self.held_us = self.clock.now_us

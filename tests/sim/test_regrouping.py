@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from actors.ipc.control import Message
+from actors.ipc import messages
+from actors.ipc.messages import ToChild
 from persistence.files.group_file import read_groups
 from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.regrouping import change_groups, end_relinking
@@ -74,8 +75,8 @@ class RegroupingWorld(MovingWorld):
         moving = self.moving[shard]
         regrouping = shard_side.Regrouping(shard.executor, store_nothing)
 
-        def answer(message: Message) -> Any:
-            is_ours = message["op"] in shard_side.OPERATIONS
+        def answer(message: ToChild) -> Any:
+            is_ours = messages.is_a(message, messages.Regrouping)
             return (regrouping if is_ours else moving).answer(message)
 
         self.moving[shard] = SimpleNamespace(answer=answer, own=moving.own)

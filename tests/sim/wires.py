@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ToChild
 from tests.sim.router import DELAY_US_MAX, ShardLoop
 from tests.sim.world import World
 
@@ -86,19 +86,19 @@ class Wire:
 class Requests:
     """One direction of a control link."""
 
-    def __init__(self, source: Loop, target: Loop, answer: Callable[[Message], Any]) -> None:
+    def __init__(self, source: Loop, target: Loop, answer: Callable[[ToChild], Any]) -> None:
         self.there = source.wires.setdefault(target, Wire(target))
         self.back = target.wires.setdefault(source, Wire(source))
         self.answer = answer
 
-    def start_request(self, message: Message) -> asyncio.Future[Any]:
+    def start_request(self, message: ToChild) -> asyncio.Future[Any]:
         future = self.back.loop.create_future()
         self.there.post(self._serve, message, future)
         return future
 
     request = notify = start_request
 
-    def _serve(self, message: Message, future: asyncio.Future[Any]) -> None:
+    def _serve(self, message: ToChild, future: asyncio.Future[Any]) -> None:
         def reply(answer: Any) -> None:
             self.back.post(lambda: future.done() or future.set_result(answer))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any, Literal, NamedTuple, TypedDict
 
-from sessions.cluster.messages import Deliver, Published
+from actors.ipc.messages import Deliver, Published
 
 
 def now_ms() -> int:

@@ -10,7 +10,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
-from sessions.cluster.messages import MESSAGE_OVERHEAD_BYTES, Published
+from actors.ipc.messages import Published
+from sessions.cluster.messages import MESSAGE_OVERHEAD_BYTES
 
 QUEUE_BYTES_MAX: Final = 128 << 20
 """The queue limit.

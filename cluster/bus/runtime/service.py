@@ -15,12 +15,13 @@ from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import uvloop
 
-from actors.ipc.control import ControlLink, Message
+from actors.ipc.control import ControlLink
 from actors.ipc.health import Health
+from actors.ipc.messages import Deliver, Published
 from actors.ipc.page import SharedPage
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.disk_queue import CONFIG_DISK
@@ -34,12 +35,11 @@ from cluster.bus.core.model import NEVER, Connection, Link
 from cluster.bus.core.settings import Settings
 from cluster.bus.core.state import ServerStatus, State
 from cluster.bus.runtime.assigner import Assigner
-from cluster.bus.runtime.messages import Assign, BusStatus, ToBus, now_ms
+from cluster.bus.runtime.messages import Assign, BusStatus, ToBus, ToRouter, now_ms
 from cluster.bus.runtime.network import Network, TlsContexts
 from cluster.bus.runtime.relay import Relay
 from cluster.locked_file import LockedFile, NodesFileError
 from protocol.errors import CommandError
-from sessions.cluster.messages import Deliver, Published
 from sessions.cluster.shared_view import SharedView
 from sessions.net.tls_context import TlsError
 
@@ -83,7 +83,7 @@ def bus_main(boot: BusBoot) -> None:
 class Service:
     """The bus process, and the core's Environment. It can be killed safely at any time."""
 
-    _router: ControlLink
+    _router: ControlLink[ToRouter]
 
     def __init__(self, boot: BusBoot) -> None:
         """Lock and load the nodes file. Raises OSError, NodesFileError."""
@@ -180,8 +180,7 @@ class Service:
             self._served_at and self._served_at + state.settings.lease_ms
         )
 
-    def _requested(self, message: Message) -> object:
-        request = cast(ToBus, message)
+    def _requested(self, request: ToBus) -> object:
         if request["op"] == "report":
             self._report(request["status"])
             wires = self._network.wires
@@ -273,10 +272,10 @@ class Service:
 
     async def _assign(self, assignment: Assignment) -> None:
         request = Assign(op="assign", assignment=list(assignment))
-        self._report(await self._router.request({**request}))
+        self._report(await self._router.request(request))
 
     async def _send_publications(self, messages: list[Published]) -> None:
-        await self._router.request({**Deliver(op="cluster-deliver", messages=messages)})
+        await self._router.request(Deliver(op="cluster-deliver", messages=messages))
 
     # Environment
 

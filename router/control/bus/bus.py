@@ -8,10 +8,11 @@ import math
 import socket
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, cast
+from typing import Any, Final
 
-from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.listening import Listener
+from actors.ipc.messages import Published
 from cluster.bus.commands import queries
 from cluster.bus.commands.call import COUNT_KEYS, Call
 from cluster.bus.core import manual
@@ -43,7 +44,6 @@ from router.control.bus.role import NodeRole
 from router.control.lifecycle.endpoint import NOT_TLS
 from router.control.supervisor.supervisor import StartError, Supervisor
 from sessions.cluster.cluster import PORT_MAX
-from sessions.cluster.messages import Published
 from sessions.cluster.view import ClusterView
 from sessions.net.tls_context import TlsError
 
@@ -251,15 +251,14 @@ class Bus:
 
     def _notify(self, message: ToBus) -> None:
         if self.process.link is not None:
-            self.process.link.notify({**message})
+            self.process.link.notify(message)
 
     async def _request(self, message: ToBus) -> Any:
         if self.process.link is None:
             raise ControlClosed("the cluster bus is not running")
-        return await self.process.link.request({**message})
+        return await self.process.link.request(message)
 
-    async def _requested(self, message: Message) -> ServerStatus | None:
-        request = cast(ToRouter, message)
+    async def _requested(self, request: ToRouter) -> ServerStatus | None:
         if request["op"] == "cluster-deliver":
             await self._role.data.deliver(request["messages"])
             return None

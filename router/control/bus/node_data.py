@@ -11,11 +11,11 @@ from itertools import compress
 from operator import add, itemgetter
 from typing import Final
 
+from actors.ipc.messages import CountKeys, DeleteSlots, Deliver, Published, ViewChanged
 from protocol.errors import LOADING, CommandError
 from protocol.slots import SLOTS
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.slot_migration.mover import SlotMover
-from sessions.cluster.messages import DeleteSlots, Deliver, Published, ViewChanged
 from sessions.cluster.shared_view import SharedView
 from sessions.cluster.view import ClusterView
 
@@ -56,7 +56,7 @@ class NodeData:
         shards = list(supervisor.shards)
         are_ready = all(shard.ready for shard in shards)
         message = ViewChanged(op="cluster-view", before=before.encode(), lost_slots=[*lost_slots])
-        answers = await supervisor.ask([*shards, *supervisor.workers], {**message}, patient=False)
+        answers = await supervisor.ask([*shards, *supervisor.workers], message, patient=False)
         return are_ready and all(has_keys is False for has_keys in answers[: len(shards)])
 
     async def key_counts(self, slots: list[int] | None = None) -> Sequence[int]:
@@ -65,7 +65,7 @@ class NodeData:
         if not all(shard.ready for shard in shards):
             raise CommandError(LOADING)
         totals = [0] * (SLOTS if slots is None else len(slots))
-        request = {"op": "slots-count", "database": 0, "slots": slots}
+        request: CountKeys = {"op": "slots-count", "database": 0, "slots": slots}
         for counts in await self._supervisor.ask(shards, request):
             if counts is None:
                 raise CommandError(LOADING)
@@ -98,7 +98,7 @@ class NodeData:
         message = DeleteSlots(op="cluster-delete", slots=slots)
         while slots != []:
             workers = [one for one in self._supervisor.workers if one.ready and not one.is_stuck]
-            if any(await self._supervisor.ask(workers[:1], {**message})):
+            if any(await self._supervisor.ask(workers[:1], message)):
                 return
             await asyncio.sleep(RETRY_SECONDS)
 
@@ -107,7 +107,7 @@ class NodeData:
         supervisor = self._supervisor
         shards = [one for one in supervisor.shards if one.ready and not supervisor.is_deaf(one)]
         message = Deliver(op="cluster-deliver", messages=list(messages))
-        await supervisor.ask(shards[:1], {**message}, patient=False)
+        await supervisor.ask(shards[:1], message, patient=False)
 
     def relay(self, messages: list[tuple[int, Published]]) -> None:
         """Pass a shard's messages to the bus, in order with those that other shards have sent."""

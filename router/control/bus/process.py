@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from actors.ipc.control import ControlLink, OnRequest
+from cluster.bus.runtime.messages import ToBus
 from cluster.bus.runtime.service import BusBoot, bus_main
 from router.common.log import logger
 from router.control.supervisor.forking import fork_process
@@ -28,7 +29,7 @@ class BusProcess:
     def __init__(
         self, plan: Plan, boot: Callable[[socket.socket], BusBoot], on_request: OnRequest
     ) -> None:
-        self.link: ControlLink | None = None
+        self.link: ControlLink[ToBus] | None = None
         self.ready = asyncio.Event()  # set by the owner, cleared when the process exits
         self.restarts = 0
         self.failures = 0  # consecutive exits within STABLE_SECONDS

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
+from actors.ipc.messages import Pause
 from protocol.errors import CommandError
 from router.control.clients.client_pause import ClientPause
 from router.control.supervisor.child import Child
@@ -114,7 +115,7 @@ class AdminBlocks:
         if the block `must` promise that no write follows.
         """
         supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
-        message = {**self._pause.announcement(), "for_block": True}
+        message: Pause = {**self._pause.announcement(), "for_block": True}
         links = [one.link for one in supervisor.everyone if one.link is not None]
         asked = [link.start_request(message) for link in links]
         settled = asyncio.gather(*asked, return_exceptions=True)
@@ -165,5 +166,5 @@ class AdminBlocks:
         self._pause.for_block = mode
         if not mode:
             self._pause.block_ended.set()
-        message = {**self._pause.announcement(), "at_once": True}
+        message: Pause = {**self._pause.announcement(), "at_once": True}
         self._supervisor.notify(self._supervisor.everyone, message)

@@ -6,8 +6,9 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
+from actors.ipc.messages import Pause
 from sessions.host.clients import FENCE, PAUSE_MODES
 
 INDEFINITE_SECONDS: Final = 365 * 86400.0
@@ -68,7 +69,7 @@ class ClientPause:
         """
         return self.state != self._announced
 
-    def announcement(self) -> dict[str, Any]:
+    def announcement(self) -> Pause:
         """The control message with this state. It is answered once commands in flight finish."""
         mode, until = self._announced = self.state
         return {"op": "pause", "mode": mode, "until": until}

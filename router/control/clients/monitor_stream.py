@@ -18,6 +18,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.control import cut
+from actors.ipc.messages import ShowFeed
 from sessions.stats.feed import merge
 
 if TYPE_CHECKING:
@@ -53,11 +54,9 @@ class MonitorFeed:
 
     async def _switch(self, on: bool) -> None:
         self.on = on
-        message = {"op": "monitored", "on": on}
-        await self.supervisor.ask(self._everyone(), message, patient=False)
-
-    def _everyone(self) -> list[Child]:
-        return self.supervisor.everyone
+        await self.supervisor.ask(
+            self.supervisor.everyone, {"op": "monitored", "on": on}, patient=False
+        )
 
     async def _run(self) -> None:
         while True:
@@ -74,7 +73,7 @@ class MonitorFeed:
         begun = self.begun
         sources = [self._rest]
         lost = False
-        hearing = [one for one in self._everyone() if not self.supervisor.is_deaf(one)]
+        hearing = [one for one in self.supervisor.everyone if not self.supervisor.is_deaf(one)]
         answers = await self.supervisor.ask(
             hearing, {"op": "feed-take"}, patient=False, late=self._take_late
         )
@@ -98,8 +97,8 @@ class MonitorFeed:
             await self.supervisor.ask(viewers, {"op": "feed-lost"})
         parts = cut(lines)
         while parts:
-            part = {"lines": parts.popleft(), "cut": bool(parts)}
-            counts = await self.supervisor.ask(viewers, {"op": "feed-show", **part})
+            part = ShowFeed(op="feed-show", lines=parts.popleft(), cut=bool(parts))
+            counts = await self.supervisor.ask(viewers, part)
         if self.begun != begun:
             return  # the counts may predate a new MONITOR client
         self.viewers.difference_update(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from actors.ipc.messages import RedirectTo
+
 if TYPE_CHECKING:
     from router.control.supervisor.supervisor import Supervisor
 
@@ -13,6 +15,6 @@ async def find_client(supervisor: Supervisor, client: int) -> str | None:
     if not supervisor.relinker.repair_directory():
         return None
     processes = [one for one in supervisor.client_holders if one is not supervisor.replicator]
-    request = {"op": "redirect-to", "id": client, "directory": supervisor.plan.directory.path}
+    request = RedirectTo(op="redirect-to", id=client, directory=supervisor.plan.directory.path)
     paths: list[str | None] = await supervisor.ask(processes, request)
     return next(filter(None, paths), None)

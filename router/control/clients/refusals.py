@@ -3,8 +3,6 @@
 All commands are refused while data loads, writes after a disk error, and whatever the replication
 state rules out.
 
-    {"op": "refuse", "loading", "writes", ...}  to workers and shards: see Dispatcher.set_refusals
-
 When a single shard restarts, the topology causes only its own keys to be refused.
 """
 
@@ -12,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from actors.ipc.messages import Refused
 from protocol.errors import LOADING, MISCONF_AOF
 
 if TYPE_CHECKING:
@@ -48,7 +47,7 @@ class Refusals:
 
     def __init__(self, supervisor: Supervisor | None = None) -> None:
         self._writes: dict[str, bytes] = {}
-        self._told: dict[str, Any] = {}
+        self._told: Refused | None = None
         self.supervisor = supervisor
         self.restrictions = Restrictions()
         self.on_recovery: Callable[[], None] = lambda: None  # before the last disk error is lifted
@@ -69,7 +68,7 @@ class Refusals:
         self._loading_ping = LOADING if is_replicated else b""
 
     @property
-    def state(self) -> dict[str, Any]:
+    def state(self) -> Refused:
         """The current refusals, as fields of the "refuse" message."""
         loading = self.supervisor is not None and self.supervisor.answers_loading
         disk_error, restrictions = next(iter(self._writes.values()), b""), self.restrictions
@@ -100,7 +99,7 @@ class Refusals:
     def restrict(self, restrictions: Restrictions) -> None:
         """Apply new restrictions. They precede any later control message, but are not awaited."""
         if restrictions != self.restrictions:
-            self.restrictions, self._told = restrictions, {}
+            self.restrictions, self._told = restrictions, None
             if self.supervisor is not None:
                 everyone = [*self.supervisor.workers, *self.supervisor.shards]
                 self._announced_loaded |= not self.state["loading"]

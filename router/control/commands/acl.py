@@ -26,7 +26,6 @@ from router.acl.users import UsersError
 from router.common.log import logger
 from router.control.admin import Call, admin_command, aliased_command
 from sessions.acl.accounts import DEFAULT_USER
-from sessions.acl.denials import OPERATION as TAKE_DENIALS
 from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, PERMITTED
 
 if TYPE_CHECKING:
@@ -259,8 +258,9 @@ async def _describe_clients(fanout: Fanout, log: AclLog) -> None:
     if not unknown:
         return
     ids = {entry.client: int(entry.client.split(b" ")[0][3:]) for entry in unknown}
-    request = {"op": "clients", "kind": None, "ids": list(ids.values())}
-    answers = await fanout.ask_client_holders(request)
+    answers = await fanout.ask_client_holders(
+        {"op": "clients", "kind": None, "ids": [*ids.values()]}
+    )
     lines = {number: line for answer in answers for number, line in answer}
     for entry in unknown:
         line = lines.get(ids[entry.client])
@@ -288,7 +288,7 @@ async def acl_log(
     length = config["acllog-max-len"]
     answers = await supervisor.ask(
         everyone,
-        {"op": TAKE_DENIALS},
+        {"op": "denials"},
         patient=False,
         late=lambda _, answer: log.gather([answer], length),
     )

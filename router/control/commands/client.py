@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc.messages import Caller
 from protocol.commands import F
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, bad_subcommand
 from protocol.numbers import parse_int64
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 from router.control.clients.busy_scripts import require_none
 from shards.arguments.timeouts import duration_ms
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from actors.ipc.messages import Caller
 from cluster.slot_arguments import BAD_ACTION, single_slots, slot_of, slot_ranges
 from protocol.commands import F, Request
 from protocol.errors import (
@@ -20,7 +21,7 @@ from protocol.errors import (
 )
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 
 if TYPE_CHECKING:
     from router.config import Config

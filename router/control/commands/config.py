@@ -6,13 +6,14 @@ import copy
 import logging
 from typing import TYPE_CHECKING, Any
 
+from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F, Request, Response
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
 from protocol.words import text_of
 from replication.status import SyncStats
 from router.config import SetError
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 
 if TYPE_CHECKING:
     from router.acl.users import Acl

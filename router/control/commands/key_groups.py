@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
@@ -29,7 +30,7 @@ from router.config.key_groups import (
 )
 from router.config.reader import read_text
 from router.config.rewriter import rewrite_file
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 from router.control.commands.shardis import DATA
 from router.control.topology.key_groups.regrouping import RegroupError
 

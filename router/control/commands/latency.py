@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -69,8 +68,7 @@ class Event:
 
 async def gathered(fanout: Fanout, stats: ServerStats) -> dict[str, Event]:
     """Collect the latency events of all processes. O(N) for N samples"""
-    request = {"op": "latency"}
-    workers, shards = await asyncio.gather(fanout.ask_workers(request), fanout.ask_shards(request))
+    workers, shards = await fanout.ask_both({"op": "latency"})
     events: dict[str, Event] = {}
     for answer in (*workers, *shards, stats.monitor.latency.figures()):
         for name, (highest, samples) in (answer or {}).items():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Any
 
 from actors.system.process_stats import own_process_stats
@@ -43,8 +42,7 @@ async def figures(
     `allocator.*` is summed over the shards' malloc statistics. `fragmentation` is the ratio of
     malloc's resident memory to the memory that it has allocated.
     """
-    request = {"op": "stats"}
-    workers, shards = await asyncio.gather(fanout.ask_workers(request), fanout.ask_shards(request))
+    workers, shards = await fanout.ask_both({"op": "stats"})
     used = total(shards, "used_memory")
     stats.peak_memory = max(stats.peak_memory, used)
     startup = total(shards, "startup_memory")

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from actors.ipc.messages import Caller
 from cluster.slot_arguments import slot_of
 from cluster.slot_map import slots_in
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 from router.control.commands.cluster import ids_of, node_of
 
 if TYPE_CHECKING:

@@ -9,6 +9,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import Caller
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Request, Response
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
@@ -18,7 +19,7 @@ from protocol.words import text_of
 from replication.primary.request import sync_path
 from replication.report import role_reply
 from router.common.log import logger
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 from router.control.replication.failover import replicas_at
 from router.control.replication.role import DAMAGED, Address
 from sessions.commands.replication import NOT_A_FLAG

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from actors.ipc.messages import Caller
 from protocol.errors import CommandError, wrong_count
 from protocol.words import bytes_of, text_of
 from router.config import SetError
 from router.config.module_options import SEARCH_OPTIONS, directive_value, search_directive
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 from router.control.commands.config import ADMIN
 
 if TYPE_CHECKING:

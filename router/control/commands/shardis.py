@@ -8,6 +8,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted, unknown_subcommand
@@ -17,7 +18,7 @@ from protocol.slots import SLOTS
 from protocol.words import bytes_of, text_of
 from router.config import ConfigError, SetError, saved_primary
 from router.config.kinds import ValueRefused
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.upgrade_new import UpgradeError

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from actors.ipc.messages import Caller, LoadScripts
 from protocol.commands import Command, CommandTable, F, Place
 from protocol.errors import CommandError
 from protocol.words import text_of
-from router.control.admin import Call, Caller, Handler, admin_command, is_renamed
+from router.control.admin import Call, Handler, admin_command, is_renamed
 from router.control.group.ledger import SCRIPT
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ async def script_load(
 ) -> None:
     """Compile and cache a script on all members, and return its SHA1. O(its length)"""
     assert sharing is not None
-    request = {"op": "load-scripts", "flush": False, "texts": [call.args[2]]}
+    request: LoadScripts = {"op": "load-scripts", "flush": False, "texts": [call.args[2]]}
     answers = list(filter(None, await supervisor.ask(supervisor.shards, request)))
     if not answers:
         raise CommandError(NO_SHARD)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from protocol.commands import F, Request, Response
@@ -33,8 +32,7 @@ HELP = (
 
 async def gathered(config: Config, fanout: Fanout, stats: ServerStats) -> list[Entry]:
     """Merge the slow logs of all processes, newest first. O(N log N) for N entries"""
-    request = {"op": "slowlog"}
-    workers, shards = await asyncio.gather(fanout.ask_workers(request), fanout.ask_shards(request))
+    workers, shards = await fanout.ask_both({"op": "slowlog"})
     clients: dict[int, tuple[str, bytes]] = {}
     entries: list[Entry] = list(stats.monitor.entries)
     for answer in (*workers, *shards):

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc.messages import Caller
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from protocol.numbers import parse_int64
-from router.control.admin import Call, Caller, admin_command
+from router.control.admin import Call, admin_command
 
 if TYPE_CHECKING:
     from protocol.reply import Reply

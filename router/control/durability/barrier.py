@@ -14,7 +14,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
-from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import Hold, ToChild
 from actors.system.stall_timer import StallTimer
 from router.common.log import logger
 from router.control.clients.client_pause import ClientPause
@@ -62,7 +63,7 @@ class Barrier:
 
     async def ask_while_paused(
         self,
-        *questions: Message | Callable[[list[Any]], Message],
+        *questions: ToChild | Callable[[list[Any]], ToChild],
         alone: bool = False,
         epochs: Sequence[int] | None = None,
     ) -> list[Any]:
@@ -85,7 +86,7 @@ class Barrier:
             await self.pause(False)
         return answers
 
-    async def ask_all(self, question: Message, *, to_the_end: bool = False) -> list[Any]:
+    async def ask_all(self, question: ToChild, *, to_the_end: bool = False) -> list[Any]:
         """Send a request to all shards, and return their replies. Raises SaveError.
 
         A failure is raised immediately, or with `to_the_end` only after all shards have finished.
@@ -112,7 +113,7 @@ class Barrier:
         shards, rounds = self._supervisor.shards, self._supervisor.plan.rounds
         living = self._living
         position = rounds.latest() + POSITIONS_AHEAD
-        hold = {"op": "hold", "alone": alone, "position": position}
+        hold: Hold = {"op": "hold", "alone": alone, "position": position}
         granted = asyncio.gather(*[self.ask(shard, hold) for shard in shards])
         try:
             await asyncio.sleep(0)  # the requests above go first
@@ -168,7 +169,7 @@ class Barrier:
         if replicator is not None:
             await supervisor.ask([replicator], message, HOLD_SECONDS_MAX, patient=paused)
 
-    async def ask(self, shard: Child, message: Message) -> Any:
+    async def ask(self, shard: Child, message: ToChild) -> Any:
         epoch = shard.epoch
         if shard.link is None or not shard.ready:
             raise _not_now(ShardDown(shard, epoch, was_ready=False))

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ChangeUsers, Clients, LoadScripts
 from protocol.words import bytes_of
 from router.common.log import logger
 from router.config import SetError, scopes
@@ -27,7 +27,7 @@ class Applier:
         self,
         state: SharedState,
         supervisor: Supervisor,
-        send_users: Callable[[Message], Awaitable[None]],
+        send_users: Callable[[ChangeUsers], Awaitable[None]],
         configure: Callable[[Pairs], Awaitable[None]],
     ) -> None:
         self._state = state
@@ -75,7 +75,7 @@ class Applier:
                 await self._ask_holders({"op": "kill", "filters": {"id": client}, "caller": 0})
                 await asyncio.sleep(LINK_SPACING_SECONDS)
 
-    async def _ask_holders(self, request: Message) -> list[Any]:
+    async def _ask_holders(self, request: Clients) -> list[Any]:
         supervisor = self._supervisor
         return await supervisor.ask(supervisor.client_holders, request, patient=False)
 
@@ -118,9 +118,5 @@ class Applier:
             texts = [x for key, x in state.scripts.items() if key in due.scripts or not is_partial]
             due.scripts, due.flush, self._shards = {}, False, running
             if texts or flush:
-                request = {
-                    "op": "load-scripts",
-                    "flush": flush,
-                    "texts": list(map(bytes_of, texts)),
-                }
+                request = LoadScripts(op="load-scripts", flush=flush, texts=[*map(bytes_of, texts)])
                 await supervisor.ask(shards, request, ASK_SECONDS_MAX, patient=False)

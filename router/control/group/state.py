@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ChangeUsers
 from protocol.words import bytes_of, text_of
 from router.acl.rules import RuleError, hashed
 from router.acl.users import Acl
@@ -267,7 +267,7 @@ class SharedState:
     def scripts(self) -> dict[str, str]:
         return {key: entry.value for key, entry in self.ledger.newest_first(SCRIPT)}
 
-    def adopt_users(self) -> Message | None:
+    def adopt_users(self) -> ChangeUsers | None:
         """Apply the users that are due. Return the update for the other processes, if any."""
         due, messages = self.due, []
         if due.users:
@@ -282,12 +282,11 @@ class SharedState:
                 due.settings |= zip(scopes.LOGIN, login, strict=True)
         if not messages:
             return None
-        lists = {
-            part: [x for one in messages for x in one[part]] for part in ("changed", "removed")
-        }
-        return {**messages[0], **lists}
+        changed = [user for one in messages for user in one["changed"]]
+        removed = [number for one in messages for number in one["removed"]]
+        return {"op": "users", "changed": changed, "removed": removed}
 
-    def _adopt_user(self, name: str, facets: users.Facets) -> Message | None:
+    def _adopt_user(self, name: str, facets: users.Facets) -> ChangeUsers | None:
         acl, raw = self._acl, bytes_of(name)
         present = self.facets(raw)
         if users.live(facets) == present:

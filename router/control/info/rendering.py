@@ -6,7 +6,8 @@ import asyncio
 import time
 from typing import Final, Protocol, Unpack
 
-from router.common.info import WORKER_COUNTERS, Fields, Sections, SectionsRequest, section_text
+from actors.ipc.messages import SectionsRequest
+from router.common.info import WORKER_COUNTERS, Fields, Sections, section_text
 from router.control.components import Components
 from router.control.info import activity, keys, memory, persistence, processes, search, server
 from router.control.info.figures import Figures, collect

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import Drain
 from actors.system.disk_queue import DATA_DISK
 from router.common.log import logger
 from router.config import Config
@@ -141,7 +142,7 @@ class Restarts:
         self, processes: Sequence[Child], grace_seconds: float, *, alone: bool
     ) -> list[dict[str, Any]]:
         """Drain the processes' clients, and return the replies (sessions/host/draining)."""
-        message = {"op": "drain", "grace": grace_seconds, "alone": alone}
+        message: Drain = {"op": "drain", "grace": grace_seconds, "alone": alone}
         seconds_max = 2 * grace_seconds + FAREWELL_SECONDS + self._end_seconds
         answers = await self._supervisor.ask(processes, message, seconds_max)
         return [answer for answer in answers if answer]

@@ -6,6 +6,7 @@ from typing import Final
 
 import msgpack
 
+from actors.ipc.messages import CacheScripts, ExportScripts
 from router.common.log import logger
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -18,7 +19,7 @@ ASK_SECONDS_MAX: Final = 30.0
 
 async def collect_scripts(supervisor: Supervisor) -> bytes:
     """The scripts of all shards, encoded for `restore_scripts`."""
-    request = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
+    request: ExportScripts = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
     evictable: dict[bytes, bool] = {}
     for answer in await supervisor.ask(supervisor.shards, request, ASK_SECONDS_MAX):
         for text, is_evictable in answer or ():
@@ -34,15 +35,15 @@ async def collect_scripts(supervisor: Supervisor) -> bytes:
 
 async def restore_scripts(supervisor: Supervisor, encoded: bytes) -> None:
     if encoded and (scripts := msgpack.unpackb(encoded)):
-        request = {"op": "cache-scripts", "scripts": scripts}
-        if not all(await supervisor.ask(supervisor.shards, request, ASK_SECONDS_MAX)):
+        message: CacheScripts = {"op": "cache-scripts", "scripts": scripts}
+        if not all(await supervisor.ask(supervisor.shards, message, ASK_SECONDS_MAX)):
             logger.warning("Some cached scripts were not restored; clients will get NOSCRIPT")
 
 
 async def pass_on_scripts(supervisor: Supervisor, shard: Child) -> None:
     """Before a shard is removed. EVAL caches a script only where it ran, and others fetch it."""
-    request = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
+    request: ExportScripts = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
     (scripts,) = await supervisor.ask([shard], request, ASK_SECONDS_MAX)
     if scripts:
-        request = {"op": "cache-scripts", "scripts": scripts}
-        await supervisor.ask(supervisor.shards[:1], request, ASK_SECONDS_MAX)
+        message: CacheScripts = {"op": "cache-scripts", "scripts": scripts}
+        await supervisor.ask(supervisor.shards[:1], message, ASK_SECONDS_MAX)

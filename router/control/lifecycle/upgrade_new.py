@@ -27,7 +27,7 @@ import socket
 import struct
 import time
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, TypedDict, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener, listener_from
 from protocol.version import SHARDIS_VERSION
@@ -52,6 +52,22 @@ DATA: Final = (
 GO_ON: Final = -1
 REPLACED: Final = -2
 """The old server's result after a successful upgrade, distinct from any exit code."""
+
+
+class Packet(TypedDict, total=False):
+    """The fields of the messages above. Released versions send and expect them."""
+
+    listeners: list[str]
+    has_state: bool
+    wants_state: bool
+    state: bool
+    error: str
+    pid: int
+    version: str
+    data: dict[str, Any]
+    since: float
+    serves: bool
+    relieved: bool
 
 
 class UpgradeError(Exception):
@@ -157,7 +173,7 @@ class Predecessor:
         logger.info("Upgrade complete; clients paused for %.0f ms", self.pause_seconds * 1000)
 
 
-def pack(**message: Any) -> bytes:
+def pack(**message: Unpack[Packet]) -> bytes:
     """Encode a message as a packet."""
     return json.dumps(message).encode()
 

@@ -26,7 +26,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
 from actors.system.disk_queue import DATA_DISK
@@ -50,6 +50,7 @@ from router.control.lifecycle.upgrade_new import (
     REPLACED,
     STARTED_IN,
     VARIABLE,
+    Packet,
     Predecessor,
     UpgradeError,
     pack,
@@ -98,7 +99,7 @@ class Successor:
             self.pid = message["pid"]
         return message
 
-    def send_file(self, content: bytes, **message: Any) -> None:
+    def send_file(self, content: bytes, **message: Unpack[Packet]) -> None:
         """Attach a memory file: the content may hold passwords, and not fit in a packet."""
         with open(memory_file("runtime-state"), "wb") as file:
             file.write(content)
@@ -106,7 +107,7 @@ class Successor:
             file.seek(0)
             socket.send_fds(self._channel, [pack(**message)], [file.fileno()])
 
-    def send(self, **message: Any) -> None:
+    def send(self, **message: Unpack[Packet]) -> None:
         with contextlib.suppress(OSError):  # it has exited, which `receive` reports
             self._channel.send(pack(**message))
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import SetConfig, SyncStep
 from protocol.cluster_mode import is_cluster_node
 from protocol.errors import NO_REPLICAS
 from replication import orders
@@ -346,7 +347,7 @@ class Replication:
 
     async def _check_blank(self) -> None:
         """Promoting a blank replica would empty every server that then syncs from it."""
-        request = {"op": "resync", "step": "count"}
+        request: SyncStep = {"op": "resync", "step": "count"}
         shards, page = list(self._supervisor.shards), self._supervisor.plan.page
         answers = await self._supervisor.ask(
             shards, request, SETTLE_SECONDS_MAX, late=lambda *_: self._recount()
@@ -367,7 +368,7 @@ class Replication:
     async def _announce_role(self, primary: Address | None) -> None:
         if self._in_force != primary:
             self._in_force = primary
-            message = {"op": "config", "changes": {"replicaof": _as_directive(primary)}}
+            message: SetConfig = {"op": "config", "changes": {"replicaof": _as_directive(primary)}}
             await self._supervisor.ask(self._supervisor.everyone, message)
 
     async def position(self) -> Position | None:

@@ -10,10 +10,11 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import Any
 
-from actors.ipc.control import ControlClosed, Message
-from replication.stream.endpoint import Cut, Export, SnapshotReply, SnapshotRequest
+from actors.ipc.control import ControlClosed
+from actors.ipc.messages import Cut, Export, SnapshotRequest, Switch
+from replication.stream.endpoint import SnapshotReply
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.barrier import HOLD_SECONDS_MAX
@@ -22,8 +23,6 @@ from router.control.durability.snapshots.saving import Saver
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-
-OPERATIONS: Final = frozenset({"stream-switch", "stream-snapshot"})
 
 
 @dataclass(eq=False, repr=False)
@@ -36,12 +35,12 @@ class SyncSource:
     _saver: Saver
     _replicator: Child
 
-    def answer(self, message: Message) -> Awaitable[Any]:
+    def answer(self, message: Switch | SnapshotRequest) -> Awaitable[Any]:
         if message["op"] == "stream-switch":
             return self._switch(message)
-        return self._supervisor.to_its_end(self._snapshot(cast("SnapshotRequest", message)))
+        return self._supervisor.to_its_end(self._snapshot(message))
 
-    async def _switch(self, message: Message) -> None:
+    async def _switch(self, message: Switch) -> None:
         """Send a stream switch to all live shards. Raises ControlFailure.
 
         A shard that is down finds the stream when it starts.
@@ -80,7 +79,7 @@ class SyncSource:
             self._saver.require_intact()
             epochs = barrier.epochs
             cut = Cut(op="stream-cut", path=request["path"])
-            (position,) = await self._supervisor.ask([self._replicator], {**cut}, HOLD_SECONDS_MAX)
+            (position,) = await self._supervisor.ask([self._replicator], cut, HOLD_SECONDS_MAX)
             if position is None or barrier.epochs != epochs:
                 raise SaveError("the replication offset is not available")
             exports = [
@@ -92,9 +91,7 @@ class SyncSource:
                 )
                 for shard in self._supervisor.shards
             ]
-            return await asyncio.gather(
-                *map(barrier.ask, self._supervisor.shards, map(dict, exports))
-            )
+            return await asyncio.gather(*map(barrier.ask, self._supervisor.shards, exports))
         except BaseException:
             barrier.release(abandon=True)
             raise

@@ -15,14 +15,14 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from actors.ipc.messages import SyncStage, SyncStep, ToChild
 from actors.system.disk_queue import DATA_DISK
 from router.common.log import logger
 from router.control.durability.errors import SaveError
 from router.control.maintenance.scheduler import Operation, Scheduler
 
 if TYPE_CHECKING:
-    from actors.ipc.control import Message
-    from replication.replica.messages import ResyncAnswer, ResyncRequest
+    from actors.ipc.messages import ResyncAnswer, ResyncRequest
     from router.config import Config
     from router.control.clients.refusals import Refusals
     from router.control.durability.aof.rewriting import Rewriter
@@ -36,8 +36,8 @@ BRIEF_SECONDS: Final = 1.0
 SHUTTING_DOWN: Final = "the server is shutting down"
 
 
-def _step(step: str, libraries: Sequence[bytes] = ()) -> Message:
-    return {"op": "resync", "step": step, "libraries": libraries}
+def _step(step: SyncStage, libraries: Sequence[bytes] = ()) -> SyncStep:
+    return {"op": "resync", "step": step, "libraries": list(libraries)}
 
 
 @dataclass(eq=False, repr=False)
@@ -180,7 +180,7 @@ class SyncTarget:
             self._watch = None
             await self._end()
 
-    def _flush(self, has_keys: bool) -> Message:
+    def _flush(self, has_keys: bool) -> ToChild:
         """Build the flush step.
 
         Called once the shards are paused, which a busy script can prevent.
@@ -191,7 +191,7 @@ class SyncTarget:
         self._dropped_keys = has_keys
         return _step("flush")
 
-    def _stop_log(self) -> Message:
+    def _stop_log(self) -> ToChild:
         if self._rewriter.is_on:
             self._rewriter.switched(True)
         return _step("stop-log")

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import Pause
 from replication import orders
 from replication.status import Status
 from router.control.clients.client_pause import ClientPause
@@ -62,7 +63,7 @@ class WritePause:
     def announce(self) -> None:
         self._supervisor.notify(self._supervisor.everyone, self._message(at_once=True))
 
-    def _message(self, *, at_once: bool) -> dict[str, Any]:
+    def _message(self, *, at_once: bool) -> Pause:
         return {**self._pause.announcement(), "at_once": at_once}
 
     def update_freeze(self) -> None:

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import AdmitPrimary
 from replication import orders
 from replication.election.ballot import FIELD, NONE, Ballot, Mode
 from replication.election.elector import Elector, Offer, Point
@@ -261,7 +262,7 @@ class Elections:
         offer = _offer_in(primary)
         return offer is not None and self._is_informed and self._elector.accepts(offer.epoch)
 
-    async def admit(self, request: Message) -> str:
+    async def admit(self, request: AdmitPrimary) -> str:
         """Answer a link before and after its PSYNC. Returns why it must not go on, or ""."""
         if self._mode is None:
             return ""

@@ -12,6 +12,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from actors.ipc.messages import Pause
 from protocol.replica_mode import has_fence
 from router.common.log import logger
 from router.config import Config
@@ -150,7 +151,7 @@ class StallFence:
         health.abandon_writes()
 
     def _announce(self) -> None:
-        message = {**self._pause.announcement(), "at_once": True}
+        message: Pause = {**self._pause.announcement(), "at_once": True}
         self._supervisor.notify(self._supervisor.everyone, message)
 
     async def _confirm(self, ask: Callable[[], Awaitable[Standing]]) -> None:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from statistics import median
 from typing import Any, Final
 
+from actors.ipc.messages import TakeSample
 from cluster.shape.classify import kind_of, needs_every_shard
 from cluster.shape.policy import Load
 from cluster.shape.traffic import Kind, Request, Sample
@@ -85,7 +86,7 @@ class Meter:
 
     async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
         """What the only shard has sampled since the last call. None if it did not answer."""
-        message = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
+        message: TakeSample = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
         (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)
         if answer is None:
             return None

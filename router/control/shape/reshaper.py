@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
+from actors.ipc.messages import SetConfig
 from actors.system.container import processors
 from actors.system.descriptors import allow_clients
 from persistence.files.mode_file import Mode, ModeRecord
@@ -172,7 +173,7 @@ class Reshaper:
     async def _announce(self, count: int) -> None:
         """Let every process raise its open file limit, as CONFIG SET does."""
         allow_clients(self._config["maxclients"], {**self._config.values, "shards": count})
-        message = {"op": "config", "changes": {"shards": count}}
+        message: SetConfig = {"op": "config", "changes": {"shards": count}}
         await self._supervisor.ask(self._supervisor.everyone, message, patient=False)
 
     def _postpone(self, decision: str, count: int, problem: str) -> None:

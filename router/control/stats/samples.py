@@ -6,13 +6,13 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
-from actors.ipc.control import Message
 from actors.ipc.live_counts import LiveCounts
+from actors.ipc.messages import Stats
 from router.control.supervisor.child import Child, Role
 
-Ask = Callable[[Sequence[Child], Message], Awaitable[list[Any]]]
+Ask = Callable[[Sequence[Child], Stats], Awaitable[list[Any]]]
 
 
 @dataclass(slots=True)
@@ -49,7 +49,9 @@ class Samples:
         self._counts = counts
         self._latest: dict[tuple[str, int], Sample] = {}  # by operation and process number
 
-    async def collect(self, op: str, children: Sequence[Child], needed: Freshness) -> list[Any]:
+    async def collect(
+        self, op: Literal["stats", "histograms"], children: Sequence[Child], needed: Freshness
+    ) -> list[Any]:
         """Return each process's answer, or None. Only those with a stale sample are asked."""
         if stale := [child for child in children if not self._is_fresh(op, child, needed)]:
             now = time.monotonic_ns()
@@ -66,7 +68,9 @@ class Samples:
     def _replies(self, child: Child) -> int:
         return self._counts.replies(child.index) if child.role is Role.SHARD else 0
 
-    def _is_fresh(self, op: str, child: Child, needed: Freshness) -> bool:
+    def _is_fresh(
+        self, op: Literal["stats", "histograms"], child: Child, needed: Freshness
+    ) -> bool:
         sample = self._latest.get((op, child.number))
         if sample is None or sample.epoch != child.epoch or sample.asked_at < needed.since:
             return False

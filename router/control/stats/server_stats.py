@@ -80,13 +80,10 @@ class ServerStats:
     async def keep_stats_of(self, shard: Child) -> None:
         """A removed shard's counters and slow commands outlive it."""
         shards, ledgers = list(self.supervisor.shards), self.shard_ledgers
-        kept = {
-            "stats": ledgers.stats,
-            "histograms": ledgers.histograms,
-            "histogram": ledgers.times,
-        }
-        for op, ledger in kept.items():
-            await ledger.complete(shards, self.fanout.ask(shards, {"op": op}))
+        ask = partial(self.fanout.ask, shards)
+        await ledgers.stats.complete(shards, ask({"op": "stats"}))
+        await ledgers.histograms.complete(shards, ask({"op": "histograms"}))
+        await ledgers.times.complete(shards, ask({"op": "histogram"}))
         (answer,) = await self.fanout.ask([shard], {"op": "slowlog"})
         entries = sorted(
             [*self.monitor.entries, *(answer["entries"] if answer else ())],

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from actors.ipc.control import ControlLink
+from actors.ipc.messages import ToChild
 from actors.ipc.vitals import FIRST_SHARD
 from router.control.supervisor.process import ChildProcess
 
@@ -39,7 +40,7 @@ class Child:
     exits_since_ready: int = 0
     started: float = 0.0
     process: ChildProcess | None = None
-    link: ControlLink | None = None
+    link: ControlLink[ToChild] | None = None
     descriptors: socket.socket | None = None  # our end of the socket for passing listeners
     changed: asyncio.Event = field(default_factory=asyncio.Event)  # set when it is ready or dies
 

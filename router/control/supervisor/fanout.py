@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ToChild
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
@@ -55,15 +56,19 @@ def command_waits() -> Waits:
 class Fanout:
     supervisor: Supervisor
 
-    async def ask_shards(self, request: Message) -> list[Any]:
+    async def ask_shards(self, request: ToChild) -> list[Any]:
         """Send a request to every shard. Return the replies in order, with None if one is down."""
         return await self.ask(self.supervisor.shards, request)
 
-    async def ask_workers(self, request: Message) -> list[Any]:
+    async def ask_workers(self, request: ToChild) -> list[Any]:
         """Send a request to every worker, and return the replies in order."""
         return await self.ask(self.supervisor.workers, request)
 
-    async def ask_client_holders(self, request: Message, node: int | None = None) -> list[Any]:
+    async def ask_both(self, request: ToChild) -> tuple[list[Any], list[Any]]:
+        """Return the replies of the workers, and those of the shards."""
+        return await asyncio.gather(self.ask_workers(request), self.ask_shards(request))
+
+    async def ask_client_holders(self, request: ToChild, node: int | None = None) -> list[Any]:
         """Send a request to every process that may have clients, and return the non-None replies.
 
         If the caller is on a shard port, `node` is that shard, and only it is asked.
@@ -73,11 +78,11 @@ class Fanout:
         answers = await self.ask(holders, request)
         return [answer for answer in answers if answer is not None]
 
-    async def ask(self, processes: Sequence[Child], request: Message) -> list[Any]:
+    async def ask(self, processes: Sequence[Child], request: ToChild) -> list[Any]:
         with command_waits():
             return await self.supervisor.ask(processes, request, ASK_SECONDS_MAX, patient=False)
 
-    async def broadcast(self, request: Message, *, patient: bool = False) -> None:
+    async def broadcast(self, request: ToChild, *, patient: bool = False) -> None:
         """Send to all workers and shards, and wait until every live one has acknowledged.
 
         A shard that is busy with a slow script handles the request when the script ends. Only

@@ -22,6 +22,8 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Any, Protocol
 
+from actors.ipc.messages import Complete, Fence, ToChild
+
 Report = dict[int, int]
 """Transaction id -> its number if this participant has executed its part, else 0."""
 
@@ -29,8 +31,8 @@ Report = dict[int, int]
 class Participant(Protocol):
     """A control link to a shard (actors/ipc/control)."""
 
-    def start_request(self, message: dict[str, Any]) -> asyncio.Future[Any]: ...
-    def notify(self, message: dict[str, Any]) -> None: ...
+    def start_request(self, message: ToChild) -> asyncio.Future[Any]: ...
+    def notify(self, message: ToChild) -> None: ...
 
 
 def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]]:
@@ -50,7 +52,7 @@ async def leave_participant(participant: Participant, worker: int, epoch: int) -
 
     The worker handles the rest as if the shard had died. Return the number of transactions.
     """
-    question = {"op": "fence", "worker": worker, "epoch": epoch, "parts": []}
+    question: Fence = {"op": "fence", "worker": worker, "epoch": epoch, "parts": []}
     report = await participant.start_request(question)
     ids = sorted(id for id, *_ in report)
     release([participant], ids)
@@ -70,7 +72,7 @@ def ask_participants(
     parts: dict[int, list[tuple[int, bytes]]] = {}
     for shard, position, run in sent:
         parts.setdefault(shard, []).append((position, run))
-    question = {"op": "fence", "worker": worker, "epoch": epoch}
+    question: Fence = {"op": "fence", "worker": worker, "epoch": epoch, "parts": []}
     return [
         one.start_request({**question, "parts": parts.get(shard, [])})
         for shard, one in participants.items()
@@ -96,7 +98,7 @@ async def end_transactions(
     commit, drop = verdict(reports)
     if commit and not (lost and logged):
         times = {id: time_ms for some in rows for id, number, time_ms in some if number}
-        order = {"op": "complete", "transactions": commit, "times": list(times.items())}
+        order: Complete = {"op": "complete", "transactions": commit, "times": list(times.items())}
         completed = [
             one.start_request(order)
             for one, report in zip(participants.values(), reports, strict=True)

@@ -10,10 +10,10 @@ from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecords
 from actors.ipc.boot import Boot
-from actors.ipc.control import Message
 from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.health import Health
 from actors.ipc.listening import Listener
+from actors.ipc.messages import ToRouter
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
 from actors.ipc.passage import Passage
@@ -39,7 +39,7 @@ class Plan:
     shard_main: Callable[[Boot], None]
     listeners: list[Listener]  # shared by all workers
     configuration: Callable[[], dict[str, Any]]  # returns a snapshot for a new process
-    on_request: Callable[[Child, Message], Any]  # handles all requests except "ready"
+    on_request: Callable[[Child, ToRouter], Any]  # handles all requests except "ready"
     before_send: Callable[[], None] = lambda: None  # called before any message to a child
     locate_files: Callable[[], None] = lambda: None  # see router/control/data_directory
     on_doubt: Callable[[], None] = lambda: None  # all shards are about to reload their AOFs

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from actors.ipc.control import ControlClosed
+from actors.ipc.messages import Relink
 from router.common.directory import PrivateDirectory
 from router.common.log import logger
 from router.control.supervisor.child import Child
@@ -80,7 +81,7 @@ class Relinker:
                 return
             await asyncio.sleep(LINKS_ANEW_SECONDS)
             self.repair_directory()
-            anew = {"op": "links", "turn": turn}
-            await link.start_request({**anew, "worker": worker, "epoch": epoch})
+            anew: Relink = {"op": "links", "epoch": epoch, "turn": turn}
+            await link.start_request({**anew, "worker": worker})
             if child.link is not None and child.epoch == epoch:
                 child.link.notify({**anew, "shard": shard, "epoch": peer_epoch})

@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import ToChild
 from router.common.log import logger
 from router.control.supervisor.child import Child
 
@@ -17,7 +18,7 @@ PROMPT_SECONDS = 0.02
 
 async def ask(
     children: Sequence[Child],
-    message: Message,
+    message: ToChild,
     timeout_seconds: float | None,
     is_awaited: Callable[[Child], bool],
     health_changed: asyncio.Event,
@@ -39,7 +40,7 @@ async def ask(
             else:
                 answer.add_done_callback(partial(_pass_on, child, late))
             if is_awaited(child):  # otherwise the reason is already logged
-                logger.warning("%s did not reply to %r", child.name, message.get("op"))
+                logger.warning("%s did not reply to %r", child.name, message["op"])
             results.append(None)
         else:
             try:
@@ -47,7 +48,7 @@ async def ask(
             except ControlClosed:
                 results.append(None)
             except ControlFailure as error:
-                logger.warning("%s failed to handle %r: %s", child.name, message.get("op"), error)
+                logger.warning("%s failed to handle %r: %s", child.name, message["op"], error)
                 results.append(None)
     return results
 

@@ -32,8 +32,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from actors.ipc.boot import REPLICATOR, Boot, Topology
-from actors.ipc.control import ControlLink, Message
+from actors.ipc.control import ControlLink
 from actors.ipc.listening import Listener, send_listeners
+from actors.ipc.messages import SetListeners, ToChild, ToRouter
 from actors.system.disk_queue import DATA_DISK
 from router.common.log import logger
 from router.control.supervisor import requests
@@ -432,7 +433,7 @@ class Supervisor:
     async def ask(
         self,
         children: Sequence[Child],
-        message: Message,
+        message: ToChild,
         timeout_seconds: float | None = None,
         *,
         patient: bool = True,
@@ -454,7 +455,7 @@ class Supervisor:
             children, message, timeout_seconds, is_awaited, self.health_changed, late
         )
 
-    def notify(self, children: Iterable[Child], message: Message) -> None:
+    def notify(self, children: Iterable[Child], message: ToChild) -> None:
         """Send a one-way message to the children that are running."""
         for child in children:
             if child.link is not None:
@@ -493,7 +494,7 @@ class Supervisor:
                 logger.error("Cannot pass listening sockets to %s: %s", child.name, error)
                 self._kill([child])
                 continue
-            message = {"op": "listeners", "kinds": [listener.kind for listener in listeners]}
+            message = SetListeners(op="listeners", kinds=[listener.kind for listener in listeners])
             asked.append((child, child.epoch, child.link.start_request(message)))
         await requests.answered(
             [child for child, _, _ in asked],
@@ -548,7 +549,7 @@ class Supervisor:
         parent_end, child_end = socket.socketpair()
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         epoch = child.epoch
-        link = await ControlLink.connect(
+        link: ControlLink[ToChild] = await ControlLink.connect(
             parent_end,
             lambda message: self._requested(child, epoch, message),
             lambda: self._link_closed(child, epoch),
@@ -612,18 +613,18 @@ class Supervisor:
         if not child.ready and not child.loading and not child.unloadable:
             raise StartError(f"{child.name} exited during startup")
 
-    def _requested(self, child: Child, epoch: int, message: Message) -> Any:
+    def _requested(self, child: Child, epoch: int, message: ToRouter) -> Any:
         if not isinstance(message, dict):
             raise TypeError("a control request must be a map")
         self.plan.locate_files()
-        if message.get("op") == "broken":
-            self._spawn_task(self.relinker.relink(child.index, epoch, int(message["shard"])))
+        if message["op"] == "broken":
+            self._spawn_task(self.relinker.relink(child.index, epoch, message["shard"]))
             return None
-        if message.get("op") == "loading":
+        if message["op"] == "loading":
             child.loading = child.epoch == epoch
             child.changed.set()
             return None
-        if message.get("op") != "ready":
+        if message["op"] != "ready":
             return self.plan.on_request(child, message)
         if child.epoch == epoch and not child.ready:
             child.ready, child.loading, child.exits_since_ready = True, False, 0

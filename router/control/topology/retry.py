@@ -7,7 +7,8 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
-from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import ToChild
 from router.control.supervisor.child import Child
 
 ATTEMPTS_MAX: Final = 20
@@ -27,7 +28,7 @@ class Lost(Exception):
     """The keys copied so far are invalid, so the copy must start over."""
 
 
-async def ask(shard: Child, message: Message) -> Any:
+async def ask(shard: Child, message: ToChild) -> Any:
     if shard.link is None or not shard.ready:
         raise Lost(f"{shard.name} is down")
     try:

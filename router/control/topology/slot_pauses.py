@@ -8,7 +8,7 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from actors.ipc.control import Message
+from actors.ipc.messages import HandoverStep, ToChild
 from protocol.slots import mask_of
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -115,7 +115,7 @@ class SlotPauses:
 
     async def _awaited(self, mask: bytes, giver: Child) -> set[int]:
         """Return all slots awaited by the clients that are blocked on the slots in `mask`."""
-        question = {"op": "handover", "step": "awaited", "slots": mask}
+        question: HandoverStep = {"op": "handover", "step": "awaited", "slots": mask}
         answers = await self._ask_workers(question, PREPARE_SECONDS_MAX)
         answers.append(await ask(giver, {"op": "slots-awaited", "slots": mask}))
         return {slot for answer in answers for slot in answer or ()}
@@ -124,7 +124,7 @@ class SlotPauses:
         """Raise Again if a move would have to hand over too many clients. This pauses nothing."""
         mask = mask_of(slots)
         held = mask_of([*slots, *await self._awaited(mask, giver)])
-        question = {"op": "handover", "step": "count", "slots": held}
+        question: HandoverStep = {"op": "handover", "step": "count", "slots": held}
         counts = await self._ask_workers(question, PREPARE_SECONDS_MAX)
         if None in counts:
             raise Again("a worker is busy")
@@ -139,11 +139,11 @@ class SlotPauses:
         These shards have returned their blocked commands to the workers.
         """
         shards = [shard.index for shard in sources]
-        message = {"op": "handover", "step": "requeue", "shards": shards}
+        message: HandoverStep = {"op": "handover", "step": "requeue", "shards": shards}
         if any(await self._ask_workers(message, REQUEUE_SECONDS_MAX)):
             await self._ask_workers({"op": "handover", "step": "resume"}, REQUEUE_SECONDS_MAX)
 
-    async def _ask_workers(self, message: Message, seconds_max: float) -> list[Any]:
+    async def _ask_workers(self, message: ToChild, seconds_max: float) -> list[Any]:
         workers = self._supervisor.coordinators
         return await self._supervisor.ask(workers, message, self.timeout(seconds_max))
 
@@ -166,7 +166,7 @@ class SlotPauses:
             await self.release()  # until the next attempt
             raise
 
-    async def settle(self, message: Message, idle: Sequence[Child] = ()) -> None:
+    async def settle(self, message: ToChild, idle: Sequence[Child] = ()) -> None:
         """Send a message that processes answer when their commands finish. Raises Again.
 
         The shards in `idle` must also answer a heartbeat.

@@ -20,7 +20,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any
 
-from actors.ipc.control import Message
+from actors.ipc.messages import HandoverStep
 from protocol.errors import CommandError
 from protocol.slots import key_slot
 from router.worker.blocking.waits import REROUTE, BlockedClients, Wait
@@ -39,8 +39,7 @@ class Handover:
         self._is_resuming = False
         blocked.on_released = self._resume_soon
 
-    def answer(self, message: Message) -> Any:
-        """Handle {"op": "handover"}."""
+    def answer(self, message: HandoverStep) -> Any:
         shards = self._context.shard_client
         match message["step"]:
             case "awaited":
@@ -59,8 +58,6 @@ class Handover:
             case "resume":
                 self._blocked.held = None
                 return self._resume()
-            case step:
-                raise ValueError(f"unknown handover step {step!r}")
 
     async def _idle(self) -> None:
         async with self._in_order:

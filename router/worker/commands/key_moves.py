@@ -3,13 +3,8 @@
 Each move is a transaction over both shards, so a key is always in exactly one of them, even if a
 process dies. MIGRATE's usual RESTORE followed by DEL could leave it in both.
 
-Shards have no links to each other, so the router delegates to a worker with these control messages
-(router/control/topology/shard_ports/open_slots.py):
-
-    {"op": "move-keys", "keys", "source", "target", "replace"}  -> MIGRATE's raw reply, or b"" if
-                                    the slot is not migrating to that target
-    {"op": "gather-slot", "slot", "source", "target", "most"}   -> True once `most` keys have moved
-                                    or the source is empty; False if a shard is down
+Shards have no links to each other, so the router delegates to a worker
+(router/control/topology/shard_ports/open_slots.py).
 """
 
 from __future__ import annotations
@@ -18,6 +13,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Any, Final
 
+from actors.ipc.messages import GatherSlot, MoveKeys
 from protocol.errors import CommandError
 from router.worker.transactions.async_transaction import ABSENT, Transaction
 from router.worker.transactions.context import TransactionContext
@@ -25,7 +21,6 @@ from router.worker.transactions.merge import bulk, integer, items
 from router.worker.transactions.shard_client import ShardLost
 from sessions.cluster.targets import BROKEN, NO_KEY, OK, REFUSED, Migration, Targets
 
-OPERATIONS: Final = frozenset({"move-keys", "gather-slot"})
 KEYS_AT_ONCE: Final = 64
 """Keys moved per transaction."""
 BUSY: Final = REFUSED + b"BUSYKEY Target key name already exists."
@@ -123,8 +118,7 @@ async def gather_slot(
         moved += len(keys)
 
 
-async def answer(context: TransactionContext, message: dict[str, Any]) -> Any:
-    """Handle a control message whose "op" is in OPERATIONS, and return the reply."""
+async def answer(context: TransactionContext, message: MoveKeys | GatherSlot) -> Any:
     source, target = message["source"], message["target"]
     if message["op"] == "gather-slot":
         try:

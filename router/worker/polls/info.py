@@ -9,16 +9,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.ipc.boot import Boot
-from actors.ipc.control import ControlFailure, Message
+from actors.ipc.control import ControlFailure
+from actors.ipc.messages import SectionsRequest, ToRouter
 from replication.status import Status
-from router.common.info import (
-    DETAILED,
-    SECTIONS,
-    WITHOUT_STATS,
-    WORKER_COUNTERS,
-    Sections,
-    SectionsRequest,
-)
+from router.common.info import DETAILED, SECTIONS, WITHOUT_STATS, WORKER_COUNTERS, Sections
 from router.worker.polls.keyspace import KeyspaceView
 from router.worker.polls.role import RoleView
 from router.worker.polls.template import Live, Template
@@ -35,7 +29,7 @@ class Sources:
     boot: Boot
     role: RoleView
     keyspace: KeyspaceView
-    ask_router: Callable[[Message], Awaitable[Any]]
+    ask_router: Callable[[ToRouter], Awaitable[Any]]
     counters: Mapping[str, Callable[[], int]]  # this worker's stats; see Sections.workers
 
 
@@ -128,7 +122,7 @@ class InfoView:
             shards_since=now if is_complete and self._has_stats else 0,
             own_since=now if is_own and (self._has_stats or self._is_detailed) else 0,
         )
-        sections: Sections = await self._sources.ask_router({**request})
+        sections: Sections = await self._sources.ask_router(request)
         own = sections["workers"].get(self._boot.index, {})
         self._template = self._build(sections["texts"], self._live(sections, own))
         self._collected_at, self._health = sections["collected_at"], health

@@ -9,7 +9,8 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from actors.ipc.boot import Boot
-from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.control import ControlClosed, ControlFailure
+from actors.ipc.messages import ToRouter
 from actors.ipc.vitals import ROUTER
 from protocol.commands import Command, CommandTable
 from replication.status import Status
@@ -204,7 +205,7 @@ class Polls:
             return lambda _: reply
         raise ControlFailure("the role is not published")
 
-    async def _ask_router(self, message: Message) -> Any:
+    async def _ask_router(self, message: ToRouter) -> Any:
         if self._host.control is None:
             raise ControlClosed("there is no router")
         return await self._host.control.start_request(message)

@@ -9,6 +9,7 @@ from typing import Final
 
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlFailure, ControlLink
+from actors.ipc.messages import GiveOrder
 from actors.ipc.vitals import REPLICATOR
 from replication import orders
 from replication.primary.request import status_path
@@ -40,7 +41,7 @@ class RoleView:
         self._version = 0
         self._state: RoleState | None = None
         self._reply = self._section = b""  # for the state's own status; empty: not rendered yet
-        self._link: ControlLink | None = None
+        self._link: ControlLink[GiveOrder] | None = None
         self._epoch = 0  # the linked replicator's epoch
         self._connecting = asyncio.Lock()
         self._unheeded: object = None  # facts that the router has not taken up in time
@@ -124,13 +125,13 @@ class RoleView:
         is_silent = self._health.vitals.silent_ms(REPLICATOR) > STATUS_SECONDS_MAX * 1000
         return state is None or state.is_replicator_stuck or is_silent
 
-    async def _connect(self, epoch: int) -> ControlLink:
+    async def _connect(self, epoch: int) -> ControlLink[GiveOrder]:
         async with self._connecting:
             if self._link is None or self._link.closed or epoch != self._epoch:
                 if self._link is not None:
                     self._link.close()
                 self._link = self._last = None
                 loop, path = asyncio.get_running_loop(), status_path(self._directory, epoch)
-                _, self._link = await loop.create_unix_connection(ControlLink, path)
+                _, self._link = await loop.create_unix_connection(ControlLink[GiveOrder], path)
                 self._epoch = epoch
             return self._link

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ToChild
 from actors.ipc.rounds import Rounds
 from persistence.files.rdb_header import HEAD_BYTES, read_position
 from replication.stream import collector
@@ -70,7 +70,7 @@ class Rig:
         loop = asyncio.get_running_loop()
         self.stream = Stream(boot, loop, self.emitted.extend, self.reasons.append, self.answer)
 
-    async def answer(self, message: Message) -> Any:
+    async def answer(self, message: ToChild) -> Any:
         if message["op"] == "stream-switch":
             for shard in self.shards:
                 (shard.recording.follow if message["on"] else shard.recording.stop)()

@@ -18,12 +18,12 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.ipc.aof_board import AofBoard
+from actors.ipc.messages import Recovering, RecoveryResult
 from persistence.aof.annotations import Generation
 from persistence.commit.debts import Owed
 from router.control.supervisor.child import Child
 from router.control.supervisor.in_doubt import InDoubtResolver
 
-OPERATIONS: Final = frozenset({"recover", "recovered", "together"})
 LEADER: Final = 0
 
 
@@ -62,7 +62,7 @@ class Recovery:
         self.generation = generation if len(generation.checkpoint) > 1 else None
         return self.generation
 
-    def answer(self, shard: Child, message: dict[str, Any]) -> Any:
+    def answer(self, shard: Child, message: Recovering) -> Any:
         """Handle a shard's message. Return the reply, or an awaitable of it."""
         match message["op"]:
             case "recover":
@@ -99,7 +99,7 @@ class Recovery:
             self._resolved.update(owed.doubted, owed.disowned, (part[0] for part in owed.parts))
         return {"lead": self.shards, "debts": debts}
 
-    def _adopt(self, result: dict[str, Any]) -> None:
+    def _adopt(self, result: RecoveryResult) -> None:
         self.generation = Generation.decode(result["generation"])
         assert self.generation is not None
         self._last_number = self.generation.number

@@ -35,7 +35,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, ParamSpec
 
-from actors.ipc.control import ControlFailure, Message
+from actors.ipc.control import ControlFailure
+from actors.ipc.messages import AofRenamed, LinkAof, SyncAof, ToChild
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
@@ -204,7 +205,7 @@ class Rewriter:
         )
         await self._barrier.ask_all({"op": "sync-log"})  # shortens the fsync during the pause
 
-        def cut(positions: list[Sequence[int] | None]) -> Message:
+        def cut(positions: list[Sequence[int] | None]) -> ToChild:
             self._require_unswitched(switched)
             # Start the generation only now, when the cut can no longer fail early. Otherwise a
             # shard that restarts later would be alone in the new generation, and its transaction
@@ -251,7 +252,7 @@ class Rewriter:
                     raise
                 logger.warning(NOT_NESTED, self._config["appenddirname"], error)
             finally:
-                message = {"op": "log-renamed", "old": str(before), "new": str(self._directory)}
+                message = AofRenamed(op="log-renamed", old=str(before), new=str(self._directory))
                 self._supervisor.notify(self._supervisor.shards, message)
 
     async def prepare_generation(self) -> Callable[[], Awaitable[None]]:
@@ -305,7 +306,7 @@ class Rewriter:
     async def _link_logs(self, directory: Path) -> None:
         """Hard-link all shards' AOF files into `directory`. Raises SaveError, OSError."""
         shards = len(self._supervisor.shards)
-        message = {"op": "link-log", "target": str(directory), "shards": shards}
+        message: LinkAof = {"op": "link-log", "target": str(directory), "shards": shards}
         await self._barrier.ask_all(message, to_the_end=True)
         slots = ranges_of(self._supervisor.plan.slots, shards)
 
@@ -530,7 +531,7 @@ class Rewriter:
         A shard that does not reply in time has already written its acknowledged commands, and
         fsyncs them when it exits.
         """
-        message = {"op": "settle-log"}
+        message: SyncAof = {"op": "settle-log"}
         links = [shard.link for shard in self._supervisor.shards if shard.link is not None]
         requests = [link.start_request(message) for link in links]
         if requests:

@@ -16,6 +16,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from actors.ipc.messages import Save
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout
 from persistence.files.rdb_header import Position
@@ -296,7 +297,12 @@ class Saver:
             await self.barrier.hold(alone)
             self.require_intact()
             epochs = self.barrier.epochs
-            save = {"op": "save", "keep": keep, "position": await self._position()}
+            save: Save = {
+                "op": "save",
+                "path": "",
+                "keep": keep,
+                "position": await self._position(),
+            }
             save |= {
                 "id": new_save_id(),
                 "shards": len(shards),

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from actors.ipc.messages import BeginRegroup, Regroup
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
@@ -158,7 +159,7 @@ class Regrouping:
         """Raises Lost, MoveError; the shard then has the old rules, or has died."""
         shard, number = self._supervisor.shards[0], generation() + 1
         epoch = shard.epoch
-        message = {"op": "regroup-begin", "groups": groups.encode(), "generation": number}
+        message = BeginRegroup(op="regroup-begin", groups=groups.encode(), generation=number)
         if error := await ask(shard, message):
             raise MoveError(error)
         if shard.epoch != epoch:
@@ -169,7 +170,7 @@ class Regrouping:
     async def _tell_coordinators(self, groups: KeyGroups) -> None:
         """Wait until each has switched and finished its older commands, or has been replaced."""
         supervisor = self._supervisor
-        message = {"op": "regroup", "groups": groups.encode(), "generation": generation()}
+        message: Regroup = {"op": "regroup", "groups": groups.encode(), "generation": generation()}
         left = list(supervisor.coordinators)
         while left:
             answers = await supervisor.ask(left, message)

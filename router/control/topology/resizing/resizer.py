@@ -25,8 +25,9 @@ import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
+from actors.ipc.messages import HandoverStep
 from actors.system.disk_queue import DATA_DISK
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
@@ -275,7 +276,7 @@ class Resizer:
 
         return join
 
-    async def _ask_new(self, shard: Child, operation: str) -> bool:
+    async def _ask_new(self, shard: Child, operation: Literal["join", "has-definitions"]) -> bool:
         (answer,) = await self._supervisor.ask([shard], {"op": operation})
         self._require_ready(shard)
         if answer is None:
@@ -356,7 +357,7 @@ class Resizer:
         begin_generation, supervisor = await self._prepare_generation(), self._supervisor
 
         async def leave() -> None:
-            message = {"op": "handover", "step": "leave", "shard": shard.index}
+            message: HandoverStep = {"op": "handover", "step": "leave", "shard": shard.index}
             await self._moves.holds.settle(message)
             await pass_on_scripts(supervisor, shard)
             await begin_generation()

@@ -34,6 +34,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc.messages import GatherSlot, MoveKeys, OthersKeys, SetOpenSlots, ToChild
 from actors.system.disk_queue import DATA_DISK
 from cluster.locked_file import NodesFileError
 from cluster.nodes import NodesFile
@@ -45,7 +46,6 @@ from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX
 
 if TYPE_CHECKING:
-    from actors.ipc.control import Message
     from router.control.supervisor.child import Child
     from router.control.supervisor.supervisor import Supervisor
 
@@ -57,7 +57,6 @@ ON_ITS_WAY: Final = b"ERR Slot %d is already moving to shard %d: see shardctl mo
 SHARD_LEAVES: Final = b"ERR Shard %d is being removed: see shardctl shards"
 IS_DOWN: Final = b"ERR A node that may hold keys of hash slot %d is down"
 NOT_SAVED: Final = b"ERR The cluster configuration file can't be written. Check server logs."
-OPERATION: Final = "open-slots"
 
 
 class OpenSlots:
@@ -255,16 +254,16 @@ class OpenSlots:
 
     async def _gather(self, slot: int, source: int, target: int, most: int | None = None) -> None:
         """Move up to `most` of a slot's keys, or all, between its nodes. Raises CommandError."""
-        message = {"slot": slot, "source": source, "target": target, "most": most}
-        if not await self._ask_a_worker({"op": "gather-slot", **message}):
+        message = GatherSlot(op="gather-slot", slot=slot, source=source, target=target, most=most)
+        if not await self._ask_a_worker(message):
             raise CommandError(IS_DOWN % slot)
 
-    async def move_keys(self, message: Message) -> Any:
+    async def move_keys(self, message: MoveKeys) -> Any:
         """Have a worker run a shard port's MIGRATE: see router/worker/commands/key_moves.py."""
         async with self._changing:  # or keys could reach a node whose import has ended
             return await self._ask_a_worker(message)
 
-    async def others_keys(self, node: int, message: Message) -> bytes:
+    async def others_keys(self, node: int, message: OthersKeys) -> bytes:
         """Tell a node that has loaded a snapshot which of these keys the slot's other node has.
 
         If that node is loading a snapshot too, all the keys belong to the slot's owner.
@@ -278,7 +277,7 @@ class OpenSlots:
                 (found,) = await self._supervisor.ask([other], {"op": "slots-have", "keys": keys})
         return bytes([node != owner]) * len(keys) if found is None else found
 
-    async def _ask_a_worker(self, message: Message) -> Any:
+    async def _ask_a_worker(self, message: ToChild) -> Any:
         workers = (one for one in self._supervisor.workers if one.ready and not one.is_stuck)
         worker = next(workers, None)
         return None if worker is None else (await self._supervisor.ask([worker], message))[0]
@@ -296,8 +295,8 @@ class OpenSlots:
         slots = self._supervisor.plan.slots
         return await DATA_DISK.run(_write, self._file, slots, self.state, self.dropped())
 
-    def _message(self) -> dict[str, Any]:
-        return {"op": OPERATION, "slots": self.state, "closing": self.closing}
+    def _message(self) -> SetOpenSlots:
+        return {"op": "open-slots", "slots": self.state, "closing": self.closing}
 
     async def _tell_workers(self) -> None:
         await self._supervisor.ask(self._supervisor.coordinators, self._message())

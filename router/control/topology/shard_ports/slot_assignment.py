@@ -19,6 +19,7 @@ import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc.messages import DropSlots
 from protocol.errors import CommandError
 from protocol.slots import SLOTS
 from router.common.log import logger
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
     from router.control.topology.shard_ports.open_slots import OpenSlots
 
 
-OPERATION: Final = "dropped-slots"
 HEARD_SECONDS: Final = 1.0
 """The delay after which a node relearns the owner of another node's slot, as if by gossip."""
 
@@ -171,5 +171,5 @@ class SlotAssignment:
         self._begin(self.hear(node, others))
 
     async def _tell(self, node: int) -> None:
-        message = {"op": OPERATION, "slots": self.mask(node)}
+        message: DropSlots = {"op": "dropped-slots", "slots": self.mask(node)}
         await self._supervisor.ask([self._supervisor.shards[node]], message)

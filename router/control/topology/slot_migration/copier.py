@@ -8,7 +8,7 @@ import time
 from itertools import cycle
 from typing import Any, Final
 
-from actors.ipc.control import Message
+from actors.ipc.messages import PutSlots, ReadSlots
 from actors.ipc.passage import PLACES
 from protocol.knobs import knob
 from router.control.supervisor.child import Child
@@ -110,10 +110,15 @@ class Copier:
         job.bytes += found["bytes"]
         if 0 < job.bytes_max < job.bytes and job.is_under_way:
             job.state = "cancelled"
-        part = {name: found[name] for name in ("place", "bytes", "cut", "sealed")}
-        part["indexed"] = not in_time and self._holds.held is None
-        request = self._ask_in_time if in_time else ask
-        job.step_bytes = await request(taker, {"op": "slots-put", **part})
+        part = PutSlots(
+            op="slots-put",
+            place=found["place"],
+            bytes=found["bytes"],
+            cut=found["cut"],
+            sealed=found["sealed"],
+            indexed=not in_time and self._holds.held is None,
+        )
+        job.step_bytes = await (self._ask_in_time if in_time else ask)(taker, part)
         return bool(job.step_bytes)
 
     def _charge(self, job: Job, copied: int) -> None:
@@ -130,14 +135,14 @@ class Copier:
             await asyncio.sleep(min(left, REST_SECONDS_MAX))
             left = job.copied_until - clock()
 
-    async def _ask_in_time(self, shard: Child, message: Message) -> Any:
+    async def _ask_in_time(self, shard: Child, message: ReadSlots | PutSlots) -> Any:
         """Like `ask`, with a deadline because commands are paused. Raises Lost on a timeout."""
         if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
             raise Again("the pause has lasted too long")  # nothing is in transit, so the copy stays
-        until = asyncio.get_running_loop().time() + seconds
+        until = message["until"] = asyncio.get_running_loop().time() + seconds
         try:
             async with asyncio.timeout_at(until + LATE_SECONDS):
-                answer = await ask(shard, {**message, "until": until})
+                answer = await ask(shard, message)
         except TimeoutError:
             answer = None
         if answer is None:

@@ -30,6 +30,7 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import Final
 
+from actors.ipc.messages import CountKeys, FitSlots
 from protocol.knobs import knob
 from protocol.slots import SLOTS
 from protocol.transit import transit_budget
@@ -110,7 +111,7 @@ class SlotMover:
 
     async def _counts(self, shards: Sequence[Child], database: int | None) -> list[array[int]]:
         """Return the per-slot key counts of each shard that answers."""
-        request = {"op": "slots-count", "database": database}
+        request: CountKeys = {"op": "slots-count", "database": database}
         answers = await self._supervisor.ask(shards, request, ASK_SECONDS_MAX)
         return [array("I", answer) for answer in answers if answer is not None]
 
@@ -299,7 +300,7 @@ class SlotMover:
         if not room:
             return slots
         step = OPTIONAL_STEP_BYTES_MAX if job.is_optional else room
-        request = {"op": "slots-fit", "slots": slots, "bytes": room, "indivisible": step}
+        request: FitSlots = {"op": "slots-fit", "slots": slots, "bytes": room, "indivisible": step}
         count = await ask(giver, request)
         if job.is_optional and count < len(slots):
             job.state = "cancelled"

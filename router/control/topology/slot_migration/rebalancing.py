@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from actors.ipc.messages import Survey
 from cluster.balance import make_plan
 from protocol.slots import SLOTS
 from router.common.log import logger
@@ -149,7 +150,7 @@ class Rebalancing:
         if measure == "keys":
             return [float(keys) for keys in await self._moves.keys()]
         loads = [0.0] * SLOTS
-        request = {"op": "survey", "slots": True}
+        request: Survey = {"op": "survey", "slots": True}
         for answer in await self._supervisor.ask(self._supervisor.shards, request):
             for figures in SLOT.findall(answer["slots"] if answer else b""):
                 loads[int(figures[0])] += float(figures[ESTIMATES[measure]])

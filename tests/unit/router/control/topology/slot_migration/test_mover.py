@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from actors.ipc.control import Message
+from actors.ipc.messages import ToChild
 from protocol.slots import SLOTS
 from router.control.topology.retry import Again, MoveError
 from router.control.topology.slot_migration import copier, mover
@@ -95,7 +95,7 @@ class Copying(Idle):
         self.last = last
         self.reads = 0
 
-    async def _ask(self, shard: Any, message: Message) -> Any:
+    async def _ask(self, shard: Any, message: ToChild) -> Any:
         if message["op"] == "slots-put":
             return True
         self.reads += 1
