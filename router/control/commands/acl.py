@@ -25,6 +25,7 @@ from router.acl.rules import RuleError, Selector, UnmatchedParenthesis, has_spac
 from router.acl.users import UsersError
 from router.common.log import logger
 from router.control.admin import Call, admin_command, aliased_command
+from router.control.commands.replies import write_value
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, PERMITTED
 
@@ -96,12 +97,6 @@ HELP = (
     b"WHOAMI",
     b"    Return the username of this connection.",
 )
-
-
-@admin_command("ACL", arity=-2)
-async def acl(**_: object) -> None:
-    """Declare the ACL container. Only its subcommands are ever called."""
-    raise AssertionError("only its subcommands are called")
 
 
 @admin_command("ACL|HELP", arity=2, flags=F.LOADING | F.STALE)
@@ -307,32 +302,22 @@ def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
     if count is None:
         raise CommandError(NOT_INTEGER)
     now_ms = time.time_ns() // 1_000_000
-    shown = log.entries[::-1][: max(0, count)]
-    reply.array(len(shown))
-    for entry in shown:
-        last_ms = entry.last_ns // 1_000_000
-        reply.map(10)
-        reply.bulk(b"count")
-        reply.integer(entry.count)
-        for name, text in (
-            (b"reason", entry.reason.encode()),
-            (b"context", entry.context.encode()),
-            (b"object", entry.subject),
-            (b"username", entry.user),
-        ):
-            reply.bulk(name)
-            reply.bulk(text)
-        reply.bulk(b"age-seconds")
-        reply.double((now_ms - last_ms) / 1000)
-        reply.bulk(b"client-info")
-        reply.bulk(entry.client)
-        for name, number in (
-            (b"entry-id", entry.number),
-            (b"timestamp-created", entry.first_ns // 1_000_000),
-            (b"timestamp-last-updated", last_ms),
-        ):
-            reply.bulk(name)
-            reply.integer(number)
+    shown = [
+        {
+            "count": entry.count,
+            "reason": entry.reason,
+            "context": entry.context,
+            "object": entry.subject,
+            "username": entry.user,
+            "age-seconds": (now_ms - entry.last_ns // 1_000_000) / 1000,
+            "client-info": entry.client,
+            "entry-id": entry.number,
+            "timestamp-created": entry.first_ns // 1_000_000,
+            "timestamp-last-updated": entry.last_ns // 1_000_000,
+        }
+        for entry in log.entries[::-1][: max(0, count)]
+    ]
+    write_value(reply, shown)
 
 
 @admin_command("ACL|DRYRUN", arity=-4, flags=ADMIN)

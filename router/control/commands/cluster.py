@@ -22,6 +22,7 @@ from protocol.errors import (
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
 from router.control.admin import Call, admin_command
+from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -65,27 +66,23 @@ def node_to_change(config: Config, caller: Caller) -> int:
 
 
 @admin_command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)
+@admin_command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
 async def addslots(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
     """Assign slots to this node. O(their keys)"""
-    await add(config, claims, call, single_slots)
-
-
-@admin_command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
-async def addslotsrange(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
-    """Assign ranges of slots to this node. O(their keys)"""
-    await add(config, claims, call, slot_ranges)
+    node = node_to_change(config, call.caller)
+    slots = claims.require(node, _slots_in(call.args), dropped=True)
+    # An EXEC holds the shard, so no slot can move there until it ends.
+    await claims.claim(node, slots, later=call.in_exec)
+    call.reply.ok()
 
 
 @admin_command("CLUSTER|DELSLOTS", arity=-3, **CHANGES)
+@admin_command("CLUSTER|DELSLOTSRANGE", arity=-4, **CHANGES)
 async def delslots(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
     """Unassign slots, as seen by this node. O(slots)"""
-    await delete(config, claims, call, single_slots)
-
-
-@admin_command("CLUSTER|DELSLOTSRANGE", arity=-4, **CHANGES)
-async def delslotsrange(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
-    """Unassign ranges of slots, as seen by this node. O(slots)"""
-    await delete(config, claims, call, slot_ranges)
+    node = node_to_change(config, call.caller)
+    await claims.drop(node, claims.require(node, _slots_in(call.args), dropped=False))
+    call.reply.ok()
 
 
 @admin_command(
@@ -116,14 +113,7 @@ async def slot_stats(
         view = bus.view
         held = view.mask({view.myself: 1, view.primary: 1})
         slots = [slot for slot in range(SLOTS) if held[slot]]
-    chosen = choose(counts, slots)
-    call.reply.array(len(chosen))
-    for slot in chosen:
-        call.reply.array(2)
-        call.reply.integer(slot)
-        call.reply.map(1)
-        call.reply.bulk(b"key-count")
-        call.reply.integer(counts[slot])
+    write_value(call.reply, [(slot, {"key-count": counts[slot]}) for slot in choose(counts, slots)])
 
 
 Choose = Callable[[Sequence[int], Iterable[int]], list[int]]
@@ -162,23 +152,8 @@ def chosen_slots(args: list[bytes]) -> Choose:
     return lambda counts, slots: sorted(slots, key=lambda slot: (sign * counts[slot], slot))[:limit]
 
 
-Read = Callable[[list[bytes]], Iterable[tuple[int, int]]]
-
-
-async def add(config: Config, claims: SlotAssignment, call: Call, read: Read) -> None:
-    """Implement ADDSLOTS and ADDSLOTSRANGE. Raises CommandError."""
-    node = node_to_change(config, call.caller)
-    slots = claims.require(node, read(call.args), dropped=True)
-    # An EXEC holds the shard, so no slot can move there until it ends.
-    await claims.claim(node, slots, later=call.in_exec)
-    call.reply.ok()
-
-
-async def delete(config: Config, claims: SlotAssignment, call: Call, read: Read) -> None:
-    """Implement DELSLOTS and DELSLOTSRANGE. Raises CommandError."""
-    node = node_to_change(config, call.caller)
-    await claims.drop(node, claims.require(node, read(call.args), dropped=False))
-    call.reply.ok()
+def _slots_in(args: list[bytes]) -> Iterable[tuple[int, int]]:
+    return (slot_ranges if args[1].upper().endswith(b"RANGE") else single_slots)(args)
 
 
 @admin_command("CLUSTER|FLUSHSLOTS", arity=2, **CHANGES)

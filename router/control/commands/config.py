@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F, Request, Response
-from protocol.errors import SYNTAX, CommandError, unknown_subcommand
+from protocol.errors import SYNTAX, CommandError
+from protocol.help import help_reply
 from protocol.words import text_of
 from replication.status import SyncStats
 from router.config import SetError
 from router.control.admin import Call, admin_command
+from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
     from router.acl.users import Acl
@@ -35,7 +37,6 @@ NO_FILE = b"ERR The server is running without a config file"
 _log = logging.getLogger("shardis")
 
 HELP = (
-    b"CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     b"GET <pattern>",
     b"    Return the directives that match <pattern>, with their values.",
     b"SET <directive> <value>",
@@ -44,25 +45,13 @@ HELP = (
     b"    Reset the INFO statistics.",
     b"REWRITE",
     b"    Save the running configuration to the config file.",
-    b"HELP",
-    b"    Print this help.",
 )
-
-
-@admin_command("CONFIG", arity=-2)
-async def config(call: Call, **_: object) -> None:
-    """Reject an unknown CONFIG subcommand."""
-    raise unknown_subcommand(call.args)
 
 
 @admin_command("CONFIG|GET", arity=-3, flags=ADMIN)
 async def config_get(call: Call, config: Config, **_: object) -> None:
     """Return the current values of the directives that match the patterns."""
-    found = config.matching(call.args[2:])
-    call.reply.map(len(found))
-    for name, value in found.items():
-        call.reply.bulk(name)
-        call.reply.bulk(value)
+    write_value(call.reply, config.matching(call.args[2:]))
 
 
 @admin_command("CONFIG|SET", arity=-4, flags=ADMIN, **ALL_NODES)
@@ -135,9 +124,7 @@ async def rewrite_config(
 @admin_command("CONFIG|HELP", arity=2, flags=F.LOADING | F.STALE)
 async def config_help(call: Call, **_: object) -> None:
     """List the subcommands of CONFIG."""
-    call.reply.array(len(HELP))
-    for line in HELP:
-        call.reply.status(line)
+    help_reply(call.reply, b"CONFIG", HELP)
 
 
 def _is_local(caller: Caller) -> bool:

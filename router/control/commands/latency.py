@@ -7,9 +7,10 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Request, Response
-from protocol.errors import CommandError, unknown_subcommand
+from protocol.errors import CommandError
 from protocol.help import help_reply
 from router.control.admin import Call, admin_command
+from router.control.commands.replies import write_value
 from router.control.stats.samples import Freshness
 from router.control.stats.stats import Histogram
 from sessions.stats.slowlog import SAMPLES_MAX
@@ -76,36 +77,18 @@ async def gathered(fanout: Fanout, stats: ServerStats) -> dict[str, Event]:
     return events
 
 
-@admin_command("LATENCY", arity=-2)
-async def latency(call: Call, **_: object) -> None:
-    """Reject an unknown LATENCY subcommand."""
-    raise unknown_subcommand(call.args)
-
-
 @admin_command("LATENCY|LATEST", arity=2, flags=ADMIN, **GATHERED)
 async def latency_latest(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Show the newest sample of each slow event."""
     events = await gathered(fanout, stats)
-    call.reply.array(len(events))
-    for name, event in events.items():
-        second, milliseconds = event.samples[-1]
-        call.reply.array(4)
-        call.reply.bulk(name.encode())
-        call.reply.integer(second)
-        call.reply.integer(milliseconds)
-        call.reply.integer(event.highest)
+    write_value(call.reply, [(name, *one.samples[-1], one.highest) for name, one in events.items()])
 
 
 @admin_command("LATENCY|HISTORY", arity=3, flags=ADMIN, **GATHERED)
 async def latency_history(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Show all samples of one slow event."""
     event = (await gathered(fanout, stats)).get(call.args[2].decode("latin-1"))
-    samples = event.samples if event else []
-    call.reply.array(len(samples))
-    for second, milliseconds in samples:
-        call.reply.array(2)
-        call.reply.integer(second)
-        call.reply.integer(milliseconds)
+    write_value(call.reply, event.samples if event else [])
 
 
 @admin_command(
@@ -221,17 +204,10 @@ async def latency_histogram(call: Call, stats: ServerStats, **_: object) -> None
     if len(call.args) == 2:
         chosen = histograms
     call.reply.map(len(chosen))
-    for name, histogram in chosen.items():
-        steps = cumulative(histogram)
+    for name, one in chosen.items():
         call.reply.bulk(name.encode())
-        call.reply.map(2)
-        call.reply.bulk(b"calls")
-        call.reply.integer(sum(histogram.values()))
-        call.reply.bulk(b"histogram_usec")
-        call.reply.map(len(steps))
-        for microseconds, count in steps:
-            call.reply.integer(microseconds)
-            call.reply.integer(count)
+        steps = dict(cumulative(one))
+        write_value(call.reply, {"calls": sum(one.values()), "histogram_usec": steps})
 
 
 def cumulative(histogram: Histogram) -> list[tuple[int, int]]:

@@ -8,10 +8,10 @@ from actors.system.process_stats import own_process_stats
 from protocol.commands import Request, Response
 from protocol.version import REPORTED
 from router.control.admin import Call, admin_command
+from router.control.commands.replies import write_value
 from router.control.stats.stats import Database, merged_databases, total
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
     from router.config import Config
     from router.control.bus.bus import Bus
     from router.control.replication.role import Replication
@@ -107,27 +107,16 @@ async def memory_stats(
 ) -> None:
     """Show what memory is used for."""
     fields, databases = await figures(config, fanout, stats, replication, bus)
-    call.reply.map(len(fields) + len(databases))
+    shown: dict[str, object] = {}
     for name, value in fields.items():
-        call.reply.bulk(name.encode())
-        if isinstance(value, float):
-            call.reply.double(value)
-        else:
-            call.reply.integer(value)
-        if name == "functions.caches":
-            for number, database in databases.items():
-                _write_database(call.reply, number, database)
-
-
-def _write_database(reply: Reply, number: int, database: Database) -> None:
-    reply.bulk(b"db.%d" % number)
-    reply.map(3)
-    reply.bulk(b"overhead.hashtable.main")
-    reply.integer(database.table_bytes)
-    reply.bulk(b"overhead.hashtable.expires")
-    reply.integer(database.expiring_table_bytes)
-    reply.bulk(b"overhead.hashtable.slot-to-keys")
-    reply.integer(0)  # there is a table for each slot
+        shown[name] = value
+        for number, database in databases.items() if name == "functions.caches" else ():
+            shown[f"db.{number}"] = {
+                "overhead.hashtable.main": database.table_bytes,
+                "overhead.hashtable.expires": database.expiring_table_bytes,
+                "overhead.hashtable.slot-to-keys": 0,  # there is a table for each slot
+            }
+    write_value(call.reply, shown)
 
 
 @admin_command("MEMORY|DOCTOR", arity=2, **GATHERED)

@@ -16,6 +16,7 @@ from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
 from router.control.admin import Call, admin_command
 from router.control.commands.cluster import ids_of, node_of
+from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -196,13 +197,7 @@ def write(reply: Reply, migration: Migration, operation: bytes) -> None:
         b"message": migration.job.error.encode(),
         b"cow_size": 0,  # migrations do not fork
     }
-    reply.map(len(fields))
-    for name, value in fields.items():
-        reply.bulk(name)
-        if isinstance(value, bytes):
-            reply.bulk(value)
-        else:
-            reply.integer(value)
+    write_value(reply, fields)
 
 
 @admin_command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **MIGRATES)

@@ -33,12 +33,6 @@ HELP = (
 )
 
 
-@admin_command("MODULE", arity=-2)
-async def module(**_: object) -> None:
-    """Declare the MODULE container. Only its subcommands are ever called."""
-    raise AssertionError("only its subcommands are called")
-
-
 @admin_command("MODULE|HELP", arity=2, flags=F.LOADING | F.STALE)
 async def module_help(call: Call, **_: object) -> None:
     """List the subcommands. O(1)"""

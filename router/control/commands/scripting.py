@@ -14,6 +14,7 @@ from protocol.commands import F, Request, Response
 from protocol.errors import BUSY, CommandError
 from router.control.admin import Call, admin_command
 from router.control.clients.busy_scripts import FUNCTION, HAS_WRITTEN, SCRIPT, running
+from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
@@ -69,29 +70,13 @@ async def function_stats(
     notes = [supervisor.plan.notes.read(one.process) for one in busy if one.state & FUNCTION]
     if busy and not notes:
         raise CommandError(BUSY % b"SCRIPT")
-    call.reply.map(2)
-    call.reply.bulk(b"running_script")
-    if not notes or notes[0] is None:
-        call.reply.null()
-    else:
+    script = None
+    if notes and notes[0] is not None:
         started_ns, name, words = notes[0]
-        call.reply.map(3)
-        call.reply.bulk(b"name")
-        call.reply.bulk(name)
-        call.reply.bulk(b"command")
-        call.reply.array(len(words))
-        for word in words:
-            call.reply.bulk(word)
-        call.reply.bulk(b"duration_ms")
-        call.reply.integer((time.monotonic_ns() - started_ns) // 1_000_000)
-    call.reply.bulk(b"engines")
-    call.reply.map(1)
-    call.reply.bulk(b"LUA")
-    call.reply.map(2)
-    call.reply.bulk(b"libraries_count")
-    call.reply.integer(libraries)
-    call.reply.bulk(b"functions_count")
-    call.reply.integer(functions)
+        duration_ms = (time.monotonic_ns() - started_ns) // 1_000_000
+        script = {"name": name, "command": words, "duration_ms": duration_ms}
+    counts = {"libraries_count": libraries, "functions_count": functions}
+    write_value(call.reply, {"running_script": script, "engines": {"LUA": counts}})
 
 
 async def count_functions(supervisor: Supervisor, stats: ServerStats) -> tuple[int, int]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from protocol.commands import F
-from protocol.errors import SYNTAX, CommandError, quoted, unknown_subcommand
+from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.help import help_reply
 from protocol.reply import Reply
 from protocol.slots import SLOTS
@@ -88,12 +88,6 @@ HELP: Final = (
     b"SHARE <group> <request>",
     b"    Used by the members of a group to exchange ACL users, settings and scripts.",
 )
-
-
-@admin_command("SHARDIS", arity=-2)
-async def shardis(call: Call, **_: object) -> None:
-    """Reject an unknown SHARDIS subcommand."""
-    raise unknown_subcommand(call.args)
 
 
 @admin_command("SHARDIS|MOVE", arity=-4, flags=DATA)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from protocol.commands import F, Request, Response
-from protocol.errors import CommandError, unknown_subcommand, wrong_count
+from protocol.errors import CommandError, wrong_count
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
 from router.control.admin import Call, admin_command
+from router.control.commands.replies import write_value
 from sessions.stats.slowlog import Entry
 
 if TYPE_CHECKING:
@@ -47,12 +48,6 @@ async def gathered(config: Config, fanout: Fanout, stats: ServerStats) -> list[E
     ]
 
 
-@admin_command("SLOWLOG", arity=-2)
-async def slowlog(call: Call, **_: object) -> None:
-    """Reject an unknown SLOWLOG subcommand."""
-    raise unknown_subcommand(call.args)
-
-
 @admin_command(
     "SLOWLOG|GET",
     arity=-2,
@@ -75,15 +70,7 @@ async def slowlog_get(
     entries = await gathered(config, fanout, stats)
     if count >= 0:
         entries = entries[:count]
-    call.reply.array(len(entries))
-    for number, time, microseconds, arguments, _, address, name in entries:
-        call.reply.array(6)
-        call.reply.integer(number)
-        call.reply.integer(time)
-        call.reply.integer(microseconds)
-        call.reply.bulks(arguments)
-        call.reply.bulk(address.encode())
-        call.reply.bulk(name)
+    write_value(call.reply, [[*entry[:4], *entry[5:]] for entry in entries])  # omit the client ID
 
 
 @admin_command(

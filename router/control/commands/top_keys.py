@@ -13,9 +13,9 @@ from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from protocol.numbers import parse_int64
 from router.control.admin import Call, admin_command
+from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
     from router.control.stats.stats import SurveyFigures
     from router.control.supervisor.fanout import Fanout
 
@@ -56,22 +56,6 @@ async def surveys(fanout: Fanout, caller: Caller) -> dict[int, SurveyFigures]:
     }
 
 
-def write_keys(reply: Reply, keys: list[dict[bytes, int | float | bytes]]) -> None:
-    """Write the "keys" field, with a map of statistics for each key."""
-    reply.bulk(b"keys")
-    reply.array(len(keys))
-    for key in keys:
-        reply.map(len(key))
-        for name, value in key.items():
-            reply.bulk(name)
-            if isinstance(value, bytes):
-                reply.bulk(value)
-            elif isinstance(value, float):
-                reply.double(value)
-            else:
-                reply.integer(value)
-
-
 @admin_command("OBJECT|HOTKEYS", arity=-2, **ABOUT_KEYS)
 async def hotkeys(call: Call, fanout: Fanout, **_: object) -> None:
     """Show the keys with the most operations: [COUNT n]. O(shards)"""
@@ -80,16 +64,12 @@ async def hotkeys(call: Call, fanout: Fanout, **_: object) -> None:
     found = sorted(
         ((*entry, shard) for shard, one in known.items() for entry in one["busiest"]), reverse=True
     )
-    call.reply.map(2)
-    call.reply.bulk(b"sampled.seconds")
-    call.reply.integer(int(min((one["seconds"] for one in known.values()), default=0)))
-    write_keys(
-        call.reply,
-        [
-            {b"key": key, b"db": database, b"shard": shard, b"ops.per-sec": round(rate, 1)}
-            for rate, database, key, shard in found[:count]
-        ],
-    )
+    seconds = int(min((one["seconds"] for one in known.values()), default=0))
+    keys = [
+        {"key": key, "db": database, "shard": shard, "ops.per-sec": round(rate, 1)}
+        for rate, database, key, shard in found[:count]
+    ]
+    write_value(call.reply, {"sampled.seconds": seconds, "keys": keys})
 
 
 @admin_command("MEMORY|BIGKEYS", arity=-2, **ABOUT_KEYS)
@@ -108,12 +88,10 @@ async def bigkeys(call: Call, fanout: Fanout, **_: object) -> None:
         for shard, one in known.items()
         for entry in one[MEASURES[by]]  # type: ignore[literal-required]
     ]
-    call.reply.map(2)
-    call.reply.bulk(b"checked.percentage")
-    call.reply.double(min((one["looked_at"] for one in known.values()), default=0.0))
-    keys: list[dict[bytes, int | float | bytes]] = []
+    checked = float(min((one["looked_at"] for one in known.values()), default=0))
+    keys = []
     for first, second, kind, database, key, shard in sorted(entries, reverse=True)[:count]:
         size, length = (first, second) if by == b"MEMORY" else (second, first)
-        place = {b"key": key, b"db": database, b"shard": shard}
-        keys.append({**place, b"type": kind, b"bytes": size, b"length": length})
-    write_keys(call.reply, keys)
+        place = {"key": key, "db": database, "shard": shard}
+        keys.append({**place, "type": kind, "bytes": size, "length": length})
+    write_value(call.reply, {"checked.percentage": checked, "keys": keys})
