@@ -64,7 +64,7 @@ class FrameError(ValueError):
     """The stream is not a control stream (or a message exceeds FRAME_BYTES_MAX)."""
 
 
-def cut(data: bytes, bytes_max: int = PART_BYTES) -> deque[bytes]:
+def split_chunks(data: bytes, bytes_max: int = PART_BYTES) -> deque[bytes]:
     """Split data into chunks that each fit in a message. Returns at least one chunk. O(bytes)"""
     return deque(data[at : at + bytes_max] for at in range(0, len(data) or 1, bytes_max))
 

@@ -28,7 +28,7 @@ from router.config import Config
 from router.control.admin import Admin
 from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
-from router.control.clients.busy_scripts import require_none
+from router.control.clients.busy_scripts import raise_if_busy
 from router.control.clients.monitor_stream import MonitorFeed
 from router.control.clients.refusals import Refusals
 from router.control.components import Components
@@ -340,7 +340,7 @@ class Assembly:
             self.supervisor,
             self.pause,
             self.replication.status,
-            partial(require_none, self.supervisor.plan.page),
+            partial(raise_if_busy, self.supervisor.plan.page),
             partial(self.scheduler.in_use, Resource.CONFIG),
         )
         others = self.recovery, self.refusals, Colocator(self.config, self.moves), self.node_data

@@ -182,7 +182,7 @@ class Configurator:
             self.bus.configure(changes)
         self.stats.monitor.apply({name: self.config[name] for name in DIRECTIVES})
         if "requirepass" in changes and not keeps_users:
-            await self.users.tell_users(self.acl.set_password(changes["requirepass"]))
+            await self.users.publish_users(self.acl.set_password(changes["requirepass"]))
         if "shards" in changes:
             await self.reshaper.configured(auto=turns_auto)
         self.acl.log.trim(self.config["acllog-max-len"])

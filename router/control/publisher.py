@@ -13,7 +13,7 @@ from router.control.components import Components
 from router.control.program import Program
 from router.control.supervisor.child import Child
 
-LEAVE_INFO_ALONE: Final = frozenset({"feed-due", "cluster-relay", "slot-samples"})
+STATS_ONLY: Final = frozenset({"feed-due", "cluster-relay", "slot-samples"})
 """Frequent requests that change nothing but statistics."""
 
 
@@ -39,7 +39,7 @@ class Publisher:
         op = message["op"]
         if message["op"] == "info" and self._sections is not None:
             return self._sections(child, message)
-        if op in LEAVE_INFO_ALONE:
+        if op in STATS_ONLY:
             return self._answer(child, message)
         self.invalidate()
         answer = self._answer(child, message)

@@ -11,7 +11,7 @@ from router.control.admin import Admin
 from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.redirections import find_client
-from router.control.clients.refusals import Refusals, log_failure
+from router.control.clients.refusals import Refusals, aof_write_error
 from router.control.components import Components
 from router.control.durability.aof.recovery import Recovery
 from router.control.lifecycle.libraries import libraries_beside
@@ -85,7 +85,7 @@ class Requests:
             case "log-lost":
                 rewriter.fsync_failed()
             case "log-problem":
-                error = log_failure(message["error"])
+                error = aof_write_error(message["error"])
                 return self.refusals.refuse_writes(f"aof {child.index}", error)
             case operation:
                 raise ValueError(f"unknown request {operation!r} from {child.name}")

@@ -32,7 +32,7 @@ class UserChanges:
         """The context in which to write the config file or the ACL file."""
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
-    async def tell_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
+    async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
         """Publish a command's ACL change. `named` are users that only other members may have."""
         if self.sharing is not None:
             self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])

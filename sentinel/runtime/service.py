@@ -145,7 +145,7 @@ class Service(Barriers):
     def writing_files(self) -> contextlib.nullcontext[None]:
         return contextlib.nullcontext()
 
-    async def tell_users(self, message: ChangeUsers, named: object = ()) -> None:
+    async def publish_users(self, message: ChangeUsers, named: object = ()) -> None:
         self.dispatcher.change_users(message)
 
     async def ask_client_holders(self, request: Clients, node: None = None) -> list[Any]:

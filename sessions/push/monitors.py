@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
-from actors.ipc.control import cut
+from actors.ipc.control import split_chunks
 from actors.ipc.messages import Monitor, ToRouter
 from sessions.core.push_state import Monitoring
 from sessions.stats.feed import Feed, text
@@ -93,7 +93,7 @@ class Monitors:
                 self.set_on(message["on"])
             case "feed-take":
                 lines, until_ns, lost = self.feed.take()
-                self._untaken = cut(lines)
+                self._untaken = split_chunks(lines)
                 return self._untaken.popleft(), until_ns, lost, len(self._untaken)
             case "feed-rest":
                 return self._untaken.popleft()

@@ -55,7 +55,7 @@ from itertools import islice
 from struct import Struct
 from typing import Any, Final
 
-from actors.ipc.control import cut
+from actors.ipc.control import split_chunks
 from actors.ipc.messages import Migration, PutSlots, ReadSlots, ToRouter
 from actors.ipc.passage import PLACE_BYTES, Passage
 from persistence.migration.parcel import Parcel
@@ -219,7 +219,7 @@ class Leaving:
             is_enough = cargo.keys - keys >= self.keys_at_once or time.perf_counter() >= until
             if is_enough and not all_there_are:
                 break
-        self.parts = cut(cargo.take(), PLACE_BYTES)
+        self.parts = split_chunks(cargo.take(), PLACE_BYTES)
 
     def _steps(self) -> Iterator[bool]:
         """Add keys to the cargo in steps: all keys, then changed ones. Yields False when idle."""

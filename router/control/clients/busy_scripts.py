@@ -36,7 +36,7 @@ def running(page: SharedPage) -> list[Running]:
     ]
 
 
-def require_none(page: SharedPage) -> None:
+def raise_if_busy(page: SharedPage) -> None:
     """Raise BUSY if a script is busy, for commands that would wait for it to finish."""
     for one in running(page):
         raise CommandError(BUSY % (b"SCRIPT" if one.state & SCRIPT else b"FUNCTION"))

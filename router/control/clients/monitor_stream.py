@@ -17,7 +17,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from actors.ipc.control import cut
+from actors.ipc.control import split_chunks
 from actors.ipc.messages import ShowFeed
 from sessions.stats.feed import merge
 
@@ -95,7 +95,7 @@ class MonitorFeed:
         viewers = list(self.viewers)
         if lost:
             await self.supervisor.ask(viewers, {"op": "feed-lost"})
-        parts = cut(lines)
+        parts = split_chunks(lines)
         while parts:
             part = ShowFeed(op="feed-show", lines=parts.popleft(), cut=bool(parts))
             counts = await self.supervisor.ask(viewers, part)

@@ -27,7 +27,7 @@ NOT_SAVED: Final = (
 )
 
 
-def log_failure(error: str) -> bytes:
+def aof_write_error(error: str) -> bytes:
     """Return the error for writes while the AOF cannot be written, or b"" without an error."""
     return MISCONF_AOF + error.encode() if error else b""
 

@@ -163,7 +163,7 @@ async def acl_setuser(call: Call, acl: Acl, users: UserChanges, **_: object) -> 
             raise CommandError(UNMATCHED % quoted(error.rule)) from None
         except RuleError as error:
             raise CommandError(BAD_RULE % (quoted(error.rule), error.reason)) from None
-        await users.tell_users({**message, "caller": call.caller["id"]})
+        await users.publish_users({**message, "caller": call.caller["id"]})
     call.reply.ok()
 
 
@@ -175,7 +175,7 @@ async def acl_deluser(call: Call, acl: Acl, users: UserChanges, **_: object) -> 
     names = [name for name in call.args[2:] if not has_spaces(name)]
     async with users.group_change(call.caller):
         message = acl.delete(names)
-        await users.tell_users({**message, "caller": call.caller["id"]}, names)
+        await users.publish_users({**message, "caller": call.caller["id"]}, names)
     call.reply.integer(len(message["removed"]))
 
 
@@ -198,7 +198,7 @@ async def acl_load(
             message = acl.load_file(content)
             if state:
                 state.note_files()
-            await users.tell_users({**message, "caller": call.caller["id"]})
+            await users.publish_users({**message, "caller": call.caller["id"]})
     except UsersError as error:
         raise CommandError(b"ERR " + str(error).encode(errors="surrogateescape")) from None
     call.reply.ok()

@@ -10,7 +10,7 @@ from protocol.commands import F
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, bad_subcommand
 from protocol.numbers import parse_int64
 from router.control.admin import Call, admin_command
-from router.control.clients.busy_scripts import require_none
+from router.control.clients.busy_scripts import raise_if_busy
 from shards.arguments.timeouts import duration_ms
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ async def client_pause(
             raise CommandError(BAD_MODE)
     milliseconds = duration_ms(call.args[2], int(stats.started * 1000))
     if not call.in_exec:
-        require_none(supervisor.plan.page)
+        raise_if_busy(supervisor.plan.page)
     pause.extend(mode, milliseconds / 1000)
     await _apply_pause(fanout, pause, call.caller)
     call.reply.ok()

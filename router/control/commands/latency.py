@@ -67,7 +67,7 @@ class Event:
         return sorted(self.by_second.items())[-SAMPLES_MAX:]
 
 
-async def gathered(fanout: Fanout, stats: ServerStats) -> dict[str, Event]:
+async def collect_events(fanout: Fanout, stats: ServerStats) -> dict[str, Event]:
     """Collect the latency events of all processes. O(N) for N samples"""
     workers, shards = await fanout.ask_both({"op": "latency"})
     events: dict[str, Event] = {}
@@ -80,14 +80,14 @@ async def gathered(fanout: Fanout, stats: ServerStats) -> dict[str, Event]:
 @admin_command("LATENCY|LATEST", arity=2, flags=ADMIN, **GATHERED)
 async def latency_latest(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Show the newest sample of each slow event."""
-    events = await gathered(fanout, stats)
+    events = await collect_events(fanout, stats)
     write_value(call.reply, [(name, *one.samples[-1], one.highest) for name, one in events.items()])
 
 
 @admin_command("LATENCY|HISTORY", arity=3, flags=ADMIN, **GATHERED)
 async def latency_history(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Show all samples of one slow event."""
-    event = (await gathered(fanout, stats)).get(call.args[2].decode("latin-1"))
+    event = (await collect_events(fanout, stats)).get(call.args[2].decode("latin-1"))
     write_value(call.reply, event.samples if event else [])
 
 
@@ -96,7 +96,7 @@ async def latency_history(call: Call, fanout: Fanout, stats: ServerStats, **_: o
 )
 async def latency_reset(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Reset the named latency events, or all of them."""
-    known = await gathered(fanout, stats)
+    known = await collect_events(fanout, stats)
     named = [name.decode("latin-1") for name in call.args[2:]]
     gone = [name for name in known if name in named or not named]
     if gone:
@@ -109,7 +109,7 @@ async def latency_reset(call: Call, fanout: Fanout, stats: ServerStats, **_: obj
 async def latency_graph(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
     """Draw the samples of one slow event."""
     name = call.args[2].decode("latin-1")
-    event = (await gathered(fanout, stats)).get(name)
+    event = (await collect_events(fanout, stats)).get(name)
     if event is None:
         raise CommandError(b"ERR No samples available for event '%s'" % call.args[2])
     call.reply.verbatim(graph(name, event, int(time.time())).encode("latin-1"), b"txt")
@@ -169,7 +169,7 @@ async def latency_doctor(
     call: Call, config: Config, fanout: Fanout, stats: ServerStats, **_: object
 ) -> None:
     """Return a readable latency report, with advice."""
-    events = await gathered(fanout, stats)
+    events = await collect_events(fanout, stats)
     if not config["latency-monitor-threshold"]:
         text = (
             "The latency monitor is off. Enable it with CONFIG SET latency-monitor-threshold "

@@ -34,7 +34,7 @@ FIELDS_74 = (
 """The fields of MEMORY STATS that Redis 7.4 added."""
 
 
-async def figures(
+async def memory_fields(
     config: Config, fanout: Fanout, stats: ServerStats, replication: Replication, bus: Bus | None
 ) -> tuple[dict[str, int | float], dict[int, Database]]:
     """Return the fields of MEMORY STATS in Redis's order, and the per-database statistics.
@@ -106,7 +106,7 @@ async def memory_stats(
     **_: object,
 ) -> None:
     """Show what memory is used for."""
-    fields, databases = await figures(config, fanout, stats, replication, bus)
+    fields, databases = await memory_fields(config, fanout, stats, replication, bus)
     shown: dict[str, object] = {}
     for name, value in fields.items():
         shown[name] = value
@@ -130,7 +130,7 @@ async def memory_doctor(
     **_: object,
 ) -> None:
     """Return a readable report on memory problems."""
-    fields = (await figures(config, fanout, stats, replication, bus))[0]
+    fields = (await memory_fields(config, fanout, stats, replication, bus))[0]
     findings: list[str] = []
     if fields["total.allocated"] < SMALL_BYTES:
         findings.append("The dataset is too small to analyze.")

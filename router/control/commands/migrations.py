@@ -47,7 +47,7 @@ def nodes_of(config: Config, supervisor: Supervisor, bus: Bus | None, caller: Ca
     return list(range(len(supervisor.plan.nodes))) if node is None else [node]
 
 
-class Wishes:
+class MigrationParser:
     """Parses and validates MIGRATESLOTS, in Valkey's order and with its errors."""
 
     def __init__(
@@ -153,10 +153,10 @@ async def migrateslots(
     for gives, done in ((False, b"imported"), (True, b"migrated")):
         if any(open_slots.has_open(node, gives=gives) for node in nodes):
             raise CommandError(b"ERR Slots are being manually %b" % done)
-    wishes = Wishes(ids_of(supervisor), moves, claims, nodes)
-    wishes.read(call.args)
+    parser = MigrationParser(ids_of(supervisor), moves, claims, nodes)
+    parser.read(call.args)
     try:
-        migrations.begin(wishes.found)
+        migrations.begin(parser.found)
     except MoveError as error:
         raise CommandError(b"ERR %b" % str(error).encode()) from None
     call.reply.ok()
@@ -178,10 +178,10 @@ async def getslotmigrations(
     call.reply.array(len(found))
     for one in found:
         is_export = call.node is None or one.source == ids[nodes[0]]
-        write(call.reply, one, b"EXPORT" if is_export else b"IMPORT")
+        write_migration(call.reply, one, b"EXPORT" if is_export else b"IMPORT")
 
 
-def write(reply: Reply, migration: Migration, operation: bytes) -> None:
+def write_migration(reply: Reply, migration: Migration, operation: bytes) -> None:
     """Write one migration's entry. `operation` is EXPORT or IMPORT."""
     updated = int(migration.updated)
     fields: dict[bytes, bytes | int] = {

@@ -84,7 +84,7 @@ async def replicaof(
         raise CommandError(b"ERR REPLICAOF not allowed while failing over.")
     primary = replication.primary
     if (call.args[1].lower(), call.args[2].lower()) != (b"no", b"one"):
-        host, port = _primary_named(call.args[1], call.args[2])
+        host, port = _parse_primary(call.args[1], call.args[2])
         is_same = primary is not None and (primary[0].lower(), primary[1]) == (host.lower(), port)
         if is_same and not (await replication.status(drain=False)).link.stopped:
             logger.info(
@@ -118,7 +118,7 @@ def _require_no_elections(elections: Elections | None, name: bytes) -> None:
         raise CommandError(NEEDS_ELECTION % name)
 
 
-def _primary_named(host: bytes, port: bytes) -> Address:
+def _parse_primary(host: bytes, port: bytes) -> Address:
     number = parse_int64(port)
     if number is None or not 0 <= number <= 65535:
         raise CommandError(b"ERR Invalid master port")
@@ -306,7 +306,7 @@ async def wait(call: Call, replication: Replication, **_: object) -> None:
 
 
 @admin_command("WAITAOF", arity=4, flags=F.NOSCRIPT, **WAITS)
-async def wait_for_log(
+async def waitaof(
     call: Call,
     config: Config,
     supervisor: Supervisor,

@@ -40,14 +40,14 @@ UNKILLABLE = (
 @admin_command("SCRIPT|KILL", **KILL)
 async def script_kill(call: Call, supervisor: Supervisor, **_: object) -> None:
     """Kill the busy scripts that have not written anything. O(processes)"""
-    end(supervisor, SCRIPT)
+    kill_scripts(supervisor, SCRIPT)
     call.reply.ok()
 
 
 @admin_command("FUNCTION|KILL", **KILL)
 async def function_kill(call: Call, supervisor: Supervisor, **_: object) -> None:
     """Kill the busy functions that have not written anything. O(processes)"""
-    end(supervisor, FUNCTION)
+    kill_scripts(supervisor, FUNCTION)
     call.reply.ok()
 
 
@@ -90,7 +90,7 @@ async def count_functions(supervisor: Supervisor, stats: ServerStats) -> tuple[i
     return stats.functions
 
 
-def end(supervisor: Supervisor, kind: int) -> None:
+def kill_scripts(supervisor: Supervisor, kind: int) -> None:
     """Request that busy scripts of this kind stop. Raises CommandError if none can be killed."""
     busy = running(supervisor.plan.page)
     if not busy:

@@ -94,7 +94,7 @@ HELP: Final = (
 async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper, **_: object) -> None:
     """Start moving slots (such as 0-5460,7000) to a shard, and return the move ID."""
     try:
-        slots, pace = slots_named(call.args[3]), pace_named(call.args[4:])
+        slots, pace = parse_slots(call.args[3]), parse_pace(call.args[4:])
     except ValueError:
         raise CommandError(SYNTAX) from None
     with _as_command_error():
@@ -268,7 +268,7 @@ async def shardis_help(call: Call, **_: object) -> None:
     help_reply(call.reply, b"SHARDIS", HELP)
 
 
-def pace_named(options: Sequence[bytes]) -> dict[str, int]:
+def parse_pace(options: Sequence[bytes]) -> dict[str, int]:
     """Parse a move's RATE (bytes per second) and KEYS (per step). Raises ValueError."""
     names = {b"RATE": "bytes_per_second", b"KEYS": "keys_at_once"}
     found: dict[str, int] = {}
@@ -279,7 +279,7 @@ def pace_named(options: Sequence[bytes]) -> dict[str, int]:
     return found
 
 
-def slots_named(text: bytes) -> list[int]:
+def parse_slots(text: bytes) -> list[int]:
     """Parse slot ranges such as 0-5460,7000. Raises ValueError."""
     found: list[int] = []
     for part in text.split(b","):

@@ -31,7 +31,7 @@ HELP = (
 )
 
 
-async def gathered(config: Config, fanout: Fanout, stats: ServerStats) -> list[Entry]:
+async def collect_entries(config: Config, fanout: Fanout, stats: ServerStats) -> list[Entry]:
     """Merge the slow logs of all processes, newest first. O(N log N) for N entries"""
     workers, shards = await fanout.ask_both({"op": "slowlog"})
     clients: dict[int, tuple[str, bytes]] = {}
@@ -67,7 +67,7 @@ async def slowlog_get(
         if given is None or given < -1:
             raise CommandError(BAD_COUNT)
         count = given
-    entries = await gathered(config, fanout, stats)
+    entries = await collect_entries(config, fanout, stats)
     if count >= 0:
         entries = entries[:count]
     write_value(call.reply, [[*entry[:4], *entry[5:]] for entry in entries])  # omit the client ID
@@ -85,7 +85,7 @@ async def slowlog_len(
     call: Call, config: Config, fanout: Fanout, stats: ServerStats, **_: object
 ) -> None:
     """Return the number of entries in the slow log."""
-    call.reply.integer(len(await gathered(config, fanout, stats)))
+    call.reply.integer(len(await collect_entries(config, fanout, stats)))
 
 
 @admin_command(

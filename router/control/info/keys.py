@@ -49,13 +49,13 @@ def slotstats(figures: Figures, moves: SlotMover, **_: object) -> str:
     """Return the size and traffic of each active slot, as reported by its current owner."""
     owners = moves.owners
     return "".join(
-        lines_of(survey["slots"], shard, owners).decode()
+        owned_slot_lines(survey["slots"], shard, owners).decode()
         for shard, survey in enumerate(figures.surveys, figures.node or 0)
         if survey
     )
 
 
-def lines_of(text: bytes, shard: int, owners: Sequence[int]) -> bytes:
+def owned_slot_lines(text: bytes, shard: int, owners: Sequence[int]) -> bytes:
     """Keep only the lines about slots that the shard owns. O(lines)
 
     A shard still has statistics for slots that have moved away.

@@ -48,15 +48,15 @@ class Ledger:
         self,
         counted: Callable[[Answer], Answer],
         add: Callable[[Answer, Answer], Answer],
-        brought_up: Callable[[Answer, int], Answer] = lambda answer, pid: answer,
+        refreshed: Callable[[Answer, int], Answer] = lambda answer, pid: answer,
     ) -> None:
         """`counted` extracts an answer's counters, and `add` adds past counters to an answer.
 
-        `brought_up` refreshes a stale answer with the kernel's current data on the process.
+        `refreshed` refreshes a stale answer with the kernel's current data on the process.
         """
         self._counted = counted
         self._add = add
-        self._brought_up = brought_up
+        self._refreshed = refreshed
         self._accounts: dict[int, Account] = {}
 
     async def complete(
@@ -76,7 +76,7 @@ class Ledger:
             if epoch == account.epoch and answer is not None:
                 account.last = answer
             elif account.last is not None and child.epoch == epoch:
-                account.last = self._brought_up(account.last, child.pid)
+                account.last = self._refreshed(account.last, child.pid)
             found.append(self._sum(account.last, account.past))
         gone = None
         for index, account in self._accounts.items():
@@ -136,7 +136,7 @@ def processor_time(figures: Mapping[str, Any]) -> dict[str, Any]:
     return {name: figures[name] for name in PROCESSOR_TIME & figures.keys()}
 
 
-def brought_up(answer: Mapping[str, Any], pid: int) -> dict[str, Any]:
+def refreshed(answer: Mapping[str, Any], pid: int) -> dict[str, Any]:
     """Refresh the RSS and CPU times in the last stats of a process that is too busy to answer."""
     user, system = processor_seconds(pid)
     return {
@@ -163,7 +163,7 @@ class Ledgers:
     """The ledgers that INFO needs for one group of processes, workers or shards."""
 
     def __init__(self) -> None:
-        self.stats = Ledger(counters, added, brought_up)
+        self.stats = Ledger(counters, added, refreshed)
         self.histograms = Ledger(lambda answer: answer, added_histograms)
         self.times = Ledger(lambda answer: answer, added_times)
 

@@ -6,7 +6,7 @@ import pytest
 
 from router.common.info import HIDDEN, chosen_sections
 from router.control.info.activity import safe
-from router.control.info.keys import lines_of
+from router.control.info.keys import owned_slot_lines
 from router.control.info.memory import human
 from router.control.info.rendering import SECTIONS
 from router.control.stats.stats import merged_commands, merged_databases, merged_errors, total
@@ -55,6 +55,6 @@ def test_sections_are_chosen_by_name_and_by_group() -> None:
 def test_a_slot_is_told_of_by_its_owner() -> None:
     text = b"slot_3:keys=0,memory=0,ops_per_sec=1.0\r\nslot_14:keys=1,memory=9,ops_per_sec=0.0\r\n"
     owners = [1] * 10 + [0] * 10
-    assert lines_of(text, 0, owners).startswith(b"slot_14:")
-    assert lines_of(text, 1, owners).startswith(b"slot_3:")
-    assert lines_of(b"", 0, owners) == b""
+    assert owned_slot_lines(text, 0, owners).startswith(b"slot_14:")
+    assert owned_slot_lines(text, 1, owners).startswith(b"slot_3:")
+    assert owned_slot_lines(b"", 0, owners) == b""
