@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import copy
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from actors.ipc.messages import Caller
 from actors.system.descriptors import fit_maxclients
-from actors.system.disk_queue import DATA_DISK
+from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files.ownership import DirectoryInUse
+from protocol.errors import CommandError
 from protocol.words import text_of
 from router.acl.users import Acl
+from router.common.log import logger
 from router.config import Config, SetError, set_failed
 from router.config.directives import lookup
 from router.config.scopes import SHARED
@@ -98,6 +101,28 @@ class Configurator:
                     await self._change(changes, in_exec, keeps_users)
                     return
             await self.scheduler.wait_for(Resource.DATASET)  # without blocking other CONFIG SETs
+
+    async def rewrite_file(self, all_values: bool = False) -> None:
+        """Write the values to the file, if there is one. Raises CommandError."""
+        config, acl = self.config, self.acl
+        if not config.file:
+            raise CommandError(b"ERR The server is running without a config file")
+        try:
+            async with self.users.writing_files():
+                # With an ACL file, users are stored only there.
+                lines = [] if config["aclfile"] else map(text_of, acl.lines())
+                # Other clients may change both while the file is written.
+                copied, definitions = copy.deepcopy(config), acl.definitions()
+                await CONFIG_DISK.run(copied.rewrite, all_values, list(lines))
+                config.loaded = copied.loaded
+                if not config["aclfile"]:
+                    acl.loaded = definitions
+            self.rewriter.place.keep_start()
+        except OSError as error:
+            logger.warning("CONFIG REWRITE failed: %s", error.strerror)
+            reason = (error.strerror or str(error)).encode("utf-8", "surrogateescape")
+            raise CommandError(b"ERR Rewriting config file: %s" % reason) from None
+        logger.info("CONFIG REWRITE executed with success.")
 
     async def reload_certificates(self) -> None:
         """Make every process load the TLS files again. Raises TlsError if they are invalid.

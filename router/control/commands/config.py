@@ -2,39 +2,30 @@
 
 from __future__ import annotations
 
-import copy
-import logging
 from typing import TYPE_CHECKING, Any
 
 from actors.ipc.messages import Caller
-from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F, Request, Response
 from protocol.errors import SYNTAX, CommandError
 from protocol.help import help_reply
-from protocol.words import text_of
 from replication.status import SyncStats
 from router.config import SetError
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
-    from router.acl.users import Acl
     from router.config import Config
     from router.control.bus.bus import Bus
     from router.control.configurator import Configurator
-    from router.control.durability.aof.rewriting import Rewriter
     from router.control.replication.role import Replication
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
-    from router.control.user_changes import UserChanges
 
 ADMIN = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
 ALL_NODES: dict[str, Any] = {"request": Request.ALL_NODES, "response": Response.ALL_SUCCEEDED}
 LOCAL_HOSTS = ("127.0.0.1", "[::1]", "[::ffff:127.0.0.1]")
-NO_FILE = b"ERR The server is running without a config file"
 
-_log = logging.getLogger("shardis")
 
 HELP = (
     b"GET <pattern>",
@@ -89,36 +80,10 @@ async def config_resetstat(
 
 
 @admin_command("CONFIG|REWRITE", arity=2, flags=ADMIN, **ALL_NODES)
-async def config_rewrite(
-    call: Call, config: Config, acl: Acl, users: UserChanges, rewriter: Rewriter, **_: object
-) -> None:
+async def config_rewrite(call: Call, configurator: Configurator, **_: object) -> None:
     """Write the current values to the configuration file."""
-    await rewrite_config(config, acl, users, rewriter)
+    await configurator.rewrite_file()
     call.reply.ok()
-
-
-async def rewrite_config(
-    config: Config, acl: Acl, users: UserChanges, rewriter: Rewriter, all_values: bool = False
-) -> None:
-    """Write the values to the file, if there is one. Raises CommandError."""
-    if not config.file:
-        raise CommandError(NO_FILE)
-    try:
-        async with users.writing_files():
-            # With an ACL file, users are stored only there.
-            lines = [] if config["aclfile"] else map(text_of, acl.lines())
-            # Other clients may change both while the file is written.
-            copied, definitions = copy.deepcopy(config), acl.definitions()
-            await CONFIG_DISK.run(copied.rewrite, all_values, list(lines))
-            config.loaded = copied.loaded
-            if not config["aclfile"]:
-                acl.loaded = definitions
-        rewriter.place.keep_start()
-    except OSError as error:
-        _log.warning("CONFIG REWRITE failed: %s", error.strerror)
-        reason = (error.strerror or str(error)).encode("utf-8", "surrogateescape")
-        raise CommandError(b"ERR Rewriting config file: %s" % reason) from None
-    _log.info("CONFIG REWRITE executed with success.")
 
 
 @admin_command("CONFIG|HELP", arity=2, flags=F.LOADING | F.STALE)

@@ -14,7 +14,6 @@ from replication.history import new_id
 from router.common.log import logger
 from router.config.directives import PROCESSES_MAX
 from router.control.admin import Call, admin_command
-from router.control.commands.config import rewrite_config
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots import reloading
 from router.control.maintenance.scheduler import Scheduler
@@ -23,9 +22,9 @@ from router.control.topology.resizing.resizer import ResizeError
 from shards.arguments.options import word
 
 if TYPE_CHECKING:
-    from router.acl.users import Acl
     from router.config import Config
     from router.control.bus.bus import Bus
+    from router.control.configurator import Configurator
     from router.control.durability.aof.rewriting import Rewriter
     from router.control.durability.snapshots.saving import Saver
     from router.control.lifecycle.shutdown import Shutdown
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
     from router.control.supervisor.supervisor import Supervisor
-    from router.control.user_changes import UserChanges
 
 RELOAD_OPTIONS = b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."
 NOT_RELOADED = b"ERR Error trying to load the RDB dump, check server logs."
@@ -80,8 +78,7 @@ async def debug(
     scheduler: Scheduler,
     fanout: Fanout,
     stats: ServerStats,
-    acl: Acl,
-    users: UserChanges,
+    configurator: Configurator,
     saver: Saver,
     rewriter: Rewriter,
     reshaper: Reshaper,
@@ -99,7 +96,7 @@ async def debug(
     if subcommand == b"LOG":
         logger.warning("DEBUG LOG: %s", quoted(call.args[2]).decode("utf-8", "backslashreplace"))
     elif subcommand == b"CONFIG-REWRITE-FORCE-ALL":
-        await rewrite_config(config, acl, users, rewriter, all_values=True)
+        await configurator.rewrite_file(all_values=True)
     elif subcommand == b"CHANGE-REPL-ID":
         logger.info("Changing replication IDs after receiving DEBUG change-repl-id")
         replication.replicator.status.replid = new_id()

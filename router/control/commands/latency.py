@@ -18,7 +18,6 @@ from sessions.stats.slowlog import SAMPLES_MAX
 if TYPE_CHECKING:
     from router.config import Config
     from router.control.stats.server_stats import ServerStats
-    from router.control.supervisor.fanout import Fanout
 
 ADMIN = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
 GATHERED: dict[str, Any] = {
@@ -67,9 +66,9 @@ class Event:
         return sorted(self.by_second.items())[-SAMPLES_MAX:]
 
 
-async def collect_events(fanout: Fanout, stats: ServerStats) -> dict[str, Event]:
+async def collect_events(stats: ServerStats) -> dict[str, Event]:
     """Collect the latency events of all processes. O(N) for N samples"""
-    workers, shards = await fanout.ask_both({"op": "latency"})
+    workers, shards = await stats.fanout.ask_both({"op": "latency"})
     events: dict[str, Event] = {}
     for answer in (*workers, *shards, stats.monitor.latency.figures()):
         for name, (highest, samples) in (answer or {}).items():
@@ -78,38 +77,38 @@ async def collect_events(fanout: Fanout, stats: ServerStats) -> dict[str, Event]
 
 
 @admin_command("LATENCY|LATEST", arity=2, flags=ADMIN, **GATHERED)
-async def latency_latest(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
+async def latency_latest(call: Call, stats: ServerStats, **_: object) -> None:
     """Show the newest sample of each slow event."""
-    events = await collect_events(fanout, stats)
+    events = await collect_events(stats)
     write_value(call.reply, [(name, *one.samples[-1], one.highest) for name, one in events.items()])
 
 
 @admin_command("LATENCY|HISTORY", arity=3, flags=ADMIN, **GATHERED)
-async def latency_history(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
+async def latency_history(call: Call, stats: ServerStats, **_: object) -> None:
     """Show all samples of one slow event."""
-    event = (await collect_events(fanout, stats)).get(call.args[2].decode("latin-1"))
+    event = (await collect_events(stats)).get(call.args[2].decode("latin-1"))
     write_value(call.reply, event.samples if event else [])
 
 
 @admin_command(
     "LATENCY|RESET", arity=-2, flags=ADMIN, request=Request.ALL_NODES, response=Response.AGG_SUM
 )
-async def latency_reset(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
+async def latency_reset(call: Call, stats: ServerStats, **_: object) -> None:
     """Reset the named latency events, or all of them."""
-    known = await collect_events(fanout, stats)
+    known = await collect_events(stats)
     named = [name.decode("latin-1") for name in call.args[2:]]
     gone = [name for name in known if name in named or not named]
     if gone:
         stats.monitor.latency.reset(gone)
-        await fanout.broadcast({"op": "latency-reset", "events": gone})
+        await stats.fanout.broadcast({"op": "latency-reset", "events": gone})
     call.reply.integer(len(gone))
 
 
 @admin_command("LATENCY|GRAPH", arity=3, flags=ADMIN, **GATHERED)
-async def latency_graph(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
+async def latency_graph(call: Call, stats: ServerStats, **_: object) -> None:
     """Draw the samples of one slow event."""
     name = call.args[2].decode("latin-1")
-    event = (await collect_events(fanout, stats)).get(name)
+    event = (await collect_events(stats)).get(name)
     if event is None:
         raise CommandError(b"ERR No samples available for event '%s'" % call.args[2])
     call.reply.verbatim(graph(name, event, int(time.time())).encode("latin-1"), b"txt")
@@ -165,11 +164,9 @@ ADVICE = {
 
 
 @admin_command("LATENCY|DOCTOR", arity=2, flags=ADMIN, **GATHERED)
-async def latency_doctor(
-    call: Call, config: Config, fanout: Fanout, stats: ServerStats, **_: object
-) -> None:
+async def latency_doctor(call: Call, config: Config, stats: ServerStats, **_: object) -> None:
     """Return a readable latency report, with advice."""
-    events = await collect_events(fanout, stats)
+    events = await collect_events(stats)
     if not config["latency-monitor-threshold"]:
         text = (
             "The latency monitor is off. Enable it with CONFIG SET latency-monitor-threshold "

@@ -35,14 +35,14 @@ FIELDS_74 = (
 
 
 async def memory_fields(
-    config: Config, fanout: Fanout, stats: ServerStats, replication: Replication, bus: Bus | None
+    config: Config, stats: ServerStats, replication: Replication, bus: Bus | None
 ) -> tuple[dict[str, int | float], dict[int, Database]]:
     """Return the fields of MEMORY STATS in Redis's order, and the per-database statistics.
 
     `allocator.*` is summed over the shards' malloc statistics. `fragmentation` is the ratio of
     malloc's resident memory to the memory that it has allocated.
     """
-    workers, shards = await fanout.ask_both({"op": "stats"})
+    workers, shards = await stats.fanout.ask_both({"op": "stats"})
     used = total(shards, "used_memory")
     stats.peak_memory = max(stats.peak_memory, used)
     startup = total(shards, "startup_memory")
@@ -99,14 +99,13 @@ async def memory_fields(
 async def memory_stats(
     call: Call,
     config: Config,
-    fanout: Fanout,
     stats: ServerStats,
     replication: Replication,
     bus: Bus | None,
     **_: object,
 ) -> None:
     """Show what memory is used for."""
-    fields, databases = await memory_fields(config, fanout, stats, replication, bus)
+    fields, databases = await memory_fields(config, stats, replication, bus)
     shown: dict[str, object] = {}
     for name, value in fields.items():
         shown[name] = value
@@ -123,14 +122,13 @@ async def memory_stats(
 async def memory_doctor(
     call: Call,
     config: Config,
-    fanout: Fanout,
     stats: ServerStats,
     replication: Replication,
     bus: Bus | None,
     **_: object,
 ) -> None:
     """Return a readable report on memory problems."""
-    fields = (await memory_fields(config, fanout, stats, replication, bus))[0]
+    fields = (await memory_fields(config, stats, replication, bus))[0]
     findings: list[str] = []
     if fields["total.allocated"] < SMALL_BYTES:
         findings.append("The dataset is too small to analyze.")

@@ -15,7 +15,6 @@ from sessions.stats.slowlog import Entry
 if TYPE_CHECKING:
     from router.config import Config
     from router.control.stats.server_stats import ServerStats
-    from router.control.supervisor.fanout import Fanout
 
 ADMIN = F.ADMIN | F.LOADING | F.STALE
 COUNT_DEFAULT = 10
@@ -31,9 +30,9 @@ HELP = (
 )
 
 
-async def collect_entries(config: Config, fanout: Fanout, stats: ServerStats) -> list[Entry]:
+async def collect_entries(config: Config, stats: ServerStats) -> list[Entry]:
     """Merge the slow logs of all processes, newest first. O(N log N) for N entries"""
-    workers, shards = await fanout.ask_both({"op": "slowlog"})
+    workers, shards = await stats.fanout.ask_both({"op": "slowlog"})
     clients: dict[int, tuple[str, bytes]] = {}
     entries: list[Entry] = list(stats.monitor.entries)
     for answer in (*workers, *shards):
@@ -55,9 +54,7 @@ async def collect_entries(config: Config, fanout: Fanout, stats: ServerStats) ->
     request=Request.ALL_NODES,
     tips=("request_policy:all_nodes", "nondeterministic_output"),
 )
-async def slowlog_get(
-    call: Call, config: Config, fanout: Fanout, stats: ServerStats, **_: object
-) -> None:
+async def slowlog_get(call: Call, config: Config, stats: ServerStats, **_: object) -> None:
     """Show the newest slow commands."""
     count = COUNT_DEFAULT
     if len(call.args) > 3:
@@ -67,7 +64,7 @@ async def slowlog_get(
         if given is None or given < -1:
             raise CommandError(BAD_COUNT)
         count = given
-    entries = await collect_entries(config, fanout, stats)
+    entries = await collect_entries(config, stats)
     if count >= 0:
         entries = entries[:count]
     write_value(call.reply, [[*entry[:4], *entry[5:]] for entry in entries])  # omit the client ID
@@ -81,11 +78,9 @@ async def slowlog_get(
     response=Response.AGG_SUM,
     tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"),
 )
-async def slowlog_len(
-    call: Call, config: Config, fanout: Fanout, stats: ServerStats, **_: object
-) -> None:
+async def slowlog_len(call: Call, config: Config, stats: ServerStats, **_: object) -> None:
     """Return the number of entries in the slow log."""
-    call.reply.integer(len(await collect_entries(config, fanout, stats)))
+    call.reply.integer(len(await collect_entries(config, stats)))
 
 
 @admin_command(
@@ -95,10 +90,10 @@ async def slowlog_len(
     request=Request.ALL_NODES,
     response=Response.ALL_SUCCEEDED,
 )
-async def slowlog_reset(call: Call, fanout: Fanout, stats: ServerStats, **_: object) -> None:
+async def slowlog_reset(call: Call, stats: ServerStats, **_: object) -> None:
     """Clear the slow log."""
     stats.monitor.entries.clear()
-    await fanout.broadcast({"op": "slowlog-reset"})
+    await stats.fanout.broadcast({"op": "slowlog-reset"})
     call.reply.ok()
 
 
