@@ -52,6 +52,17 @@ def test_the_next_command_waits_for_the_second_round():
     assert lookups(pair.world) == (len(DAYS), 0)
 
 
+def test_the_shape_policy_and_the_doctor_see_it_as_dependent():
+    pair = month()
+    host = pair.world.workers[0].host
+    for _ in range(200):
+        pair.world.ask(("PFCOUNT", *DAYS[:6]))
+    assert (stats(pair.world)["dependent"], stats(pair.world)["batched"]) == (200, 0)
+    assert host.coordinator.commands == 200
+    assert {key for key, _ in host.sampler.top()} <= set(DAYS[:6])
+    assert host.sampler.top()
+
+
 def test_concurrent_counts_are_batched():
     pair = month()
     clients = [Connection(pair.world, number).send(("PFCOUNT", *DAYS)) for number in range(1, 21)]

@@ -278,6 +278,11 @@ cdef class Batcher:
         positions = self.dispatcher.table.keys(id, args)
         return bool(positions) and hash(args[positions[0]]) not in self.hints.ready
 
+    def note_dependent(self, bytes raw not None):
+        """Count a dependent command that the coordinator runs, and has added to its own total."""
+        if self._count(0):
+            self.sampler.note([split_command(raw)])
+
     cdef bint _count(self, uint32_t commands) except -1:
         """Count a dependent request; whether to sample it."""
         self.dependent += 1

@@ -703,6 +703,7 @@ cdef class Transaction:
         if self.is_summarized:
             return True
         self.is_summarized = True
+        self.batches.host.batcher.note_dependent(self.request.data[:self.request.used])
         if self.merged is not None:
             self.item_count = self.total
         else:
