@@ -45,7 +45,8 @@ class Monitor(Client):
         cpu = growth("used_cpu_user", "used_cpu_sys") if cpu is None else cpu
         commands = growth("total_commands_processed") or 0
         own_bytes = sum(len(name) + len(value) + 3 for name, value in before.items())
-        sent = max((growth("total_net_output_bytes") or 0) - own_bytes, 0)
+        replicated = growth("total_net_repl_output_bytes") or 0
+        sent = max((growth("total_net_output_bytes") or 0) - own_bytes - replicated, 0)
         return Statistics(
             None if cpu is None else min(cpu / seconds, 1),
             commands / seconds,

@@ -59,7 +59,7 @@ class Capture:
                 time, client, escaped, name = found.groups()
                 size = len(start) + (rest or 0) - 3 * escaped.count("\\x") - found.start(3)
                 yield Line(float(time), client, name.upper(), escaped, size)
-        except (EOFError, zlib.error):
+        except (EOFError, zlib.error, gzip.BadGzipFile):
             self.malformed += 1  # the compressed file is truncated or damaged
 
 

@@ -130,7 +130,7 @@ class Profile:
     @property
     def clients(self) -> int:
         """The number of connections, up to CLIENTS_MAX; 0 if a Unix socket hides it."""
-        return 0 if any(name.startswith("unix:") for name in self._clients) else len(self._clients)
+        return 0 if any(map(_is_shared, self._clients)) else len(self._clients)
 
     def add(self, line: Line) -> None:
         self._count(line)
@@ -184,7 +184,8 @@ class Profile:
         """Find or begin the request of a client's line. None: it is not sampled."""
         client = self._client(line.client)
         if line.name == "MULTI":
-            client.open_blocks += 1
+            # An EXEC can be missing: its line was malformed, or the port has a new client.
+            client.open_blocks = client.open_blocks + 1 if _is_shared(line.client) else 1
             if client.open_blocks == 1:
                 self._open_block(client)
         elif line.name == "RESET":
@@ -220,6 +221,10 @@ class Profile:
         if len(self._clients) > CLIENTS_MAX:
             del self._clients[next(iter(self._clients))]
         return client
+
+
+def _is_shared(client: str) -> bool:
+    return client.startswith("unix:")
 
 
 def _is_script(command: Command) -> bool:

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from router.table import full_table
-from shardctl.assess import monitor, profile
+from shardctl.assess import live, monitor, profile
 from shardctl.assess.monitor import Capture
 from shardctl.main import main
 
@@ -75,6 +75,8 @@ def test_malformed_lines_are_counted():
     assert (found["commands"], found["malformed_lines"]) == (10, 4)
     found = assess(gzip.compress(capture(CACHE).encode())[:-20])
     assert found["malformed_lines"] == 1
+    found = assess(gzip.compress(capture(CACHE).encode()) + b"junk")
+    assert found["malformed_lines"] == 1
     result = run("junk\n")
     assert result.exit_code == 1
     assert "no commands (malformed lines: 1)" in result.stderr
@@ -103,6 +105,22 @@ def test_interleaved_blocks_belong_to_their_clients():
     assert found["requests"] == 1800
     assert found["cross_shard_percent"]["transactions"] == pytest.approx(100 / 3 / 2, abs=0.01)
     assert found["key_groups"] == ["key-group u_ 2x_"]
+
+
+def test_a_missing_exec_does_not_swallow_later_requests():
+    later = capture(["a> MULTI", "a> INCR n", "a> EXEC", "a> GET k:@"], 50)
+    found = assess(capture(["a> MULTI"], 1) + later)
+    assert (found["requests"], found["cross_shard_percent"]["transactions"]) == (101, 0)
+
+
+def test_the_replication_stream_does_not_count_as_replies(monkeypatch):
+    names = "total_commands_processed", "total_net_output_bytes", "total_net_repl_output_bytes"
+    totals = ("0", "0", "0"), ("1000", "90010000", "90000000")
+    infos = (dict(zip(names, values, strict=True)) for values in totals)
+    monkeypatch.setattr(live, "STATISTICS_SECONDS", 0.001)
+    monkeypatch.setattr(live.Monitor, "__init__", lambda self: None)
+    monkeypatch.setattr(live.Monitor, "_info", lambda self: next(infos))
+    assert live.Monitor().statistics().reply_bytes == pytest.approx(10, abs=0.1)
 
 
 def test_watched_keys_count_for_the_block_and_discarded_ones_do_not():
