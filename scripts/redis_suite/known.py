@@ -158,7 +158,10 @@ FAILURES = {
         "does not wait while its replication offset is 0."
     ),
     "Process title set": "The test expects the program to be named `redis-server`.",
-    "EVAL does not leak": "`used_memory_lua` is the sum over the interpreters of all processes.",
+    "EVAL does not leak|Verify Lua performs GC correctly.*to be less than": (
+        "The test limits Lua's memory. shardis reports the sum over the interpreters of all "
+        "processes."
+    ),
     "SRANDMEMBER with a dict containing long chain": HASH_TABLE,
     "LATENCY of expire events": "Large values are freed in the background, so no spike occurs.",
     "FLUSHDB ASYNC can reclaim memory": "The data takes less memory than the test expects.",
