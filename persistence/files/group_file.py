@@ -40,7 +40,7 @@ def write_groups(directory: Path, groups: KeyGroups) -> None:
     replace_file(directory / GROUP_FILE, f"{groups.encode()}{learned}\n")
 
 
-def remember_groups(directory: Path) -> None:
+def remember_groups(directory: Path, *, even_none: bool = False) -> None:
     """Store the active rules beside new data, unless rules were already chosen. Raises OSError."""
-    if active_groups() and not (directory / GROUP_FILE).exists():
+    if (even_none or active_groups()) and not (directory / GROUP_FILE).exists():
         write_groups(directory, active_groups())

@@ -70,7 +70,7 @@ def commit_plain(directory: Path, name: str) -> None:
 
 def replace_with_plain(source: Path, target: Path) -> None:
     """Rename a complete RDB file, and make it the snapshot. Raises OSError."""
-    remember_groups(target.parent)
+    remember_groups(target.parent, even_none=True)  # a lone RDB file gets the built-in rules
     os.rename(source, target)
     sync_directory(target.parent)
     commit_plain(target.parent, target.name)

@@ -231,8 +231,7 @@ def restore(
             refuse(f"{directory} already contains AOF files. Use --force to replace them.")
         summary = ""
         if before_flush or is_archive(source):
-            summary = _stage_point(source, staged, second, before_flush)
-            _stage_groups(source, directory, staged)
+            summary = _stage_point(source, directory, staged, second, before_flush)
             original = choose_name(source, AofName()) if isinstance(source, Path) else AofName()
         else:
             with local_backup(source) as local:
@@ -255,7 +254,12 @@ def restore(
     )
 
 
-def _stage_point(source: Path | str, staged: Path, second: int | None, before_flush: bool) -> str:
+def _stage_point(
+    source: Path | str, directory: Path, staged: Path, second: int | None, before_flush: bool
+) -> str:
+    from persistence.files.group_file import read_groups, write_groups
+    from persistence.files.layout import LayoutError
+    from protocol.key_groups import BUILT_IN
     from shardctl.storage.point_in_time import (
         Dataset,
         is_archive,
@@ -267,20 +271,13 @@ def _stage_point(source: Path | str, staged: Path, second: int | None, before_fl
     summary = Dataset(archive or source, staged, second, before_flush).summary()
     if archive and second is None and not before_flush:
         mention_earlier_history(archive)
-    return summary
-
-
-def _stage_groups(source: Path | str, directory: Path, staged: Path) -> None:
-    """A rebuilt AOF records no key groups, so a server would start it without any."""
-    from persistence.files.group_file import read_groups, write_groups
-    from persistence.files.layout import LayoutError
-    from protocol.key_groups import BUILT_IN
-
-    groups = BUILT_IN
+    groups = BUILT_IN if archive else None  # a rebuilt AOF records no key groups
     for place in (directory, source) if isinstance(source, Path) else (directory,):
-        with contextlib.suppress(LayoutError):  # a damaged preference must not stop a restore
+        with contextlib.suppress(LayoutError, OSError):  # a preference must not stop a restore
             groups = groups if (stored := read_groups(place)) is None else stored
-    write_groups(staged, groups)
+    if groups is not None:
+        write_groups(staged, groups)
+    return summary
 
 
 def _stage_copy(source: Path, staged: Path, second: int | None) -> None:

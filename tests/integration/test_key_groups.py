@@ -71,6 +71,17 @@ def test_one_shard_stays_loadable_by_redis_whose_dump_gets_the_built_in_rule(
         check(server, DATA)
 
 
+def test_a_directory_without_rules_stays_so_when_it_saves_a_plain_rdb(tmp_path: Path) -> None:
+    with started(ours(tmp_path, "--key-group", "none", shards=2, workers=1)) as server:
+        fill(server, DATA)
+        assert call(server, "SAVE") == OK
+    for _ in range(2):  # the first save removes the manifest, which recorded the rules
+        with started(ours(tmp_path, shards=1, workers=1)) as server:
+            assert not rules_of(server)
+            check(server, DATA)
+            assert call(server, "SAVE") == OK
+
+
 def test_a_rebuilt_aof_keeps_the_known_rules_or_gets_the_built_in_one(tmp_path: Path) -> None:
     archive, restored, own = (tmp_path / name for name in ("archive", "restored", "own"))
     archive.mkdir()
@@ -89,6 +100,10 @@ def test_a_rebuilt_aof_keeps_the_known_rules_or_gets_the_built_in_one(tmp_path: 
         assert (own / "shards.groups").read_text() == rules
         run("restore", archive, own, "--force")
         assert (own / "shards.groups").read_text() == rules
+    for directory in (restored, own):  # as with an AOF from Redis, or in cluster mode
+        (directory / "shards.groups").unlink()
+    run("restore", restored, own, "--before-flush", "--force")
+    assert not (own / "shards.groups").exists()
     (own / "shards.groups").write_text("damaged")
     run("restore", archive, own, "--force")
     assert (own / "shards.groups").read_text() == "bull:=2\n"
