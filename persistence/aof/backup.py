@@ -308,8 +308,7 @@ def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None
 
 def _cut(log: Path, manifest: Manifest, second: int) -> None:
     if (begun := _begun(log, manifest)) > second:
-        when = _local_time(begun)
-        raise BackupError(f"The backup only goes back to {when}. Use an older backup")
+        raise BackupError(f"The backup only goes back to {_local_time(begun)}. Use an older backup")
     stamped = False
     undated = ""  # an incr file without timestamps
     for at, part in enumerate(manifest.increments):

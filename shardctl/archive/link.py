@@ -6,11 +6,10 @@ import contextlib
 import re
 from typing import Final
 
-from protocol.requests import encode
 from replication.status import ANNOUNCE
 from shardctl.archive.objects import ID, Mark
 from shardctl.archive.stores import ArchiveError
-from shardctl.common.client import Client, ProtocolError, ServerError
+from shardctl.common.client import Client, ProtocolError, ServerError, request
 from shardctl.common.replication_client import ReplicationClient
 
 POLL_SECONDS: Final = 0.1
@@ -84,13 +83,10 @@ class Link(ReplicationClient):
         return None
 
     def acknowledge(self, offset: int, stored_ms: int) -> None:
-        self._send("REPLCONF", "ACK", offset, "STORED", stored_ms)
-
-    def _send(self, *words: object) -> None:
-        self.send(encode([str(word).encode(errors="surrogateescape") for word in words]))
+        self.send(request(map(str, ("REPLCONF", "ACK", offset, "STORED", stored_ms))))
 
     def _call(self, *words: object) -> str:
-        self._send(*words)
+        self.send(request(map(str, words)))
         reply = self.read_line().decode(errors="replace")
         if reply.startswith("-"):
             raise ServerError(reply[1:])

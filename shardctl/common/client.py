@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -121,7 +121,7 @@ class Client:
         return self._exchange(commands)
 
     def _exchange(self, commands: Sequence[Sequence[str | bytes]]) -> list[Any]:
-        self._socket.sendall(b"".join(map(_request, commands)))
+        self._socket.sendall(b"".join(map(request, commands)))
         self._pending += len(commands)
         while len(self._unread) < self._pending:
             if not (data := self._socket.recv(RECEIVE_BYTES)):
@@ -135,7 +135,7 @@ class Client:
         return replies
 
 
-def _request(words: Sequence[str | bytes]) -> bytes:
+def request(words: Iterable[str | bytes]) -> bytes:
     return encode([word if isinstance(word, bytes) else bytes_of(word) for word in words])
 
 

@@ -12,7 +12,7 @@ from replication.replica.errors import LinkError
 from replication.replica.payload import Payload
 from shardctl.common.client import ProtocolError, Target, connect
 
-RECEIVE_BYTES: Final = 1 << 20
+RECEIVE_BYTES: Final = 256 * 1024
 
 
 class ReplicationClient:

@@ -149,29 +149,27 @@ class AofRewrite:
 
         Raises OSError.
         """
-        async with self._finishing:
-            await self._finish_base()
-
-    async def _finish_base(self) -> None:
         files, writer = self._files, self._writer
-        is_rdb = bool(self._values["aof-use-rdb-preamble"])
-        if not is_rdb:
-            await self._write_commands()
-        # Without its header, the new incr file would not identify the base's point in time.
-        if writer.on and not writer.history.is_durable and not await writer.sync():
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
-        manifest = files.manifest.copy()
-        manifest.owner = files.owner
-        part = manifest.new_base(is_rdb)
-        manifest.retire_increments(self._rewritten)
-        directory = files.directory_in(self._next_root)
-        if self._moves:  # files there are from earlier AOFs or failed moves
-            manifest.retire(manifests.read(directory, manifest.name))
-            manifest.history = [old for old in manifest.history if (directory / old.name).exists()]
-        await files.run(partial(files.disk.rename, self._base, directory / part.name))
-        path = next_of(manifests.path_of(directory, manifest.name))
-        await files.run(partial(files.disk.replace, path, manifests.encoded(manifest)))
-        self._finished = manifest
+        async with self._finishing:
+            is_rdb = bool(self._values["aof-use-rdb-preamble"])
+            if not is_rdb:
+                await self._write_commands()
+            # Without its header, the new incr file would not identify the base's point in time.
+            if writer.on and not writer.history.is_durable and not await writer.sync():
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+            manifest = files.manifest.copy()
+            manifest.owner = files.owner
+            part = manifest.new_base(is_rdb)
+            manifest.retire_increments(self._rewritten)
+            directory = files.directory_in(self._next_root)
+            if self._moves:  # files there are from earlier AOFs or failed moves
+                manifest.retire(manifests.read(directory, manifest.name))
+                history = manifest.history
+                manifest.history = [old for old in history if (directory / old.name).exists()]
+            await files.run(partial(files.disk.rename, self._base, directory / part.name))
+            path = next_of(manifests.path_of(directory, manifest.name))
+            await files.run(partial(files.disk.replace, path, manifests.encoded(manifest)))
+            self._finished = manifest
 
     async def discard_base(self) -> None:
         """Delete the new base and its manifest, after the rewrite has failed in any shard."""

@@ -68,11 +68,10 @@ class AppendOnly:
     ) -> None:
         self._runner, self._values, self._index, self._shards = runner, values, index, shards
         self.ask = ask  # queries the router about other shards' AOFs; None if there are none
-        board, record = board or AofBoard(), record or AofRecord()
-        self._board = board
+        self._board, record = board or AofBoard(), record or AofRecord()
         self.files = files = AofFiles(values, directory, index, shards)
         self.writer = AofWriter(
-            runner, values, files, on_released, index=index, record=record, board=board
+            runner, values, files, on_released, index=index, record=record, board=self._board
         )
         self.rewrite = AofRewrite(runner, values, files, self.writer)
         self.log, self.links = self.writer.log, self.writer.links
@@ -147,7 +146,7 @@ class AppendOnly:
         fits = before == 1 or self.ask is None or groups == active_groups()
         if not before or (before == self._shards and fits):
             return
-        resharding = Resharding(
+        self._loading = Resharding(
             self._runner,
             self._values,
             files.root,
@@ -158,8 +157,7 @@ class AppendOnly:
             slots_of=self.slots_of,
             on_libraries=self.on_libraries,
         )
-        self._loading = resharding
-        await resharding.run()
+        await self._loading.run()
 
     async def reload(self) -> None:
         """Flush the dataset and load it again. On failure the process exits, having no data."""

@@ -56,7 +56,7 @@ class Loader:
         self.runner = runner
         self.scripts = scripts
         self.values = values
-        self.appendonly = appendonly
+        self.appendonly, self.files = appendonly, appendonly.files
         self.saving = saving
         self.moving = moving
         self.router = router
@@ -154,11 +154,9 @@ class Loader:
     def _validate(self) -> None:
         """Check that the data files belong together. Raises LayoutError, OSError."""
         names = Names(self.saved_in[1], self.values["appenddirname"], self.values["appendfilename"])
-        root = self.appendonly.files.root if self.from_aof else Path(self.saved_in[0])
+        root = self.files.root if self.from_aof else Path(self.saved_in[0])
         with contextlib.suppress(ManifestError):  # loading reports it, in Redis's words
-            for warning in validate(
-                root, names, aof=self.from_aof, own=self.appendonly.files.directory
-            ):
+            for warning in validate(root, names, aof=self.from_aof, own=self.files.directory):
                 logger.warning("%s", warning)
 
     async def _fetch_libraries(self) -> None:
@@ -183,7 +181,7 @@ class Loader:
             if self.boot.index == 0:
                 await self._store_slot_map()
             await self.router.ask({"op": "together", "step": "mapped"})
-        manifest = self.appendonly.files.manifest
+        manifest = self.files.manifest
         self.appendonly.open()
         if manifest.owner and not manifest.dataset:
             # Only the new header shows that a released AOF belongs with this version's slot maps.
@@ -191,20 +189,18 @@ class Loader:
 
     def _lacks_slot_map(self) -> bool:
         shards = len(self.boot.topology.shards)
-        return (
-            shards > 1 and len(slot_files.read_slot_map(self.appendonly.files.root) or ()) != shards
-        )
+        return shards > 1 and len(slot_files.read_slot_map(self.files.root) or ()) != shards
 
     async def _store_slot_map(self) -> None:
         """Store even the initial map, so that an archive unpacked in place replaces a later one."""
-        topology, path = self.boot.topology, self.appendonly.files.root / slot_files.SLOT_MAP
+        topology, path = self.boot.topology, self.files.root / slot_files.SLOT_MAP
         text = slot_files.slot_map(layout.ranges_of(topology.slots, len(topology.shards)))
         with contextlib.suppress(OSError):  # the first slot move retries
             await DATA_DISK.run(durable.replace_file, path, text)
 
     def _drop_foreign_keys(self) -> None:
         """Delete the leftovers of slot moves. Raises LoadError if no move explains them."""
-        directory = self.appendonly.files.root
+        directory = self.files.root
         count = sum(
             self.keyspace.slot_size(database, slot)
             for slot, is_kept in enumerate(self.moving.kept or ())
@@ -219,14 +215,12 @@ class Loader:
             )
             raise LoadError("the slot map is missing")
         if count and self.appendonly.recovered.is_released:
-            require_released_map(
-                directory, self.appendonly.files.directory, self.appendonly.files.manifest
-            )
+            require_released_map(directory, self.files.directory, self.files.manifest)
         if count:
             logger.warning(
                 "Dropping %d keys from the AOF in %s: their slots have moved to other shards, "
                 "according to %s",
-                *(count, self.appendonly.files.directory, directory / slot_files.SLOT_MAP),
+                *(count, self.files.directory, directory / slot_files.SLOT_MAP),
             )
         self.moving.forget_foreign()
 
