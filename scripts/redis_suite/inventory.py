@@ -49,7 +49,7 @@ def definitions(unit: str, source: str) -> list[Definition]:
     return found
 
 
-def skip_patterns(tests: list[Definition]) -> list[str]:
+def skip_patterns(tests: list[Definition], shards: int = 1) -> list[str]:
     """Return regexes for the suite's skip file.
 
     The suite skips by name, so a pattern that also matches a wanted test is left out.
@@ -57,7 +57,8 @@ def skip_patterns(tests: list[Definition]) -> list[str]:
     wanted = [test.name for test in tests if not test.skip]
     patterns = [f"^{test.pattern}$" for test in tests if test.skip]
     exact = [one for one in patterns if not any(re.match(one, name) for name in wanted)]
-    return [*exact, *known.DISRUPTIVE]
+    harmless = known.ONLY_WITH_SHARDS if shards == 1 else ()
+    return [*exact, *(one for one, why in known.DISRUPTIVE.items() if why not in harmless)]
 
 
 def _command_end(source: str, start: int) -> int:

@@ -26,6 +26,7 @@ HASH_TABLE = "The test inspects Redis's chained hash table, which shardis does n
 EXPIRED_FIELDS = "The test expects expired hash fields to be counted until they are accessed."
 LOG_LINE = "The test expects a specific line in the server log."
 BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates only on demand."
+ONLY_WITH_SHARDS = (FILE_LAYOUT, TRACKING_LIMIT)  # these do not apply to a single shard
 
 # Tests that fail and then hang or break their unit. They count as failed without running.
 DISRUPTIVE = {

@@ -120,7 +120,7 @@ def run(
         port, started = ports.get(), time.monotonic()
         try:
             with tempfile.TemporaryDirectory(prefix="suite-", ignore_cleanup_errors=True) as folder:
-                prepare(checkout, Path(folder), inventory[unit])
+                prepare(checkout, Path(folder), inventory[unit], settings.get("shards", 1))
                 source = Path(folder, f"tests/{unit}.tcl")
                 source.write_bytes(with_dead_primary(source.read_bytes(), dead.getsockname()[1]))
                 execute(_command(unit, port, timeout, settings), Path(folder), log, timeout, stop)
@@ -205,7 +205,7 @@ def _tools() -> Path:
     return server.parent
 
 
-def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
+def prepare(checkout: Path, folder: Path, tests: list[Definition], shards: int = 1) -> None:
     """Lay out the folder like a built Redis tree whose redis-server is shardis."""
     shutil.copytree(checkout / "tests", folder / "tests", ignore=shutil.ignore_patterns("tmp"))
     (folder / "tests/tmp").mkdir()
@@ -226,7 +226,8 @@ def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     command = shlex.join(["env", *variables, sys.executable, "-m", "router.main"])
     server.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
     server.chmod(0o755)
-    (folder / "skipfile").write_text("".join(f"/{pattern}\n" for pattern in skip_patterns(tests)))
+    skipped = skip_patterns(tests, shards)
+    (folder / "skipfile").write_text("".join(f"/{pattern}\n" for pattern in skipped))
 
 
 def _command(unit: str, port: int, timeout: int, settings: Mapping[str, int]) -> list[str]:
