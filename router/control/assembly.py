@@ -179,7 +179,9 @@ class Assembly:
         plan, refusals, place = supervisor.plan, self.refusals, self.startup.place
         barrier = Barrier(supervisor)
         self.pause = barrier.client_pause
-        replication = Replication(config, supervisor, refusals, self.pause, self.settings.set_role)
+        replication = Replication(
+            config, supervisor, refusals, self.pause, self.settings.set_role, self._member_fields
+        )
         saver = Saver(*core, refusals, barrier, replication.position)
         recovery = Recovery(
             plan.shards, supervisor.settlement, plan.aof_board, plan.page.skip_serials
@@ -211,16 +213,14 @@ class Assembly:
             self.node_data = NodeData(supervisor, self.moves)
             self.bus = Bus(config, supervisor, NodeRole(self.node_data, replication))
         if self.sharing is None:
-            replication.member_fields = lambda: fields_without_group(config.values)
             return
         if config["primary-port"]:
             self.gate = PortGate(replication, self._set_primary_port, self._publish)
         set_port = self.gate.allow if self.gate else self._set_primary_port
+        denial = self.sharing.denial
         self.member = Member(
-            config, replication, self.rewriter, supervisor, set_port, self._publish
+            config, replication, self.rewriter, supervisor, set_port, self._publish, denial
         )
-        self.member.shared_fields = partial(getattr, self.sharing, "fields")
-        self.member.elections.sharing_problem = self.sharing.denial
 
     def _build_lifecycle(self) -> None:
         config, startup, replication = self.config, self.startup, self.replication
@@ -371,6 +371,11 @@ class Assembly:
             "dropped-slots": self.claims.state,
             BOOT_VIEW: None if self.node_data is None else self.node_data.shared_view,
         }
+
+    def _member_fields(self) -> list[tuple[str, str]]:
+        if self.member is None or self.sharing is None:
+            return fields_without_group(self.config.values)
+        return self.member.fields(self.sharing.fields)
 
     def _answer(self, child: Child, message: ToRouter) -> Any:
         return self._publisher.answer(child, message)

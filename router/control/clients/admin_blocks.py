@@ -56,6 +56,7 @@ class Block:
     began_at: float
 
 
+@dataclass(eq=False, repr=False)
 class AdminBlocks:
     """Grants admin blocks exclusive use of the server, one at a time.
 
@@ -63,19 +64,13 @@ class AdminBlocks:
     `is_configuring` reports a CONFIG SET in progress, which may be waiting for the block.
     """
 
-    def __init__(
-        self,
-        supervisor: Supervisor,
-        pause: ClientPause,
-        drain_stream: Callable[[], Awaitable[object]],
-        check_scripts: Callable[[], None],
-        is_configuring: Callable[[], bool],
-    ) -> None:
-        self._supervisor = supervisor
-        self._pause = pause
-        self._drain_stream = drain_stream
-        self._check_scripts = check_scripts
-        self._is_configuring = is_configuring
+    _supervisor: Supervisor
+    _pause: ClientPause
+    _drain_stream: Callable[[], Awaitable[object]]
+    _check_scripts: Callable[[], None]
+    _is_configuring: Callable[[], bool]
+
+    def __post_init__(self) -> None:
         self._block: Block | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._next_observer_at = 0.0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.ipc.messages import ChangeUsers, Clients, LoadScripts
@@ -20,20 +21,16 @@ ASK_SECONDS_MAX: Final = 5.0
 Pairs = list[tuple[bytes, bytes]]
 
 
+@dataclass(eq=False, repr=False)
 class Applier:
     """`send_users` updates the other processes. `configure` is CONFIG SET, and raises SetError."""
 
-    def __init__(
-        self,
-        state: SharedState,
-        supervisor: Supervisor,
-        send_users: Callable[[ChangeUsers], Awaitable[None]],
-        configure: Callable[[Pairs], Awaitable[None]],
-    ) -> None:
-        self._state = state
-        self._supervisor = supervisor
-        self._send_users = send_users
-        self.configure = configure
+    _state: SharedState
+    _supervisor: Supervisor
+    _send_users: Callable[[ChangeUsers], Awaitable[None]]
+    configure: Callable[[Pairs], Awaitable[None]]
+
+    def __post_init__(self) -> None:
         self.rejected: set[str] = set()  # the group's settings that this server cannot apply
         self._settings_lock = asyncio.Lock()
         self._scripts_lock = asyncio.Lock()

@@ -9,6 +9,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from router.common.log import logger
@@ -19,19 +20,16 @@ NO_ROUTE_SECONDS_MAX: Final = 3.0
 """Longer than a replica takes to turn to a new primary."""
 
 
+@dataclass(eq=False, repr=False)
 class PortGate:
     """The port starts closed. `set_port` returns False if it has to be retried."""
 
-    def __init__(
-        self,
-        replication: Replication,
-        set_port: Callable[[bool], Awaitable[bool]],
-        on_ready: Callable[[], None],
-    ) -> None:
-        replication.awaits_port = True
-        self._on_ready = on_ready
-        self._replication = replication
-        self._set_port = set_port
+    _replication: Replication
+    _set_port: Callable[[bool], Awaitable[bool]]
+    _on_ready: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._replication.awaits_port = True
         self._is_allowed = True
         self._changing = asyncio.Lock()
         self._routed_at = -math.inf

@@ -69,6 +69,7 @@ class Replication:
     _refusals: Refusals
     _pause: ClientPause
     _on_role: Callable[[bool], None]
+    _member_fields: Callable[[], list[tuple[str, str]]] = list  # for INFO
 
     def __post_init__(self) -> None:
         self.replicator = ReplicatorHandle(self._supervisor, self._status_changed)
@@ -89,7 +90,6 @@ class Replication:
         self._awaits_sync = self.primary is not None  # since the start or the last demotion
         self._has_joined = self.primary is None  # as the primary, or synced and not in a full sync
         self.is_nominated = False  # it has the group's newest data, so it needs no sync
-        self.member_fields: Callable[[], list[tuple[str, str]]] = list  # for INFO
         self.loaded_at: Position | None = None  # the position of the files loaded at startup
         self.is_leaving = False  # it has sentinels, and is shutting down
         self.is_isolated = False  # from its group, so primary-port is closed
@@ -188,7 +188,7 @@ class Replication:
             group_size=len(config["sentinel-servers"].split()),
             serves_stale_data=bool(config["replica-serve-stale-data"]),
             sentinel_state=self._sentinel_state,
-            member_fields=self.member_fields(),
+            member_fields=self._member_fields(),
             status=self.replicator.status,
         )
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
@@ -47,34 +47,30 @@ class Refused(Exception):
     """The error reply to a sentinel."""
 
 
+@dataclass(eq=False, repr=False)
 class Elections:
     """Does nothing while min-sync-replicas is 0. `on_change` is called when `fields` has."""
 
-    def __init__(
-        self,
-        config: Config,
-        replication: Replication,
-        supervisor: Supervisor,
-        tracker: Tracker,
-        queries: Queries,
-        on_change: Callable[[], None],
-    ) -> None:
-        self._config = config
-        self._replication = replication
-        self._supervisor = supervisor
-        self._tracker = tracker
-        self._queries = queries
-        self._on_change = on_change
-        self._voters = Voters(config, replication, queries, supervisor.plan.run_id)
-        self.sharing_problem: Callable[[], str | None] = lambda: None
-        self._reset(Mode.DECIDING if config["min-sync-replicas"] else None)
+    _config: Config
+    _replication: Replication
+    _supervisor: Supervisor
+    _tracker: Tracker
+    _queries: Queries
+    _on_change: Callable[[], None]
+    sharing_problem: Callable[[], str | None] = lambda: None
+
+    def __post_init__(self) -> None:
+        self._voters = Voters(
+            self._config, self._replication, self._queries, self._supervisor.plan.run_id
+        )
+        self._reset(Mode.DECIDING if self._config["min-sync-replicas"] else None)
         self._fencing: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
         self.should_yield = False  # it was elected over a member with a better replica-priority
-        tracker.elected_epoch = lambda: self._elector.epoch if self._leads else None
-        replication.on_demotion = lambda: self._elector.resign()
-        replication.on_loss = self._lose
-        replication.on_configure = self._configure
+        self._tracker.elected_epoch = lambda: self._elector.epoch if self._leads else None
+        self._replication.on_demotion = lambda: self._elector.resign()
+        self._replication.on_loss = self._lose
+        self._replication.on_configure = self._configure
 
     def _reset(self, mode: Mode | None) -> None:
         self._elector, self._survey = Elector(), Survey(self._supervisor.plan.run_id)

@@ -51,6 +51,7 @@ class Member:
         supervisor: Supervisor,
         set_port: SetPort,
         on_change: Callable[[], None],
+        sharing_problem: Callable[[], str | None],
     ) -> None:
         self._config = config
         self._replication = replication
@@ -62,14 +63,12 @@ class Member:
         self.new_queries = queries
         self._tracker = Tracker(config, replication, rewriter, queries(), on_change)
         self.elections = Elections(
-            config, replication, supervisor, self._tracker, queries(), on_change
+            config, replication, supervisor, self._tracker, queries(), on_change, sharing_problem
         )
         self._isolation = IsolationMonitor(config, replication, queries(), set_port)
         self._logged = ""
         self._chosen: Address | None = None  # the primary that it follows, until it has synced
         self._candidates: list[Address] = []  # the replicas that it shows to the sentinels
-        self.shared_fields: Callable[[], list[tuple[str, str]]] = list
-        replication.member_fields = self._fields
 
     async def run(self) -> None:
         config = self._config
@@ -89,10 +88,10 @@ class Member:
             self._keep_role(), self._tracker.run(), self._isolation.run(), self.elections.run()
         )
 
-    def _fields(self) -> list[tuple[str, str]]:
+    def fields(self, shared: list[tuple[str, str]]) -> list[tuple[str, str]]:
         """Sentinels discover replicas only in the INFO of the server that they name."""
         candidates = self._candidates if self._replication.is_asking else []
-        return [*self._tracker.fields, *self.elections.fields, *self.shared_fields()] + [
+        return [*self._tracker.fields, *self.elections.fields, *shared] + [
             (f"slave{index}", f"ip={host},port={port},state=wait_bgsave,offset=0,lag=0")
             for index, (host, port) in enumerate(candidates)
         ]

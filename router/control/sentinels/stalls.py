@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from actors.ipc.messages import Pause
@@ -29,6 +30,7 @@ DOUBT_SECONDS_MAX: Final = 3.0
 """How long after a stall to wait for a sentinel that still has not heard from this server."""
 
 
+@dataclass(eq=False, repr=False)
 class StallFence:
     """Pauses a primary's writes while one of its processes is stalled.
 
@@ -37,21 +39,14 @@ class StallFence:
     `ask` returns what the sentinels think of this server. It is None outside a group.
     """
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        replication: Replication,
-        pause: ClientPause,
-        awaits_shard: Callable[[], bool],
-        ask: Callable[[], Awaitable[Standing]] | None,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._replication = replication
-        self._pause = pause
-        self._awaits_shard = awaits_shard
-        self._ask = ask
+    _config: Config
+    _supervisor: Supervisor
+    _replication: Replication
+    _pause: ClientPause
+    _awaits_shard: Callable[[], bool]
+    _ask: Callable[[], Awaitable[Standing]] | None
+
+    def __post_init__(self) -> None:
         self._ran_at = self._flowed_at = self._stalled_at = time.monotonic()
         self._replicas = 0  # when last checked
         self._is_checking = False  # so that a closed fence will be opened again

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import dataclass
 from typing import Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
@@ -25,19 +26,13 @@ SECONDS_MAX: Final = 7.0
 """Less than the stream outlasts a shard."""
 
 
+@dataclass(eq=False, repr=False)
 class StepDown:
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        replication: Replication,
-        standing: StandingQuery,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._replication = replication
-        self._standing = standing
-        self._task: asyncio.Task[None] | None = None
+    _config: Config
+    _supervisor: Supervisor
+    _replication: Replication
+    _standing: StandingQuery
+    _task: asyncio.Task[None] | None = None
 
     def begin(self) -> bool:
         """Start stepping down if possible.

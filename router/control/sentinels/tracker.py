@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -32,27 +32,22 @@ SETTLING_CHECKPOINTS: Final = 3
 """After the last write. A replica needs them to see its primary's last checkpoint."""
 
 
+@dataclass(eq=False, repr=False)
 class Tracker:
     """Create it before the start changes the AOF. `on_change` is called when `fields` has."""
 
-    def __init__(
-        self,
-        config: Config,
-        replication: Replication,
-        rewriter: Rewriter,
-        queries: Queries,
-        on_change: Callable[[], None],
-    ) -> None:
-        self._config = config
-        self._replication = replication
-        self._rewriter = rewriter
-        self._queries = queries
-        self._on_change = on_change
-        sentinels = config["sentinel-addresses"].lower().split()
-        monitors = tuple(f"{config['sentinel-group']} at {one}" for one in sentinels)
+    _config: Config
+    _replication: Replication
+    _rewriter: Rewriter
+    _queries: Queries
+    _on_change: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        sentinels = self._config["sentinel-addresses"].lower().split()
+        monitors = tuple(f"{self._config['sentinel-group']} at {one}" for one in sentinels)
         self._stored = self._read(monitors)
         self._record = replace(self._stored or Record(), monitors=monitors)
-        self._files_at_start = self._sizes(rewriter.place.path)
+        self._files_at_start = self._sizes(self._rewriter.place.path)
         self._position: Position | None = None
         self._is_open = False
         self._checkpoints_due = 0

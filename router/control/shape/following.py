@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import dataclass
 from typing import Final
 
 from actors.system.container import processors
@@ -26,20 +27,16 @@ REGROUP_BYTES_MAX: Final = 256 << 20
 """Up to this size, a replica merges its shards for a moment to change its key groups."""
 
 
+@dataclass(eq=False, repr=False)
 class Following:
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        replication: Replication,
-        reshaper: Reshaper,
-        regrouping: Regrouping,
-    ) -> None:
-        self._supervisor = supervisor
-        self._replication = replication
-        self._reshaper = reshaper
-        self._regrouping = regrouping
-        self._queries = Queries(config, "", _numeric)
+    _config: Config
+    _supervisor: Supervisor
+    _replication: Replication
+    _reshaper: Reshaper
+    _regrouping: Regrouping
+
+    def __post_init__(self) -> None:
+        self._queries = Queries(self._config, "", _numeric)
         self._refused_on = ""  # our end of the link to a primary that has no shape to tell
         self._failed_groups: KeyGroups | None = None
 

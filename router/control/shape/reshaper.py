@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.ipc.messages import SetConfig
@@ -38,26 +39,19 @@ TURN_ON: Final = "CONFIG SET shards auto lets the server choose"
 DECISIONS: Final = ("splits", "merges", "regroupings", "postponed", "failed")
 
 
+@dataclass(eq=False, repr=False)
 class Reshaper:
     """What the policy sees of the server, and how it acts on it."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        moves: SlotMover,
-        resizer: Resizer,
-        mode: ShardMode,
-        obstacles: Obstacles,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._moves = moves
-        self._resizer = resizer
-        self._mode = mode
-        self._obstacles = obstacles
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _moves: SlotMover
+    _resizer: Resizer
+    _mode: ShardMode
+    _obstacles: Obstacles
+
+    def __post_init__(self) -> None:
         self._is_resizing = False
         self._setback = ""  # why the last resize did not start or finish
         self._retry_at = self._forced_until = 0.0

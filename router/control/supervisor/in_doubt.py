@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
@@ -33,6 +34,7 @@ JOURNAL_BYTES: Final = 1 << 20
 """The size of a worker's intent log of unanswered one-phase commits. If full, locks are used."""
 
 
+@dataclass(eq=False, repr=False)
 class InDoubtResolver:
     """Resolves in-doubt transactions after a worker or shard dies.
 
@@ -41,22 +43,14 @@ class InDoubtResolver:
     on_doubt: called once all shards have exited, so that they recover their AOFs together.
     """
 
-    def __init__(
-        self,
-        workers: Sequence[Child],
-        shards: Sequence[Child],
-        *,
-        kill: Callable[[Child], None],
-        end: Callable[[Child], Awaitable[None]],
-        has_logs: Callable[[], bool],
-        on_doubt: Callable[[], None],
-    ) -> None:
-        self._workers = workers
-        self._shards = shards
-        self._kill = kill
-        self._end = end
-        self._has_logs = has_logs
-        self._on_doubt = on_doubt
+    _workers: Sequence[Child]
+    _shards: Sequence[Child]
+    kill: Callable[[Child], None]
+    end: Callable[[Child], Awaitable[None]]
+    has_logs: Callable[[], bool]
+    on_doubt: Callable[[], None]
+
+    def __post_init__(self) -> None:
         # Keyed by worker index, and inherited by a worker's replacement.
         self.debts: dict[int, Debts] = defaultdict(Debts)
         self.journals: dict[int, Journal] = defaultdict(lambda: Journal(JOURNAL_BYTES))
@@ -125,7 +119,7 @@ class InDoubtResolver:
     def needs_logs(self) -> bool:
         """Whether a crash may have left a transaction that only the AOFs can resolve."""
         down = (shard.index for shard in self._shards if not shard.ready)
-        return self._has_logs() and (
+        return self.has_logs() and (
             bool(self._under_way) or any(self.owed_by(index).doubted for index in down)
         )
 
@@ -145,8 +139,8 @@ class InDoubtResolver:
         await asyncio.shield(self._begin(self._begin_anew()))
 
     async def _begin_anew(self) -> None:
-        await asyncio.gather(*map(self._end, self._shards))
-        self._on_doubt()
+        await asyncio.gather(*map(self.end, self._shards))
+        self.on_doubt()
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -168,13 +162,13 @@ class InDoubtResolver:
                 worker.name,
             )
             if worker.link is link:
-                self._kill(worker)
+                self.kill(worker)
             return
         concerned.discard(worker)
-        if is_in_doubt and not self._has_logs() and worker.link is link:
+        if is_in_doubt and not self.has_logs() and worker.link is link:
             # The AOF was being enabled or disabled, so no reload will release the locks.
             logger.warning("Killing %s to unlock the keys of an in-doubt transaction", worker.name)
-            self._kill(worker)
+            self.kill(worker)
 
     async def _end_transactions(
         self,
@@ -183,7 +177,7 @@ class InDoubtResolver:
         answers: list[asyncio.Future[Any]],
         lost: bool,
     ) -> None:
-        ended = await end_transactions(links, answers, lost=lost, logged=self._has_logs())
+        ended = await end_transactions(links, answers, lost=lost, logged=self.has_logs())
         if ended is None:
             logger.warning(
                 "%s and a shard died during a transaction. Reloading all shards from the AOF",

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -40,6 +41,7 @@ class Record:
         self.stuck: list[int] = []  # the stuck shards last reported to this worker
 
 
+@dataclass(eq=False, repr=False)
 class Watchdog:
     """Monitors the children's health, and kills stuck ones.
 
@@ -48,20 +50,14 @@ class Watchdog:
     `holds_requests` says whether the router has paused commands, as for a slot cutover.
     """
 
-    def __init__(
-        self,
-        supervisor: Supervisor,
-        timeouts: Callable[[], dict[str, int]],
-        grace: Callable[[], int],
-        holds_requests: Callable[[], bool] = bool,
-        is_replicated: Callable[[], bool] = lambda: True,
-    ) -> None:
-        self._supervisor = supervisor
-        self._health = supervisor.plan.health
-        self._timeouts = timeouts
-        self._grace = grace
-        self._holds_requests = holds_requests
-        self._is_replicated = is_replicated
+    _supervisor: Supervisor
+    _timeouts: Callable[[], dict[str, int]]
+    _grace: Callable[[], int]
+    _holds_requests: Callable[[], bool] = bool
+    _is_replicated: Callable[[], bool] = lambda: True
+
+    def __post_init__(self) -> None:
+        self._health = self._supervisor.plan.health
         self._records: dict[Child, Record] = {}
         self._is_running = False
         self._fault = ""

@@ -14,6 +14,7 @@ import os
 import signal
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from actors.ipc.messages import Save
@@ -42,29 +43,23 @@ async def _nothing() -> None:
     pass
 
 
+@dataclass(eq=False, repr=False)
 class Saver:
     """Coordinates snapshots across the shards, and tracks their status for INFO."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        refusals: Refusals,
-        barrier: Barrier,
-        position: Callable[[], Awaitable[Position | None]] = _nothing,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
-        self._refusals = refusals
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _refusals: Refusals
+    barrier: Barrier
+    _position: Callable[[], Awaitable[Position | None]] = _nothing  # asked with the shards held
+
+    def __post_init__(self) -> None:
         self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, change counter at last cut
         self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at the last cut
         self._tasks: set[asyncio.Task[None]] = set()
-        self.barrier = barrier
-        self._position = position  # the replication position, asked while the shards are held
-        self.files = SnapshotFiles(config, supervisor)
-        self.unsaved = UnsavedChanges(supervisor)
+        self.files = SnapshotFiles(self._config, self._supervisor)
+        self.unsaved = UnsavedChanges(self._supervisor)
         self._last_save, self.saved_at = time.time(), time.monotonic()
         self._failed = False  # the last background save failed
         self._refuses = False  # it failed on disk, so writes may be refused

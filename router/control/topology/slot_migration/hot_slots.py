@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
 from typing import Final
 
 WINDOW_SECONDS: Final = 10.0
@@ -22,18 +23,15 @@ PARTNER_SAMPLES_MIN: Final = 8
 """Samples per window that a cooler slot must share with a hot one to be moved to it."""
 
 
+@dataclass(eq=False, repr=False)
 class HotSlots:
     """Finds slots that are used together, and calls `ask` with each group and its best shard."""
 
-    def __init__(
-        self,
-        shard_of: Callable[[int], int],
-        clock: Callable[[], float],
-        ask: Callable[[list[int], int], None],
-    ) -> None:
-        self._shard_of = shard_of
-        self._clock = clock
-        self._ask = ask
+    _shard_of: Callable[[int], int]
+    _clock: Callable[[], float]
+    _ask: Callable[[list[int], int], None]
+
+    def __post_init__(self) -> None:
         self._slots: Counter[int] = Counter()
         self._groups: Counter[frozenset[int]] = Counter()
         self._sampled: Counter[frozenset[int]] = Counter()  # all slots of a sample, hot or not
