@@ -5,7 +5,6 @@ The handlers are in router/control/commands. They run one at a time per caller.
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -17,17 +16,21 @@ from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.commands import Command, CommandTable, F, Place
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
 from protocol.reply import Reply
-from router.config import Config, is_sensitive
+from protocol.words import bytes_of
+from router.common.log import logger
+from router.config import Config, SetError, is_sensitive
 from router.control.components import Components
+from router.control.lifecycle.upgrade_new import UpgradeError
+from router.control.sentinels.elections import Refused
 from router.control.supervisor.fanout import begin_waits
+from router.control.topology.resizing.resizer import ResizeError
+from router.control.topology.retry import MoveError
 from sessions.acl.denials import MULTI, TOPLEVEL
 from sessions.acl.permissions import DENIED_COMMAND
 from sessions.stats.slowlog import REDACTED
 
 NO_PERMISSION: Final = b"NOPERM User %b has no permissions to run the '%b' command"
 RENAMED: Final = b"ERR '%b' is disabled because '%b' is renamed and 'shardis' is not"
-
-_log = logging.getLogger("shardis")
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,8 +102,12 @@ class Admin:
             await command.handler(call=Call(caller, args, reply), **self._components)
         except CommandError as error:
             self._error(reply, error.message)
+        except (Refused, SetError) as error:
+            self._error(reply, bytes_of(str(error)))
+        except (MoveError, ResizeError, UpgradeError) as error:
+            self._error(reply, bytes_of(f"ERR {error}"))
         except Exception:
-            _log.exception("%s failed", command.name)
+            logger.exception("%s failed", command.name)
             self._error(reply, b"ERR internal error")
         figures[0] += 1
         elapsed = max(time.perf_counter_ns() - begun - waits.ns, 0)

@@ -80,12 +80,8 @@ class Publisher:
     def _info_state(self) -> object:
         """Return the INFO state, other than stats, that can change without an admin command."""
         parts = self._parts
-        saver, rewriter, resync, bus = (
-            parts["saver"],
-            parts["rewriter"],
-            parts["resync"],
-            parts["bus"],
-        )
+        saver, rewriter = parts["saver"], parts["rewriter"]
+        resync, bus = parts["resync"], parts["bus"]
         return (
             (saver.in_background, saver.started, saver.last_save, saver.failed, saver.saves),
             (rewriter.is_on, rewriter.in_background, rewriter.scheduled, rewriter.started),

@@ -15,15 +15,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.control import split_chunks
 from actors.ipc.messages import ShowFeed
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 from sessions.stats.feed import merge
-
-if TYPE_CHECKING:
-    from router.control.supervisor.child import Child
-    from router.control.supervisor.supervisor import Supervisor
 
 ROUND_SECONDS: Final = 0.001
 """The pause between rounds, which lets lines be processed in batches."""

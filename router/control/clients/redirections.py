@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from actors.ipc.messages import RedirectTo
-
-if TYPE_CHECKING:
-    from router.control.supervisor.supervisor import Supervisor
+from router.control.supervisor.supervisor import Supervisor
 
 
 async def find_client(supervisor: Supervisor, client: int) -> str | None:

@@ -10,13 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from actors.ipc.messages import Refused
 from protocol.errors import LOADING, MISCONF_AOF
-
-if TYPE_CHECKING:
-    from router.control.supervisor.supervisor import Supervisor
+from router.control.supervisor.supervisor import Supervisor
 
 NOT_SAVED: Final = (
     b"MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to "

@@ -8,16 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F, Request, Response
-from protocol.errors import (
-    NOT_INTEGER,
-    SHOWN_BYTES_MAX,
-    CommandError,
-    bad_subcommand,
-    quoted,
-    wrong_count,
-)
+from protocol.errors import SHOWN_BYTES_MAX, CommandError, bad_subcommand, quoted, wrong_count
 from protocol.help import help_reply
-from protocol.numbers import parse_int64
 from protocol.table import NativeTable
 from protocol.words import bytes_of
 from router.acl.log import AclLog
@@ -28,6 +20,7 @@ from router.control.admin import Call, admin_command, aliased_command
 from router.control.commands.replies import write_value
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, PERMITTED
+from shards.arguments.options import int64
 
 if TYPE_CHECKING:
     from protocol.commands import CommandTable
@@ -238,9 +231,7 @@ async def acl_genpass(call: Call, **_: object) -> None:
     """Generate a random password, in hexadecimal."""
     if len(call.args) > 3:
         raise bad_subcommand(call.args)
-    bits = parse_int64(call.args[2]) if len(call.args) == 3 else BITS_DEFAULT
-    if bits is None:
-        raise CommandError(NOT_INTEGER)
+    bits = int64(call.args[2]) if len(call.args) == 3 else BITS_DEFAULT
     if not 0 < bits <= BITS_MAX:
         raise CommandError(BAD_BITS)
     characters = (bits + 3) // 4
@@ -298,9 +289,7 @@ def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
         log.entries.clear()
         reply.ok()
         return
-    count = parse_int64(args[2]) if len(args) == 3 else LOG_DEFAULT
-    if count is None:
-        raise CommandError(NOT_INTEGER)
+    count = int64(args[2]) if len(args) == 3 else LOG_DEFAULT
     now_ms = time.time_ns() // 1_000_000
     shown = [
         {

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.messages import Caller
 from protocol.commands import F
-from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, bad_subcommand
-from protocol.numbers import parse_int64
+from protocol.errors import SYNTAX, CommandError, bad_subcommand
+from protocol.words import text_of
 from router.control.admin import Call, admin_command
 from router.control.clients.busy_scripts import raise_if_busy
+from shards.arguments.options import int64
 from shards.arguments.timeouts import duration_ms
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ async def client_list(
     if option == b"type" and len(call.args) == 4:
         kind = _kind(call.args[3])
     elif option == b"id" and len(call.args) > 3:
-        ids = [_client_id(argument) for argument in call.args[3:]]
+        ids = [int64(argument, BAD_ID) for argument in call.args[3:]]
     elif len(call.args) != 2:
         raise CommandError(SYNTAX)
     answers = await fanout.ask_client_holders(
@@ -77,7 +78,7 @@ async def client_kill(call: Call, fanout: Fanout, acl: Acl, **_: object) -> None
     If the caller is among them, it still gets the reply.
     """
     old_form = len(call.args) == 3
-    filters: dict[str, Any] = {"addr": _text(call.args[2]), "skipme": False}
+    filters: dict[str, Any] = {"addr": text_of(call.args[2]), "skipme": False}
     if not old_form:
         filters = _filters(call.args[2:], acl.users)
     answers = await fanout.ask_client_holders(
@@ -101,21 +102,19 @@ def _filters(words: list[bytes], users: Container[bytes]) -> dict[str, Any]:
         value = words[at + 1]
         match words[at].lower():
             case b"id":
-                number = parse_int64(value)
-                if number is None or number < 1:
+                number = int64(value, BAD_KILL_ID)
+                if number < 1:
                     raise CommandError(BAD_KILL_ID)
                 filters["id"] = number
             case b"maxage":
-                seconds = parse_int64(value)
-                if seconds is None:
-                    raise CommandError(b"ERR maxage is not an integer or out of range")
+                seconds = int64(value, b"ERR maxage is not an integer or out of range")
                 if seconds < 1:
                     raise CommandError(b"ERR maxage should be greater than 0")
                 filters["maxage"] = seconds
             case b"type":
                 filters["kind"] = _kind(value)
             case b"addr" | b"laddr" as name:
-                filters[name.decode()] = _text(value)
+                filters[name.decode()] = text_of(value)
             case b"user":
                 if value not in users:
                     raise CommandError(NO_SUCH_USER % value)
@@ -172,9 +171,7 @@ async def client_unblock(call: Call, fanout: Fanout, **_: object) -> None:
         raise bad_subcommand(call.args)
     if len(call.args) == 4 and call.args[3].lower() not in (b"timeout", b"error"):
         raise CommandError(BAD_REASON)
-    number = parse_int64(call.args[2])
-    if number is None:
-        raise CommandError(NOT_INTEGER)
+    number = int64(call.args[2])
     error = len(call.args) == 4 and call.args[3].lower() == b"error"
     answers = await fanout.ask_client_holders(
         {"op": "unblock", "id": number, "error": error}, call.node
@@ -193,14 +190,3 @@ def _kind(word: bytes) -> str:
     if kind is None:
         raise CommandError(BAD_KIND % word)
     return kind
-
-
-def _client_id(word: bytes) -> int:
-    number = parse_int64(word)
-    if number is None:
-        raise CommandError(BAD_ID)
-    return number
-
-
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")

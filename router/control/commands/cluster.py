@@ -12,13 +12,7 @@ from typing import TYPE_CHECKING, Any
 from actors.ipc.messages import Caller
 from cluster.slot_arguments import BAD_ACTION, single_slots, slot_of, slot_ranges
 from protocol.commands import F, Request
-from protocol.errors import (
-    CLUSTER_DISABLED,
-    SYNTAX,
-    CommandError,
-    bad_subcommand,
-    quoted,
-)
+from protocol.errors import CLUSTER_DISABLED, SYNTAX, CommandError, bad_subcommand, quoted
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
 from router.control.admin import Call, admin_command
@@ -37,9 +31,7 @@ INSIDE = b"ERR CLUSTER SETSLOT is not allowed in a transaction or a script"
 NOT_FROM_SCRIPT = b"ERR This Redis command is not allowed from script"
 
 
-CHANGES: dict[str, Any] = {
-    "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
-}
+CHANGES: dict[str, Any] = {"flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE}
 
 
 def node_of(config: Config, caller: Caller) -> int:

@@ -9,7 +9,6 @@ from protocol.commands import F, Request, Response
 from protocol.errors import SYNTAX, CommandError
 from protocol.help import help_reply
 from replication.status import SyncStats
-from router.config import SetError
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
 
@@ -50,11 +49,8 @@ async def config_set(call: Call, configurator: Configurator, **_: object) -> Non
     """Change directives at run time. Either all changes apply, or none do."""
     if len(call.args) % 2:
         raise CommandError(SYNTAX)
-    try:
-        pairs = list(zip(call.args[2::2], call.args[3::2], strict=True))
-        await configurator.set_directives(call.caller, pairs, _is_local(call.caller))
-    except SetError as error:
-        raise CommandError(str(error).encode("utf-8", "surrogateescape")) from None
+    pairs = list(zip(call.args[2::2], call.args[3::2], strict=True))
+    await configurator.set_directives(call.caller, pairs, _is_local(call.caller))
     call.reply.ok()
 
 

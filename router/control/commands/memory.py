@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 from actors.system.process_stats import own_process_stats
 from protocol.commands import Request, Response
 from protocol.version import REPORTED
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
+from router.control.components import Components
 from router.control.stats.stats import Database, merged_databases, total
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ FIELDS_74 = (
 
 
 async def memory_fields(
-    config: Config, stats: ServerStats, replication: Replication, bus: Bus | None
+    config: Config, stats: ServerStats, replication: Replication, bus: Bus | None, **_: object
 ) -> tuple[dict[str, int | float], dict[int, Database]]:
     """Return the fields of MEMORY STATS in Redis's order, and the per-database statistics.
 
@@ -96,16 +97,9 @@ async def memory_fields(
 
 
 @admin_command("MEMORY|STATS", arity=2, **GATHERED)
-async def memory_stats(
-    call: Call,
-    config: Config,
-    stats: ServerStats,
-    replication: Replication,
-    bus: Bus | None,
-    **_: object,
-) -> None:
+async def memory_stats(call: Call, **parts: Unpack[Components]) -> None:
     """Show what memory is used for."""
-    fields, databases = await memory_fields(config, stats, replication, bus)
+    fields, databases = await memory_fields(**parts)
     shown: dict[str, object] = {}
     for name, value in fields.items():
         shown[name] = value
@@ -119,16 +113,9 @@ async def memory_stats(
 
 
 @admin_command("MEMORY|DOCTOR", arity=2, **GATHERED)
-async def memory_doctor(
-    call: Call,
-    config: Config,
-    stats: ServerStats,
-    replication: Replication,
-    bus: Bus | None,
-    **_: object,
-) -> None:
+async def memory_doctor(call: Call, **parts: Unpack[Components]) -> None:
     """Return a readable report on memory problems."""
-    fields = (await memory_fields(config, stats, replication, bus))[0]
+    fields = (await memory_fields(**parts))[0]
     findings: list[str] = []
     if fields["total.allocated"] < SMALL_BYTES:
         findings.append("The dataset is too small to analyze.")

@@ -5,17 +5,16 @@ On a shard's port they apply to that node's slots, and on the main port to those
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from actors.ipc.messages import Caller
 from cluster.slot_arguments import slot_of
 from cluster.slot_map import slots_in
-from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
 from router.control.admin import Call, admin_command
-from router.control.commands.cluster import ids_of, node_of
+from router.control.commands.cluster import CHANGES, ids_of, node_of
 from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
@@ -28,9 +27,6 @@ if TYPE_CHECKING:
     from router.control.topology.slot_migration.migrateslots import Migration, Migrations, Ranges
     from router.control.topology.slot_migration.mover import SlotMover
 
-MIGRATES: dict[str, Any] = {
-    "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
-}
 ID_BYTES = 40
 NOT_BETWEEN_SERVERS = (
     b"ERR Atomic slot migration is not supported between servers. Use CLUSTER SETSLOT and MIGRATE, "
@@ -61,9 +57,7 @@ class MigrationParser:
             for slot in claims.slots_of(node):
                 self.owners[slot] = node
         self.seen: set[int] = set()
-        self.found: list[
-            tuple[bytes, Ranges, bytes, int]
-        ] = []  # for router/control/topology/slot_migration/migrateslots
+        self.found: list[tuple[bytes, Ranges, bytes, int]] = []  # for `Migrations.begin`
 
     def read(self, args: list[bytes]) -> None:
         """Parse one or more `SLOTSRANGE first last ... NODE id` clauses. Raises CommandError."""
@@ -134,7 +128,7 @@ class MigrationParser:
         return id, self.ids.index(id)
 
 
-@admin_command("CLUSTER|MIGRATESLOTS", arity=-4, **MIGRATES)
+@admin_command("CLUSTER|MIGRATESLOTS", arity=-4, **CHANGES)
 async def migrateslots(
     call: Call,
     config: Config,
@@ -147,22 +141,17 @@ async def migrateslots(
     **_: object,
 ) -> None:
     """Begin to move slots to other nodes. O(slots)"""
-    from router.control.topology.retry import MoveError
-
     nodes = nodes_of(config, supervisor, bus, call.caller)
     for gives, done in ((False, b"imported"), (True, b"migrated")):
         if any(open_slots.has_open(node, gives=gives) for node in nodes):
             raise CommandError(b"ERR Slots are being manually %b" % done)
     parser = MigrationParser(ids_of(supervisor), moves, claims, nodes)
     parser.read(call.args)
-    try:
-        migrations.begin(parser.found)
-    except MoveError as error:
-        raise CommandError(b"ERR %b" % str(error).encode()) from None
+    migrations.begin(parser.found)
     call.reply.ok()
 
 
-@admin_command("CLUSTER|GETSLOTMIGRATIONS", arity=2, **MIGRATES)
+@admin_command("CLUSTER|GETSLOTMIGRATIONS", arity=2, **CHANGES)
 async def getslotmigrations(
     call: Call,
     config: Config,
@@ -200,7 +189,7 @@ def write_migration(reply: Reply, migration: Migration, operation: bytes) -> Non
     write_value(reply, fields)
 
 
-@admin_command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **MIGRATES)
+@admin_command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **CHANGES)
 async def cancelslotmigrations(
     call: Call,
     config: Config,

@@ -23,6 +23,7 @@ from router.control.admin import Call, admin_command
 from router.control.replication.failover import replicas_at
 from router.control.replication.role import DAMAGED, Address
 from sessions.commands.replication import NOT_A_FLAG
+from shards.arguments.options import int64
 from shards.arguments.timeouts import duration_ms
 
 if TYPE_CHECKING:
@@ -251,23 +252,16 @@ def _failover_options(words: list[bytes]) -> tuple[Address | None, int, bool]:
     while words:
         match words[0].lower(), *words[1:]:
             case b"timeout", value, *words if not timeout_ms:
-                timeout_ms = _integer(value)
+                timeout_ms = int64(value)
                 if timeout_ms <= 0:
                     raise CommandError(b"ERR FAILOVER timeout must be greater than 0")
             case b"to", host, port, *words if target is None:
-                target = text_of(host), _integer(port)
+                target = text_of(host), int64(port)
             case b"force", *words if not force:
                 force = True
             case _:
                 raise CommandError(SYNTAX)
     return target, timeout_ms, force
-
-
-def _integer(word: bytes) -> int:
-    number = parse_int64(word)
-    if number is None:
-        raise CommandError(NOT_INTEGER)
-    return number
 
 
 @admin_command(
@@ -282,12 +276,8 @@ async def role(call: Call, replication: Replication, failover: Failover, **_: ob
 @admin_command("LOLWUT", arity=-1, flags=F.READONLY | F.FAST)
 async def lolwut(call: Call, **_: object) -> None:
     """Return the version, without the art of Redis 5 and 6. O(1)"""
-    if (
-        len(call.args) > 2
-        and call.args[1].lower() == b"version"
-        and parse_int64(call.args[2]) is None
-    ):
-        raise CommandError(NOT_INTEGER)
+    if len(call.args) > 2 and call.args[1].lower() == b"version":
+        int64(call.args[2])
     call.reply.verbatim(f"Redis ver. {REPORTED.text}\n".encode(), b"txt")
 
 
@@ -299,7 +289,7 @@ async def wait(call: Call, replication: Replication, **_: object) -> None:
     """
     if replication.primary is not None:
         raise CommandError(WAIT_ON_REPLICA)
-    _integer(call.args[1])
+    int64(call.args[1])
     duration_ms(call.args[2], time.time_ns() // 1_000_000)
     status = await replication.acks(in_exec=call.in_exec)
     call.reply.integer(status.acked_replicas)
@@ -319,12 +309,10 @@ async def waitaof(
 
     With numlocal, this forces an fsync, unless waitaof-forces-fsync is off.
     """
-    local, wanted = map(parse_int64, call.args[1:3])
-    if local is None:
-        raise CommandError(NOT_INTEGER)
+    local = int64(call.args[1])
     if not 0 <= local <= 1:
         raise CommandError(NOT_A_FLAG)
-    if wanted is None or wanted < 0:
+    if int64(call.args[2], NOT_POSITIVE) < 0:
         raise CommandError(NOT_POSITIVE)
     timeout_ms = duration_ms(call.args[3], time.time_ns() // 1_000_000)
     if replication.primary is not None:

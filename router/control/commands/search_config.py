@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from actors.ipc.messages import Caller
 from protocol.errors import CommandError, wrong_count
 from protocol.words import bytes_of, text_of
-from router.config import SetError
 from router.config.module_options import SEARCH_OPTIONS, directive_value, search_directive
 from router.control.admin import Call, admin_command
 from router.control.commands.config import ADMIN
@@ -48,7 +47,4 @@ async def _set(configurator: Configurator, caller: Caller, option: str, value: s
     if name is None:
         raise CommandError(b"Invalid option")
     pair = name.encode(), bytes_of(directive_value(name, value))
-    try:
-        await configurator.set_directives(caller, [pair])
-    except SetError as error:
-        raise CommandError(bytes_of(str(error))) from None
+    await configurator.set_directives(caller, [pair])

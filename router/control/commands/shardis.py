@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import Caller
@@ -16,16 +15,12 @@ from protocol.help import help_reply
 from protocol.reply import Reply
 from protocol.slots import SLOTS
 from protocol.words import bytes_of, text_of
-from router.config import ConfigError, SetError, saved_primary
+from router.config import ConfigError, saved_primary
 from router.config.kinds import ValueRefused
 from router.control.admin import Call, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.durability.errors import SaveError
-from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.replication.data_loss import DataLoss
-from router.control.sentinels.elections import Refused
-from router.control.topology.resizing.resizer import ResizeError
-from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -97,10 +92,9 @@ async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper, **_: ob
         slots, pace = parse_slots(call.args[3]), parse_pace(call.args[4:])
     except ValueError:
         raise CommandError(SYNTAX) from None
-    with _as_command_error():
-        shard = _integer(call.args[2])
-        await reshaper.before_placing(slots, shard, in_exec=call.in_exec)
-        call.reply.integer(moves.begin(slots, shard, **pace).id)
+    shard = _integer(call.args[2])
+    await reshaper.before_placing(slots, shard, in_exec=call.in_exec)
+    call.reply.integer(moves.begin(slots, shard, **pace).id)
 
 
 @admin_command("SHARDIS|MOVES", arity=2, flags=DATA)
@@ -130,8 +124,7 @@ async def shardis_shards(call: Call, resizer: Resizer, reshaper: Reshaper, **_: 
 @admin_command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA)
 async def shardis_remove_shard(call: Call, configurator: Configurator, **_: object) -> None:
     """Start removing a shard. Its slots move to the other shards."""
-    with _as_command_error():
-        await configurator.remove_shard(_integer(call.args[2]), call.in_exec)
+    await configurator.remove_shard(_integer(call.args[2]), call.in_exec)
     call.reply.ok()
 
 
@@ -170,8 +163,7 @@ async def shardis_restarts(call: Call, restarts: Restarts, **_: object) -> None:
 async def shardis_upgrade(call: Call, config: Config, upgrade: Upgrade, **_: object) -> None:
     """Start replacing the running server with the installed version."""
     _require_own_port(config, call.caller)
-    with _as_command_error():
-        upgrade.begin(_seconds(call.args[2]))
+    upgrade.begin(_seconds(call.args[2]))
     call.reply.ok()
 
 
@@ -215,13 +207,11 @@ async def shardis_elect(
         case [b"CHECK"]:
             call.reply.ok()
         case [b"PROMISE" | b"FLUSH" as verb, epoch, leader] if 0 < len(leader) <= LEADER_BYTES_MAX:
-            with _as_command_error():
-                flush = verb == b"FLUSH"
-                ballot = await elections.promise(_epoch(epoch), text_of(leader), flush=flush)
+            flush = verb == b"FLUSH"
+            ballot = await elections.promise(_epoch(epoch), text_of(leader), flush=flush)
             call.reply.bulk(str(ballot).encode())
         case [b"LEAD", epoch, _, *rest] if [word.upper() for word in rest] in ([], [b"YIELD"]):
-            with _as_command_error():
-                await elections.lead(_epoch(epoch), should_yield=bool(rest))
+            await elections.lead(_epoch(epoch), should_yield=bool(rest))
             call.reply.ok()
         case _:
             raise CommandError(SYNTAX)
@@ -318,13 +308,3 @@ def _seconds(word: bytes) -> int:
 
 def _reply_json(reply: Reply, value: object) -> None:
     reply.bulk(json.dumps(value).encode())
-
-
-@contextlib.contextmanager
-def _as_command_error() -> Iterator[None]:
-    try:
-        yield
-    except (Refused, SetError) as error:
-        raise CommandError(bytes_of(str(error))) from None
-    except (ResizeError, MoveError, UpgradeError) as error:
-        raise CommandError(bytes_of(f"ERR {error}")) from None

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 from protocol.commands import F, Request, Response
 from protocol.errors import CommandError, wrong_count
 from protocol.help import help_reply
-from protocol.numbers import parse_int64
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
 from sessions.stats.slowlog import Entry
+from shards.arguments.options import int64
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -56,14 +56,11 @@ async def collect_entries(config: Config, stats: ServerStats) -> list[Entry]:
 )
 async def slowlog_get(call: Call, config: Config, stats: ServerStats, **_: object) -> None:
     """Show the newest slow commands."""
-    count = COUNT_DEFAULT
     if len(call.args) > 3:
         raise wrong_count(b"slowlog|get")
-    if len(call.args) == 3:
-        given = parse_int64(call.args[2])
-        if given is None or given < -1:
-            raise CommandError(BAD_COUNT)
-        count = given
+    count = int64(call.args[2], BAD_COUNT) if len(call.args) == 3 else COUNT_DEFAULT
+    if count < -1:
+        raise CommandError(BAD_COUNT)
     entries = await collect_entries(config, stats)
     if count >= 0:
         entries = entries[:count]

@@ -19,7 +19,7 @@ from router.config import Config
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
-    """Finish interrupted changes to the data files; see `Saver.settle`."""
+    """Finish interrupted changes to the data files; see `SnapshotFiles.settle`."""
     directory, name = Path(config["dir"]), str(config["dbfilename"])
     log_layout.settle(logs)
     log = str(config["appendfilename"])

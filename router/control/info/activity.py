@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
-from protocol.commands import Place
+from protocol.commands import CommandTable, Place
 from protocol.error_stats import OVERFLOW, log_overflow
 from router.common.info import Fields
+from router.config import Config
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.saving import Saver
 from router.control.info.figures import Figures
+from router.control.stats.server_stats import ServerStats
 from router.control.stats.stats import (
     average,
     largest,
@@ -17,13 +20,6 @@ from router.control.stats.stats import (
     percentile,
     total,
 )
-
-if TYPE_CHECKING:
-    from protocol.commands import CommandTable
-    from router.config import Config
-    from router.control.durability.aof.rewriting import Rewriter
-    from router.control.durability.snapshots.saving import Saver
-    from router.control.stats.server_stats import ServerStats
 
 
 def safe(text: str) -> str:

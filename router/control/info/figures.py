@@ -4,21 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from replication.status import Status
 from router.common.info import WITHOUT_STATS
+from router.control.replication.role import Replication
 from router.control.stats.samples import Freshness
-from router.control.stats.stats import (
-    Histogram,
-    SurveyFigures,
-    total,
-)
-
-if TYPE_CHECKING:
-    from router.control.replication.role import Replication
-    from router.control.stats.server_stats import ServerStats
-
+from router.control.stats.server_stats import ServerStats
+from router.control.stats.stats import Histogram, SurveyFigures
 
 TIMED: Final = frozenset({"latencystats", "commandlatency"})
 SURVEYED: Final = frozenset({"slotstats", "topkeys"})
@@ -58,11 +51,6 @@ class Figures:
             return [*self.clients, *self.shards]
         own = {"commands": self.stats.commands, "errors": self.stats.errors}
         return [*self.clients, *self.shards, own]
-
-    @property
-    def used_memory(self) -> int:
-        """The total memory that the shards last reported."""
-        return total(self.shards, "used_memory")
 
 
 async def collect(

@@ -6,20 +6,15 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from itertools import compress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import quote_from_bytes
 
 from protocol.version import REPORTED
 from router.common.info import Fields
 from router.control.info.figures import Figures
-from router.control.stats.stats import (
-    merged_databases,
-)
-
-if TYPE_CHECKING:
-    from router.control.supervisor.supervisor import Supervisor
-    from router.control.topology.slot_migration.mover import SlotMover
-
+from router.control.stats.stats import merged_databases
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.slot_migration.mover import SlotMover
 
 SLOT_OF_LINE: Final = re.compile(rb"slot_(\d+)")
 TOP_KEYS_MAX: Final = 20

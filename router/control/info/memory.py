@@ -32,7 +32,7 @@ def human(size: int) -> str:
 def memory(
     figures: Figures, config: Config, stats: ServerStats, bus: Bus | None, **_: object
 ) -> Fields:
-    used = figures.used_memory
+    used = total(figures.shards, "used_memory")
     shard_resident = stats.resident.total(figures.shards)
     resident = stats.resident.total([*figures.workers, *figures.replicator]) + shard_resident
     allocated = total(figures.shards, "allocator_allocated")

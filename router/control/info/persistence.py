@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from router.common.info import Fields
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.saving import Saver
 from router.control.info.figures import Figures
 from router.control.info.search import indexed_share
-
-if TYPE_CHECKING:
-    from router.control.durability.aof.rewriting import Rewriter
-    from router.control.durability.snapshots.saving import Saver
-    from router.control.replication.sync_target import SyncTarget
-    from router.control.supervisor.supervisor import Supervisor
+from router.control.replication.sync_target import SyncTarget
+from router.control.supervisor.supervisor import Supervisor
 
 
 def persistence(

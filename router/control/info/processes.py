@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import os
 import resource
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from actors.ipc.live_counts import ROOM_FOR_DATABASES
 from actors.system.process_stats import resident_bytes
 from router.common.info import Fields
+from router.config import Config
 from router.control.info.figures import Figures
-
-if TYPE_CHECKING:
-    from router.config import Config
-    from router.control.shape.reshaper import Reshaper
-    from router.control.stats.server_stats import ServerStats
-    from router.control.supervisor.supervisor import Supervisor
+from router.control.shape.reshaper import Reshaper
+from router.control.stats.server_stats import ServerStats
+from router.control.supervisor.supervisor import Supervisor
 
 
 def cpu(figures: Figures, stats: ServerStats, **_: object) -> Fields:

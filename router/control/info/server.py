@@ -19,10 +19,7 @@ from replication.report import replication_fields
 from router.common import listeners
 from router.common.info import Fields
 from router.control.info.figures import Figures
-from router.control.stats.stats import (
-    largest,
-    total,
-)
+from router.control.stats.stats import largest, total
 
 if TYPE_CHECKING:
     from router.config import Config

@@ -22,6 +22,7 @@ from typing import Final
 from actors.ipc.listening import Listener
 from actors.system.container import processors
 from protocol.replies import elements, replies
+from protocol.requests import encode
 from protocol.words import bytes_of, text_of
 from router.acl.rules import RuleError, hashed
 from router.acl.users import Acl
@@ -115,10 +116,7 @@ def _add_users(state: RuntimeState, acl: Acl, lines: list[bytes], *, edited: boo
 def _query(listener: Listener, config: Config, password: bytes) -> list[bytes]:
     """The raw replies to QUERIES. Raises OSError, ValueError."""
     commands = [(b"AUTH", password)] if password else []
-    request = b"".join(
-        b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
-        for words in (*commands, *QUERIES, (b"QUIT",))
-    )
+    request = b"".join(map(encode, (*commands, *QUERIES, (b"QUIT",))))
     with contextlib.ExitStack() as stack:
         connection = stack.enter_context(socket.socket(listener.family))
         connection.settimeout(TIMEOUT_SECONDS)

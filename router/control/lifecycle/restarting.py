@@ -80,7 +80,6 @@ class Restarts:
     step_aside: Callable[[], Awaitable[str]] | None  # in a group: replication/stepping_aside
 
     def __post_init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
         self._count = 0
         self.jobs: deque[Job] = deque(maxlen=JOBS_KEPT)
 
@@ -89,9 +88,7 @@ class Restarts:
         self._count += 1
         job = Job(self._count, list(processes), grace_seconds)
         self.jobs.append(job)
-        task = asyncio.get_running_loop().create_task(self._run(job))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._supervisor.spawn(self._run(job))
         return job
 
     async def _run(self, job: Job) -> None:

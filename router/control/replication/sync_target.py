@@ -13,22 +13,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from actors.ipc.messages import SyncStage, SyncStep, ToChild
+from actors.ipc.messages import ResyncAnswer, ResyncRequest, SyncStage, SyncStep, ToChild
 from actors.system.disk_queue import DATA_DISK
 from router.common.log import logger
+from router.config import Config
+from router.control.clients.refusals import Refusals
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
 from router.control.maintenance.scheduler import Operation, Scheduler
-
-if TYPE_CHECKING:
-    from actors.ipc.messages import ResyncAnswer, ResyncRequest
-    from router.config import Config
-    from router.control.clients.refusals import Refusals
-    from router.control.durability.aof.rewriting import Rewriter
-    from router.control.durability.snapshots.saving import Saver
-    from router.control.supervisor.child import Child
-    from router.control.supervisor.supervisor import Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 
 POLL_SECONDS: Final = 0.05
 BRIEF_SECONDS: Final = 1.0

@@ -108,10 +108,8 @@ class ServerStats:
 
     async def command_histograms(self, needed: Freshness) -> dict[str, Histogram]:
         """Return the execution times of the commands of all processes, by full name."""
-        supervisor, ask = (
-            self.supervisor,
-            partial(self.samples.collect, "histograms", needed=needed),
-        )
+        supervisor = self.supervisor
+        ask = partial(self.samples.collect, "histograms", needed=needed)
         workers, shards = await asyncio.gather(
             self.worker_ledgers.histograms.complete(supervisor.workers, ask(supervisor.workers)),
             self.shard_ledgers.histograms.complete(supervisor.shards, ask(supervisor.shards)),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 
@@ -43,6 +44,12 @@ class Child:
     link: ControlLink[ToChild] | None = None
     descriptors: socket.socket | None = None  # our end of the socket for passing listeners
     changed: asyncio.Event = field(default_factory=asyncio.Event)  # set when it is ready or dies
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition that can only come true when the process gets ready or dies."""
+        while not condition():
+            self.changed.clear()
+            await self.changed.wait()
 
     @property
     def name(self) -> str:

@@ -82,10 +82,9 @@ class Fanout:
         with command_waits():
             return await self.supervisor.ask(processes, request, ASK_SECONDS_MAX, patient=False)
 
-    async def broadcast(self, request: ToChild, *, patient: bool = False) -> None:
+    async def broadcast(self, request: ToChild) -> None:
         """Send to all workers and shards, and wait until every live one has acknowledged.
 
-        A shard that is busy with a slow script handles the request when the script ends. Only
-        `patient` waits for that.
+        A shard that is busy with a slow script is not waited for, and handles the request later.
         """
-        await self.supervisor.ask(self.supervisor.everyone, request, patient=patient)
+        await self.supervisor.ask(self.supervisor.everyone, request, patient=False)

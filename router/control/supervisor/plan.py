@@ -45,9 +45,7 @@ class Plan:
     on_doubt: Callable[[], None] = lambda: None  # all shards are about to reload their AOFs
     replicator_main: Callable[[Boot], None] | None = None
     on_ready: Callable[[Child], None] = lambda child: None
-    on_exit: Callable[[Child, bool], None] = lambda child, planned: (
-        None
-    )  # before a successor starts
+    on_exit: Callable[[Child, bool], None] = lambda child, planned: None  # before its restart
     keep_descriptors: frozenset[int] = frozenset()  # for crash reports, for example
     title: Callable[[str, int], bytes] = lambda role, index: b""  # for ps; b"" keeps the router's
     shard_listeners: dict[int, list[Listener]] = field(default_factory=dict)  # by shard index

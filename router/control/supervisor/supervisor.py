@@ -236,9 +236,7 @@ class Supervisor:
         """Like `kill_child`, but wait until the process has exited."""
         epoch = child.epoch
         self._kill([child])
-        while child.process is not None and child.epoch == epoch:
-            child.changed.clear()
-            await child.changed.wait()
+        await child.until(lambda: child.process is None or child.epoch != epoch)
 
     async def replace(self, child: Child, timeout_seconds: float) -> None:
         """Restart a process gracefully, and wait until its replacement is ready.
@@ -251,15 +249,11 @@ class Supervisor:
             link.start_request({"op": "shutdown", "at_once": False})
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_seconds):
-                while child.epoch == epoch:
-                    child.changed.clear()
-                    await child.changed.wait()
+                await child.until(lambda: child.epoch != epoch)
         if child.epoch == epoch:
             logger.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
             await self.end_child(child)
-        while not child.ready and not self.stopping:
-            child.changed.clear()
-            await child.changed.wait()
+        await child.until(lambda: child.ready or self.stopping)
 
     def to_its_end(self, work: Coroutine[Any, Any, Any]) -> Awaitable[Any]:
         """Run a child's request to completion, even if the child dies meanwhile.
@@ -267,7 +261,7 @@ class Supervisor:
         Closing a link normally cancels its requests. That would leave a server-wide change half
         done, with locks held and other clients' commands waiting.
         """
-        task = self._spawn_task(work)
+        task = self.spawn(work)
         self._orders.add(task)
         task.add_done_callback(self._orders.discard)
         return asyncio.shield(task)
@@ -289,12 +283,10 @@ class Supervisor:
 
     async def begin(self, child: Child) -> None:
         """Start an announced process, and wait until it serves. Raises StartError."""
-        self._spawn_task(self._restart(child))
+        self.spawn(self._restart(child))
         try:
             async with asyncio.timeout(READY_SECONDS_MAX):
-                while not child.ready:
-                    child.changed.clear()
-                    await child.changed.wait()
+                await child.until(lambda: child.ready)
         except TimeoutError:
             raise StartError(f"timed out waiting for {child.name} to start") from None
 
@@ -343,7 +335,7 @@ class Supervisor:
         self.broadcast_topology()
         await self.all_informed()
         await self.ask(self.workers, {"op": "settle"})
-        self._spawn_task(self._restart(child))
+        self.spawn(self._restart(child))
 
     async def end_replicator(self) -> None:
         child = self.replicator
@@ -386,7 +378,7 @@ class Supervisor:
         """Add a shard to the topology, or remove it, and wait until all processes know."""
         child.joined = joined
         if joined and child.process is None:  # it has just died
-            self._spawn_task(self._restart(child))
+            self.spawn(self._restart(child))
         self.broadcast_topology()
         await self.all_informed()
 
@@ -618,7 +610,7 @@ class Supervisor:
             raise TypeError("a control request must be a map")
         self.plan.locate_files()
         if message["op"] == "broken":
-            self._spawn_task(self.relinker.relink(child.index, epoch, message["shard"]))
+            self.spawn(self.relinker.relink(child.index, epoch, message["shard"]))
             return None
         if message["op"] == "loading":
             child.loading = child.epoch == epoch
@@ -710,7 +702,7 @@ class Supervisor:
         self.broadcast_topology()
         if child.role is Role.SHARD:
             self.settlement.shard_died(child)
-        self._spawn_task(self._restart(child) if child.has_successor else self._settle_leave())
+        self.spawn(self._restart(child) if child.has_successor else self._settle_leave())
 
     async def _restart(self, child: Child) -> None:
         if child.restarting:  # its removal was cancelled
@@ -764,16 +756,14 @@ class Supervisor:
         return False
 
     async def _ended(self, child: Child) -> None:
-        while child.process is not None:
-            child.changed.clear()
-            await child.changed.wait()
+        await child.until(lambda: child.process is None)
 
     def _kill(self, children: Iterable[Child]) -> None:
         for child in children:
             if child.process is not None:
                 child.process.kill()
 
-    def _spawn_task(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -14,16 +14,14 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.vitals import BEAT_MS, DISK_COMPLETED, DISK_IN_FLIGHT, ROUTER
 from actors.system.disk_queue import DATA_DISK
 from persistence.files.durable import completed_steps
 from router.common.log import logger
-
-if TYPE_CHECKING:
-    from router.control.supervisor.child import Child
-    from router.control.supervisor.supervisor import Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 
 SILENT_MS: Final = 1500
 """Chosen so that a stuck process is detected within two seconds."""

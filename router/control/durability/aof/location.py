@@ -219,9 +219,7 @@ class AofLocation:
         if self.is_loaded:
             skipped = DataFiles(directory, RDB, str(self._config["dbfilename"]))
             is_wanted = self._has_only_snapshot(directory)
-            with contextlib.suppress(
-                OSError, layout.LayoutError
-            ):  # the AOF loads without that file
+            with contextlib.suppress(OSError, layout.LayoutError):  # the AOF loads without it
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
         else:
             skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))

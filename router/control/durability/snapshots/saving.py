@@ -292,17 +292,9 @@ class Saver:
             await self.barrier.hold(alone)
             self.require_intact()
             epochs = self.barrier.epochs
-            save: Save = {
-                "op": "save",
-                "path": "",
-                "keep": keep,
-                "position": await self._position(),
-            }
-            save |= {
-                "id": new_save_id(),
-                "shards": len(shards),
-                "directory": str(self.files.target[0]),
-            }
+            position, directory = await self._position(), str(self.files.target[0])
+            save = Save(op="save", path="", keep=keep, position=position)
+            save |= {"id": new_save_id(), "shards": len(shards), "directory": directory}
             if self.barrier.epochs != epochs:
                 raise NotNow("a shard restarted during the operation")
             cuts = await asyncio.gather(

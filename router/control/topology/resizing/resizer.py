@@ -57,6 +57,7 @@ LOOK_SECONDS: Final = 0.05
 RETRY_SECONDS: Final = 5.0
 """The delay before retrying, if the slots of a departing shard could not be moved."""
 
+NO_PORT: Final = "can't listen on the new shard's port. Check server logs."
 T = TypeVar("T")
 
 
@@ -178,9 +179,7 @@ class Resizer:
             shard.leaving = shard.index >= count
         self._budget = PauseBudget() if is_automatic else None
         await self._add_shards(count)
-        if count < len(
-            shards
-        ):  # SCHED_BATCH lengthens the pauses, so it starts last and ends first
+        if count < len(shards):  # SCHED_BATCH lengthens pauses, so it starts last and ends first
             follow_process_count(self._config, self._supervisor)
         self._ended.clear()
         self._task = asyncio.get_running_loop().create_task(self._rebalance(count))
@@ -198,13 +197,7 @@ class Resizer:
                 await self._add()
         except (ListenError, MoveError, OSError, SaveError, StartError) as error:
             self._set_count(len(shards))
-            is_port = isinstance(error, ListenError)
-            reason = (
-                "can't listen on the new shard's port. Check server logs."
-                if is_port
-                else str(error)
-            )
-            raise ResizeError(reason) from None
+            raise ResizeError(NO_PORT if isinstance(error, ListenError) else str(error)) from None
         self._set_count(count)
 
     def _set_count(self, count: int) -> None:

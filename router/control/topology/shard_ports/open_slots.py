@@ -32,7 +32,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.messages import GatherSlot, MoveKeys, OthersKeys, SetOpenSlots, ToChild
 from actors.system.disk_queue import DATA_DISK
@@ -41,14 +41,11 @@ from cluster.nodes import NodesFile
 from cluster.slot_map import Slots
 from protocol.errors import CommandError
 from router.common.log import logger
-from router.control.topology.retry import MoveError, in_time
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.retry import in_time
 from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX
-
-if TYPE_CHECKING:
-    from router.control.supervisor.child import Child
-    from router.control.supervisor.supervisor import Supervisor
-
 
 HOLDS_KEYS: Final = (
     b"ERR Can't assign hashslot %d to a different node while I still hold keys for this hash slot."
@@ -60,7 +57,7 @@ NOT_SAVED: Final = b"ERR The cluster configuration file can't be written. Check 
 
 
 class OpenSlots:
-    """The router's record of the migrating and importing slots of all nodes."""
+    """The migrating and importing slots of all nodes. Any change can also raise MoveError."""
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
         self._supervisor = supervisor
@@ -68,9 +65,7 @@ class OpenSlots:
         moves.ownership.is_open = self.is_open
         self._states: dict[tuple[int, int], tuple[int, bool]] = {}  # (node, slot) -> other, gives
         self._file: NodesFile | None = None
-        self.dropped: Callable[[], dict[int, int]] = (
-            dict  # see router/control/topology/shard_ports/slot_assignment
-        )
+        self.dropped: Callable[[], dict[int, int]] = dict  # see slot_assignment.py
         self._changing = asyncio.Lock()
         self.closing = -1  # a slot whose keys are moving back to its owner
         self._opening = -1  # a slot that is about to be opened or reassigned
@@ -184,8 +179,6 @@ class OpenSlots:
                     require = partial(self._require_none, slot, owner)
                     await require()
                     await self._moves.ownership.assign([slot], owner, require)
-                except MoveError as error:
-                    raise CommandError(b"ERR %b" % str(error).encode()) from None
                 finally:
                     self._opening = -1
             elif not self.is_open(slot) or any(await self._sizes(slot, but=owner)):
@@ -203,10 +196,7 @@ class OpenSlots:
                 for one in [one for one, open_slot in self._states if open_slot == slot]:
                     await self._end(one, slot)
             if wanted:
-                try:
-                    await self._moves.bring(wanted, node)
-                except MoveError as error:
-                    raise CommandError(b"ERR %b" % str(error).encode()) from None
+                await self._moves.bring(wanted, node)
 
     async def _require_none(self, slot: int, but: int) -> None:
         if any(await self._sizes(slot, but=but)):
@@ -240,8 +230,6 @@ class OpenSlots:
             await self._moves.ownership.while_paused(
                 [slot], partial(self._end_gathered, node, slot, taker)
             )
-        except MoveError as error:
-            raise CommandError(b"ERR %b" % str(error).encode()) from None
         finally:
             self.closing = -1
             await self._tell_shards()

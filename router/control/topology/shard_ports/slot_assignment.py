@@ -17,20 +17,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.messages import DropSlots
+from cluster.nodes import NodesFile
 from protocol.errors import CommandError
 from protocol.slots import SLOTS
 from router.common.log import logger
-from router.control.topology.shard_ports.open_slots import NOT_SAVED
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.retry import MoveError
+from router.control.topology.shard_ports.open_slots import NOT_SAVED, OpenSlots
 from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS
-
-if TYPE_CHECKING:
-    from cluster.nodes import NodesFile
-    from router.control.supervisor.supervisor import Supervisor
-    from router.control.topology.shard_ports.open_slots import OpenSlots
-
 
 HEARD_SECONDS: Final = 1.0
 """The delay after which a node relearns the owner of another node's slot, as if by gossip."""
@@ -44,7 +41,6 @@ class SlotAssignment:
         self._open_slots = open_slots
         open_slots.dropped = self._own
         self._dropped: dict[int, dict[int, int]] = {}  # node -> slot -> its owner when dropped
-        self._tasks: set[asyncio.Task[None]] = set()
 
     def keep_in(self, file: NodesFile) -> None:
         """Restore the dropped slots from the nodes file, and persist later changes to it."""
@@ -136,18 +132,15 @@ class SlotAssignment:
         if not later:
             await taking
             return
-        self._begin(self._take_later(taking))
-
-    def _begin(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._supervisor.spawn(self._take_later(taking))
 
     async def _take_later(self, taking: Coroutine[Any, Any, None]) -> None:
         try:
             await taking
         except CommandError as error:
             logger.warning("Deferred CLUSTER ADDSLOTS failed: %s", error.message.decode())
+        except MoveError as error:
+            logger.warning("Deferred CLUSTER ADDSLOTS failed: ERR %s", error)
 
     async def hear(self, node: int, slots: Iterable[int]) -> None:
         """Clear these slots from a node's dropped ones, so that it knows their owners again."""
@@ -168,7 +161,7 @@ class SlotAssignment:
         """Restore other nodes' dropped slots, except any that this node now owns and dropped."""
         dropped = self._dropped.get(node, {})
         others = [slot for slot in slots if dropped.get(slot, node) != node]
-        self._begin(self.hear(node, others))
+        self._supervisor.spawn(self.hear(node, others))
 
     async def _tell(self, node: int) -> None:
         message: DropSlots = {"op": "dropped-slots", "slots": self.mask(node)}

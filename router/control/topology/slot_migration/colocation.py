@@ -10,17 +10,15 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from protocol.slots import SLOTS
 from router.common.log import logger
+from router.config import Config
 from router.control.topology.retry import MoveError
 from router.control.topology.slot_migration.hot_slots import HotSlots
 from router.control.topology.slot_migration.move_job import Job
-
-if TYPE_CHECKING:
-    from router.config import Config
-    from router.control.topology.slot_migration.mover import SlotMover
+from router.control.topology.slot_migration.mover import SlotMover
 
 STAYS_SECONDS: Final = 600.0
 BACKOFF_SECONDS: Final = 2.0

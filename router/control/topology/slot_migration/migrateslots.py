@@ -10,14 +10,12 @@ import os
 import time
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from cluster.slot_map import slots_in
 from router.control.topology.retry import MoveError
-
-if TYPE_CHECKING:
-    from router.control.topology.slot_migration.move_job import Job
-    from router.control.topology.slot_migration.mover import SlotMover
+from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_migration.mover import SlotMover
 
 KEPT: Final = 100
 """The number of migrations listed. Unfinished ones are kept even beyond it."""

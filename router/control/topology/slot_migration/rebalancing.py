@@ -13,19 +13,16 @@ import re
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from actors.ipc.messages import Survey
 from cluster.balance import make_plan
 from protocol.slots import SLOTS
 from router.common.log import logger
+from router.config import Config
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import MoveError
-from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE
-
-if TYPE_CHECKING:
-    from router.config import Config
-    from router.control.supervisor.supervisor import Supervisor
-    from router.control.topology.slot_migration.mover import SlotMover
+from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SlotMover
 
 LOOK_SECONDS_MAX: Final = 5.0
 LOOK_SECONDS_MIN: Final = 0.2
