@@ -15,8 +15,9 @@ SKIPS_FILTERED_MEMBERS: Final = 8
 KEEPS_EMPTY_ROOT: Final = 16
 """JSON.DEL of the root's last child keeps the key."""
 ALL_RULES: Final = 31
+REDIS_RULES: Final = ALL_RULES & ~SHARDIS_0_2
 UNCERTAIN_SHIFT: Final = 5
-"""Above the rules that apply are those that may, because only the version of Redis is known."""
+"""Above the rules that apply are those that may, because an AOF's writer is not known exactly."""
 UNKNOWN_RESULT: Final = b"ERR the result of this write in Redis is unknown"
 
 FIXES: Final = {

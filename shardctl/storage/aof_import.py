@@ -21,7 +21,7 @@ from persistence.rdb.merging import is_rdb
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import CommandError
-from protocol.json_rules import SHARDIS_0_2
+from protocol.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
 from protocol.table import NativeTable
 from router.table import full_table
 from shards.durability.aof_origin import json_rules_after
@@ -39,6 +39,7 @@ from shards.process.main import SCRIPT_BYTES_MAX
 PREAMBLE_MARKS: Final = (b"\x0caof-preamble\xc0\x01", b"\x08aof-base\xc0\x01")
 HEAD_BYTES: Final = 256
 CHECKSUM_BYTES: Final = 8  # these end an RDB preamble, and may be zeros
+WITHOUT_REDIS: Final = ". Otherwise start a server on a copy of this AOF, and check that document"
 
 
 def aof_files(path: Path) -> list[Path]:
@@ -83,8 +84,11 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
                 )
 
 
-def load(files: list[Path]) -> tuple[Keyspace, Context]:
-    """Replay the files. Raises BackupError unless every command applies."""
+def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Context]:
+    """Replay the files. Raises BackupError unless every command applies.
+
+    Only an import follows the JSON path rules of Redis; see shards/durability/aof_origin.
+    """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
     scripts.register(lane)
@@ -94,19 +98,25 @@ def load(files: list[Path]) -> tuple[Keyspace, Context]:
     json_rules = SHARDIS_0_2
     for path, size in zip(files, replayable_sizes(files), strict=True):
         try:
-            start, definitions, base_rules = _load_preamble(keyspace, path)
+            start, definitions, base_rules = _load_preamble(keyspace, path, is_import)
             restore_definitions(context, definitions, b"REPLACE")
             json_rules = _replay(runner, path, start, size, base_rules or json_rules)
         except (RdbError, ReplayError, CommandError) as error:
-            raise BackupError(f"{path} cannot be loaded: {str(error).splitlines()[-1]}") from None
+            reason = str(error).splitlines()[-1]
+            advice = WITHOUT_REDIS if reason.startswith(UNKNOWN_RESULT.decode()) else ""
+            raise BackupError(f"{path} cannot be loaded: {reason}{advice}") from None
     return keyspace, context
 
 
 def convert(
-    files: list[Path], target: Path, edit: Callable[[Keyspace], object] | None = None
+    files: list[Path],
+    target: Path,
+    edit: Callable[[Keyspace], object] | None = None,
+    *,
+    is_import: bool = False,
 ) -> None:
     """Write what the files amount to. Raises BackupError unless every command applies."""
-    keyspace, context = load(files)
+    keyspace, context = load(files, is_import=is_import)
     if edit is not None:
         edit(keyspace)
     with target.open("wb") as output:
@@ -115,7 +125,7 @@ def convert(
         Snapshot(keyspace, output.write, aux=aux, libraries=libraries_in(definitions)).step(0)
 
 
-def _load_preamble(keyspace: Keyspace, path: Path) -> tuple[int, list[bytes], int]:
+def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
     """Where the commands begin, the libraries and indexes before them, and their JSON rules."""
     with mapped(path) as data:
         if not has_signature(data):
@@ -124,7 +134,8 @@ def _load_preamble(keyspace: Keyspace, path: Path) -> tuple[int, list[bytes], in
         try:
             while not loader.step(STEP_US):
                 pass
-            return loader.position, definitions_in(loader), json_rules_after(loader, keyspace)
+            json_rules = json_rules_after(loader, keyspace, is_import=is_import)
+            return loader.position, definitions_in(loader), json_rules
         finally:
             del loader  # it pins the mapping
 

@@ -292,7 +292,7 @@ def import_(
             if len(files) > 1:
                 merge_files(files, staged / dbfilename, duplicates, _warn)
             elif parts := aof_files(file):
-                convert(parts, staged / dbfilename)
+                convert(parts, staged / dbfilename, is_import=True)
             else:
                 shutil.copyfile(file, staged / dbfilename)
                 check_rdb(staged / dbfilename, shown=file)

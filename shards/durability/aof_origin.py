@@ -1,11 +1,16 @@
-"""Tells from its base file whether Redis wrote an AOF, which decides its JSON path rules."""
+"""Chooses the JSON path rules for an AOF whose base file Redis has written.
+
+Versions up to 0.3.0 appended to such an AOF without a mark, so the commands after the base may be
+Redis's or ours. A server must load its data as it did before, and follows our rules. An import
+follows those of Redis. Both warn of a write for which the choice matters.
+"""
 
 from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, Final
 
-from protocol.json_rules import SHARDIS_0_2, rules_of_release
+from protocol.json_rules import ALL_RULES, SHARDIS_0_2, UNCERTAIN_SHIFT, rules_of_release
 from protocol.version import REDIS_VERSION
 from shards.views.field_expiry import has_field_ttls
 
@@ -22,13 +27,18 @@ OWN_RDB_VERSION: Final = 11
 VERSION: Final = re.compile(rb"(\d{1,3})\.(\d{1,2})\d?\.")
 
 
-def json_rules_after(base: RdbLoader, keyspace: Keyspace) -> int:
+def json_rules_after(base: RdbLoader, keyspace: Keyspace, *, is_import: bool = False) -> int:
     """The flags of protocol/json_rules for the commands that follow a loaded base."""
     aux = dict(base.aux)
     version = aux.get(b"redis-ver", b"")
     may_be_own = version in OWN_VERSIONS and (
-        base.version <= OWN_RDB_VERSION or has_field_ttls(keyspace)
+        base.version <= OWN_RDB_VERSION
+        or has_field_ttls(keyspace)
+        or any(name.startswith(b"shardis-") for name in aux)
     )
     if may_be_own or not (found := VERSION.match(version)):
         return SHARDIS_0_2
-    return rules_of_release(int(found[1]), int(found[2]))
+    theirs = rules_of_release(int(found[1]), int(found[2]))
+    if is_import:
+        return theirs | SHARDIS_0_2 << UNCERTAIN_SHIFT
+    return SHARDIS_0_2 | (theirs & ALL_RULES) << UNCERTAIN_SHIFT | theirs & ~ALL_RULES

@@ -137,7 +137,7 @@ class LogLoading:
 
     @property
     def is_from_redis(self) -> bool:
-        """Whether Redis wrote the last of what has been loaded."""
+        """Whether Redis may have written the last of what has been loaded."""
         return self._json_rules != SHARDIS_0_2
 
     async def load(self) -> None:

@@ -1,4 +1,4 @@
-"""An AOF of Redis is replayed with the JSON path rules of the version in its base file."""
+"""Only an import replays an AOF of Redis with the JSON path rules of its base file's version."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import pytest
 
 from persistence.aof.backup import BackupError
 from shardctl.storage.aof_import import aof_files, load
+from shards.modules.json.old_rules import warn_once
 from tests.support.migrations import run
 from tests.support.rdb_writer import sealed
 from tests.support.resp_client import encode, parse
-from tests.support.servers import Configuration, ServerError, Shardis
+from tests.support.servers import Configuration, Shardis
 from tests.support.shard import call_in
 
 pytestmark = pytest.mark.usefixtures("ours_only")
@@ -30,7 +31,12 @@ def write_aof(root, version, document, command, rdb_version=12):
     return directory
 
 
-def imported(directory):
+def imported(directory, key="k"):
+    return parse(call_in(load(aof_files(directory), is_import=True)[1], "JSON.GET", key)).value
+
+
+def loaded(directory):
+    """As by a server, or from a backup."""
     return parse(call_in(load(aof_files(directory))[1], "JSON.GET", "k")).value
 
 
@@ -68,30 +74,65 @@ def test_our_own_base_is_not_taken_for_that_of_redis(tmp_path, version):
     ],
 )
 def test_import_refuses_a_write_whose_result_is_unknown(tmp_path, version, before, command):
-    with pytest.raises(BackupError, match=r"unknown.*BGREWRITEAOF.*'k'"):
+    with pytest.raises(BackupError, match=r"unknown.*BGREWRITEAOF.*'k'.*start a server"):
         imported(write_aof(tmp_path, version, before, command))
 
 
+@pytest.mark.parametrize(
+    ("before", "command", "after"),
+    [
+        ('{"a":1}', "JSON.DEL k $.a", None),
+        (*MIXED, b'{"a":1,"b":[2]}'),
+        ("[[1],[1,2]]", "JSON.SET k $.*[-2] 0", b"[[1],[0,2]]"),
+        ('[{"n":2},{}]', "JSON.SET k $[?(@.n!=1)] 0", b"[0,{}]"),
+        ("[1]", "JSON.NUMINCRBY k $[0,0] 1", b"[2]"),
+        ("[1,2,3]", "JSON.DEL k $[0,0]", b"[2,3]"),
+    ],
+)
+def test_what_a_released_version_appended_to_the_aof_of_redis_loads_as_before(
+    tmp_path, before, command, after
+):
+    assert loaded(write_aof(tmp_path, "7.2.11", before, command)) == after
+
+
+@pytest.mark.parametrize("read", [loaded, imported])
+@pytest.mark.parametrize(
+    ("command", "matters"),
+    [
+        ("JSON.DEL k $.*", True),
+        ("JSON.SET k $.*[-2] 0", True),
+        ("JSON.SET k $.*[?(@.n!=1)] 0", True),
+        ("JSON.SET k $.*[-1] 0", False),
+        ("JSON.DEL k $[0]", False),
+    ],
+)
+def test_a_warning_says_when_the_writer_matters(tmp_path, caplog, read, command, matters):
+    warn_once.cache_clear()
+    read(write_aof(tmp_path, "8.0.3", '[[{"n":2}],[{},{}]]', command))
+    assert ("documents may differ" in caplog.text) == matters
+
+
 @pytest.mark.parametrize("shards", [1, 2])
-def test_a_server_appends_to_the_aof_of_redis_under_its_own_rules(shards):
+def test_a_server_starts_with_a_write_that_an_import_refuses(shards):
     server = Shardis(Configuration(shards=shards, extra=("--appendonly", "yes")))
+    write_aof(server.directory, "7.2.11", *MIXED)
+    try:
+        server.start()
+        assert run(server, "JSON.GET k") == b'{"a":1,"b":[2]}'
+    finally:
+        server.kill()
+
+
+def test_an_import_follows_our_rules_where_a_server_has_appended():
+    server = Shardis(Configuration(shards=1, extra=("--appendonly", "yes")))
     directory = write_aof(server.directory, "7.2.11", '{"a":1}', "JSON.DEL k $.a")
     try:
         server.start()
         for line in f"JSON.SET mixed $ {MIXED[0]}", MIXED[1].replace(" k ", " mixed "):
             run(server, line)
         run(server, "DEBUG LOADAOF")
-        assert run(server, "JSON.MGET k mixed .") == [b"{}", b'{"a":1,"b":[2]}']
-        assert shards > 1 or imported(directory) == b"{}"
-    finally:
-        server.kill()
-
-
-def test_a_server_refuses_to_start_with_a_write_whose_result_is_unknown():
-    server = Shardis(Configuration(shards=1, extra=("--appendonly", "yes")))
-    write_aof(server.directory, "7.2.11", *MIXED)
-    try:
-        with pytest.raises(ServerError, match="depends on the version of RedisJSON"):
-            server.start()
+        assert run(server, "JSON.MGET k mixed .") == [None, b'{"a":1,"b":[2]}']
+        assert imported(directory) == b"{}"
+        assert imported(directory, "mixed") == b'{"a":1,"b":[2]}'
     finally:
         server.kill()

@@ -6,14 +6,19 @@ from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, wrong_count
-from protocol.json_rules import KEEPS_EMPTY_ROOT
 from protocol.reply import Reply
 from protocol.strategies import PerKey, Validated
 from shards.arguments.options import Option, Options, word
 from shards.lane.native_only import native_only
 from shards.modules.json import precision, replies, writes
 from shards.modules.json.document import admit_document, open_document, store_document
-from shards.modules.json.old_rules import log_write, path_for_write, refuse_repeats, result_of
+from shards.modules.json.old_rules import (
+    keeps_empty_root,
+    log_write,
+    path_for_write,
+    refuse_repeats,
+    result_of,
+)
 from shards.modules.json.operands import (
     GROWS,
     READS,
@@ -212,7 +217,7 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
         refuse_repeats(ctx, addresses)
         count = writes.delete(document, addresses)
         if count and (root := document.at(())) is not None and root.length == 0:
-            if ctx.settings.old_json_rules & KEEPS_EMPTY_ROOT:
+            if keeps_empty_root(ctx):
                 path = path._replace(scope=b"$", old_steps=path.steps)  # logs the result
             else:
                 ctx.delete(args[1])

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
 from protocol.json_rules import (
-    ALL_RULES,
     CLAMPS_INDEXES,
+    KEEPS_EMPTY_ROOT,
     OLD_FILTERS,
+    REDIS_RULES,
     SHARDIS_0_2,
     UNCERTAIN_SHIFT,
     UNKNOWN_RESULT,
@@ -28,9 +29,19 @@ from shards.modules.json.path import Path, compile_path, steps_under
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
+    from shards.modules.json.path import Step
     from shards.modules.json.selection import Address
 
 ADVICE: Final = b"Copy a newer snapshot, or run BGREWRITEAOF on Redis and copy its AOF again"
+AS_IN_SHARDIS: Final = (
+    "Replaying JSON writes with the path rules of shardis 0.2.0. If they are from an AOF of "
+    "Redis, documents may differ: run BGREWRITEAOF there and copy it again, or use "
+    "'shardctl import'"
+)
+AS_IN_REDIS: Final = (
+    "Replaying JSON writes with the path rules of Redis. If shardis 0.3.0 or earlier has appended "
+    "to this AOF, documents may differ: start a server on it, run SAVE and import that snapshot"
+)
 
 
 def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
@@ -41,20 +52,45 @@ def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = Fal
     if not path.source:
         return path
     rules = ctx.settings.old_json_rules
-    if rules >> UNCERTAIN_SHIFT:
-        rules = _deduced(ctx, key, path, rules, may_miss)
-    if rules & ~SHARDIS_0_2:
-        return _as_in_redis(ctx, key, path, rules) or _as_in_shardis(ctx, key, path)
+    uncertain = rules >> UNCERTAIN_SHIFT
+    if rules & REDIS_RULES:
+        if uncertain:
+            rules = _deduced(ctx, key, path, rules, may_miss)
+        followed = _as_in_redis(ctx, key, path, rules) or _as_in_shardis(ctx, key, path)
+        if uncertain and _matches_otherwise(ctx, key, followed, path.old_steps or path.steps):
+            warn_once(AS_IN_REDIS)
+        return followed
     followed = _as_in_shardis(ctx, key, path)
+    if uncertain and _matches_otherwise(ctx, key, followed, steps_under(path, uncertain)):
+        warn_once(AS_IN_SHARDIS)
     # Only writes that matched are logged, so this one is from a Redis whose version is unknown.
     if ctx.replaying and not _places(ctx, key, followed):
         return _as_in_redis(ctx, key, path, CLAMPS_INDEXES | OLD_FILTERS) or followed
     return followed
 
 
+def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, ...]) -> bool:
+    """Whether another writer, who read the path as `steps`, would have changed other places."""
+    if steps == path.steps:
+        return False
+    try:
+        return _places(ctx, key, path._replace(steps=steps)) not in ([], _places(ctx, key, path))
+    except CommandError:  # too expensive to compare
+        return True
+
+
+def keeps_empty_root(ctx: Context) -> bool:
+    """Whether the key stays when JSON.DEL removes the root's last child."""
+    rules = ctx.settings.old_json_rules
+    keeps, uncertain = bool(rules & KEEPS_EMPTY_ROOT), rules >> UNCERTAIN_SHIFT
+    if uncertain & (SHARDIS_0_2 if keeps else KEEPS_EMPTY_ROOT):
+        warn_once(AS_IN_REDIS if keeps else AS_IN_SHARDIS)
+    return keeps
+
+
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
     """Rules that give the result that a logged write had. Raises CommandError if it has several."""
-    certain, uncertain = rules & ALL_RULES, rules >> UNCERTAIN_SHIFT
+    certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
     variants = [(one, steps_under(path, one)) for one in possible]
     if all(steps == variants[0][1] for _, steps in variants):
@@ -98,7 +134,7 @@ def _as_in_shardis(ctx: Context, key: bytes, path: Path) -> Path:
     except CommandError:  # too expensive to compare
         differs = True
     if differs and follows_old:
-        warn_once()
+        warn_once(AS_IN_SHARDIS)
         return old
     return path if differs else path._replace(old_steps=())
 
@@ -115,7 +151,7 @@ def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
 
 def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
     """Stop at a JSON.DEL of Redis that matches an element twice. Redis may remove others too."""
-    if not ctx.settings.old_json_rules & ~SHARDIS_0_2:
+    if not ctx.settings.old_json_rules & REDIS_RULES:
         return
     elements = [address for address in addresses if address and isinstance(address[-1], int)]
     if len(set(elements)) < len(elements):
@@ -123,11 +159,8 @@ def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
 
 
 @cache
-def warn_once() -> None:
-    logging.getLogger("shardis").warning(
-        "Replaying JSON writes with the path rules of shardis 0.2.0. If they are from an AOF of "
-        "Redis, documents may differ: run BGREWRITEAOF there, and copy it again"
-    )
+def warn_once(message: str) -> None:
+    logging.getLogger("shardis").warning(message)
 
 
 def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:

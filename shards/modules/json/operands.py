@@ -10,7 +10,7 @@ from protocol.errors import CommandError, wrong_count
 from protocol.json_rules import SHARDIS_0_2
 from shards.modules.json import errors, limits
 from shards.modules.json.document import admit_document, open_document
-from shards.modules.json.old_rules import log_write, path_for_write, warn_once
+from shards.modules.json.old_rules import AS_IN_SHARDIS, log_write, path_for_write, warn_once
 from shards.modules.json.outline import Outline
 from shards.modules.json.path import compile_path
 from shards.modules.json.replies import write
@@ -96,7 +96,7 @@ class Update:
         for match in document.select_for_write(self.path):
             is_target = match.type in types
             if is_target and skips_repeats and match.address in self.matches:
-                warn_once()
+                warn_once(AS_IN_SHARDIS)
                 continue
             self._is_target.append(is_target)
             if is_target:
