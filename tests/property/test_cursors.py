@@ -189,6 +189,33 @@ def test_a_read_skips_a_limited_number_of_deleted_pages():
     assert [row["__key"] for row in rest(server, cursor)] == KEYS[30:]
 
 
+def test_a_read_may_take_longer_than_maxidle(monkeypatch):
+    (server, cursor), batch, clock = reading_ahead(1, ""), rounds._batch, [cursors._now_ms()]
+    monkeypatch.setattr(cursors, "_now_ms", lambda: sum(clock))
+    monkeypatch.setattr(rounds, "_batch", lambda *args: clock.append(10**7) or batch(*args))
+    for _ in range(8):
+        assert server.call("FT.CURSOR", "READ", "i", cursor)[1] == cursor
+    assert len(clock) > 1
+    clock.append(10**7)
+    with pytest.raises(CommandError, match="not found"):
+        server.call("FT.CURSOR", "READ", "i", cursor)
+
+
+def test_rows_that_were_read_ahead_make_room_for_a_new_cursor():
+    server, opened = create(1, padding=10_000), []
+    context = server.shards[0].context
+    context.runner.memory_limit.configure(
+        context.keyspace.used_memory + 900_000, b"noeviction", 5, 10
+    )
+    for _ in range(8):
+        opened.append(start(server, "LOAD 1 z", 2)[1])
+        for _ in range(2):
+            server.call("FT.CURSOR", "READ", "i", opened[-1])
+    assert context.search.find(b"i").cursors.memory() > 400_000
+    assert start(server, f"LOAD 1 z APPLY upper(@z) AS y {SORTED}", 1)[1]
+    assert len(rest(server, opened[0])) == 54
+
+
 def test_a_cursor_that_does_not_fit_is_refused_and_none_evicts():
     server = create(1, padding=10_000)
     context = server.shards[0].context

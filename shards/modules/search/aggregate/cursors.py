@@ -187,13 +187,18 @@ class Cursors:
         self._open[cursor_id] = cursor
         return cursor_id
 
-    def find(self, cursor_id: int, reader: Reader) -> Cursor | None:
-        """A cursor that a reader may use. O(1)
+    def drop_ahead(self) -> None:
+        """Free the rows that were read ahead. O(cursors)"""
+        for cursor in self._open.values():
+            cursor.keep_ahead(None)
+
+    def find(self, cursor_id: int, reader: Reader, *, is_reading: bool = False) -> Cursor | None:
+        """A cursor that a reader may use. The rounds of one read do not count as idle time. O(1)
 
         Its owner keeps it when their permissions change, unless its rows cannot be checked again.
         """
         cursor = self._open.get(cursor_id)
-        if cursor is None or _now_ms() - cursor.used_ms > cursor.idle_ms:
+        if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):
             return None
         if reader.permissions == cursor.owner.permissions:
             return cursor

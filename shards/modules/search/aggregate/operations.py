@@ -83,9 +83,15 @@ def read_ahead(view: View, plan: Plan, name: str, *arguments: Any) -> Any:
         return None
 
 
-def _find(ctx: Context, name: bytes, cursor_id: int) -> tuple[Index, Reader, Cursor | None]:
+def _find(
+    ctx: Context, name: bytes, cursor_id: int, *, is_reading: bool = False
+) -> tuple[Index, Reader, Cursor | None]:
     index, reader = find_index(ctx, name), Reader(ctx.runner.user, readable_keys(ctx, name))
-    return index, reader, index.cursors and index.cursors.find(cursor_id, reader)
+    return (
+        index,
+        reader,
+        index.cursors and index.cursors.find(cursor_id, reader, is_reading=is_reading),
+    )
 
 
 def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
@@ -112,7 +118,11 @@ def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
     index, reader, _ = _find(ctx, name, 0)
     cursor = Cursor(reader, *state)
     if not _fits(ctx, cursor.size):
-        raise CommandError(NO_ROOM)
+        for one in ctx.search.indexes.values():
+            if one.cursors:
+                one.cursors.drop_ahead()
+        if not _fits(ctx, cursor.size):
+            raise CommandError(NO_ROOM)
     cursors: Cursors = index.cursors or Cursors()
     index.cursors = cursors
     ctx.search.watch_cursors()
@@ -133,7 +143,7 @@ def take(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int, stamps: Stamps = ()
 ) -> bytes | None:
     """Reply with a page that was read ahead, if there is one. The only shard needs no `stamps`."""
-    index, reader, cursor = _find(ctx, name, cursor_id)
+    index, reader, cursor = _find(ctx, name, cursor_id, is_reading=bool(stamps))
     if cursor is None or cursor.ahead is None:
         return None
     cursor.begin_read(count)
@@ -149,7 +159,7 @@ def take(
 
 def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: Any) -> bool:
     """Move a cursor past a fetched page, unless another reader has done so."""
-    index, _, cursor = _find(ctx, name, cursor_id)
+    index, _, cursor = _find(ctx, name, cursor_id, is_reading=True)
     if cursor is None or cursor.mark != start:
         return False
     end, rows, stamps, is_steady, cursor.row_bytes, ahead = outcome
