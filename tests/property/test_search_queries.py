@@ -236,6 +236,24 @@ def test_filters_beyond_the_limit_match_without_a_score(monkeypatch):
     assert float(rows[1]) > float(rows[3]) == 0
 
 
+@pytest.mark.parametrize(
+    ("query", "length", "expected"),
+    [
+        ("w00", 1, b"w00 ... "),
+        ("w59", 2, b"w58 w59... "),
+        ("w30", 4, b"w28 w29 w30 w31 w32 w33... "),
+        ("w30 w33", 2, b"w30 w31 w32 w33... "),
+        ("w30 w33", 3, b"w30 w31 w32 w33 ... "),
+        ("w30 w33", 4, b"w29 w30 w31 w32 w33 w34... "),
+        ("w10 w30", 2, b"w09 w10 w11... w29 w30 w31... "),
+    ],
+)
+def test_a_summary_has_the_bounds_recorded_from_redisearch(query, length, expected):
+    shards = Shards(1, {b"a": {"body": " ".join(f"w{n:02}" for n in range(60))}})
+    _, (_, (_, body)) = shards.search(query, "SUMMARIZE", "LEN", length)
+    assert body.value == expected
+
+
 @pytest.mark.parametrize("option", ["SUMMARIZE", "HIGHLIGHT"])
 def test_a_timeout_interrupts_a_long_field(option, monkeypatch):
     shards, seen = Shards(1, {b"a": {"body": "red " * 5000}}), []

@@ -2,37 +2,54 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+import re
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from protocol.errors import CommandError
+from shards.modules.search.fields.text import encoded
 from shards.modules.search.query.limits import ITEMS_PER_CHECK, RESULT_BYTES_MAX, exceeded
 from shards.modules.search.query.tokens import WordFinder
 
 if TYPE_CHECKING:
-    from shards.modules.search.query.options import SearchOptions, Summarize
+    from shards.modules.search.query.options import SearchOptions
     from shards.modules.search.query.run import Matches
 
 Checked = Callable[[Iterable[int]], Iterator[int]]
 
+WORD_BYTES = 6
+"""As in RediSearch, LEN counts words of this assumed size."""
+GAP_WORDS_MAX = 7
+"""A fragment continues over this many words between two hits, not counting stop words."""
+BLANKS = re.compile(rb"\s\s+|[^\S ]")
 
-def fragments(count: int, hits: Iterable[int], settings: Summarize) -> list[range]:
-    """Disjoint runs of the `count` words. Those with the most hits win, and keep their order."""
-    length = max(settings.length, 1)
-    groups: list[list[int]] = []
-    for hit in hits:
-        if groups and hit - groups[-1][0] < length:
-            groups[-1].append(hit)
-        else:
-            groups.append([hit])
-    chosen = sorted(sorted(groups, key=len, reverse=True)[: settings.fragments])
-    runs = [range(0)]
-    for number, group in enumerate(chosen):
-        limit = chosen[number + 1][0] if number + 1 < len(chosen) else count
-        start = max(group[0] - (length - (group[-1] - group[0] + 1)) // 2, runs[-1].stop)
-        runs.append(range(start, min(start + length, limit)))
-    return runs[1:]
+
+@dataclass(slots=True)
+class Fragment:
+    """Hits that are close together, their distinct words, and the number of words in between."""
+
+    hits: list[int] = field(default_factory=list)
+    words: set[bytes] = field(default_factory=set)
+    others: int = 0
+
+
+def with_context(
+    bounds: Sequence[int], fragment: Fragment, length: int, lowest: int, highest: int
+) -> range:
+    """The bytes of a fragment, and of the words around it that do not touch the two offsets."""
+    first, last = 2 * fragment.hits[0], 2 * fragment.hits[-1] + 1
+    start, end = bounds[first], bounds[last]
+    if length <= fragment.others:
+        return range(start, end)
+    reach = (length - fragment.others) // 2 * WORD_BYTES
+    before = bisect_right(bounds, max(start - reach, lowest), 0, first)
+    after = bisect_right(bounds, limit := min(end + reach, highest), last) // 2 * 2 - 1
+    # Without another word, it ends with a separator.
+    return range(
+        bounds[before + before % 2], bounds[after] if after > last else end + (limit >= end)
+    )
 
 
 class Excerpts:
@@ -49,7 +66,7 @@ class Excerpts:
         for settings in (self.highlight, self.summarize):
             for name in settings.fields if settings else ():
                 found.evaluator.declared(name, "TEXT")
-        self.deadline = found.deadline
+        self.deadline, self.stop_words = found.deadline, encoded(definition.stop_words)
         matched = found.root.all_words()
         self.fields: dict[bytes, tuple[bytes, WordFinder]] = {}
         for text_field in found.evaluator.text_fields:
@@ -75,15 +92,43 @@ class Excerpts:
         if not (count and summarize and name in (summarize.fields or [name])):
             return b"".join(marked(text, range(len(text)), bounds, checked(hits), tags))
         if not hits:
-            shown = min(max(summarize.length * summarize.fragments, 1), count)
-            return text[: bounds[2 * shown - 1]]
+            count = min(max(summarize.length * summarize.fragments, 1), count)
+            return text[: bounds[2 * count - 1]]
+        found = self._fragments(text, bounds, checked(hits))
+        best = sorted(found, key=lambda one: -len(one.words))[: summarize.fragments]
+        best.sort(key=lambda one: one.hits[0])
         pieces: list[bytes] = []
-        for run in fragments(count, checked(hits), summarize):
-            span = range(bounds[2 * run.start], bounds[2 * run.stop - 1])
-            inside = hits[bisect_left(hits, run.start) : bisect_left(hits, run.stop)]
-            pieces += marked(text, span, bounds, checked(inside), tags)
-            pieces.append(summarize.separator)
+        for number, fragment in enumerate(best):
+            lowest = bounds[2 * best[number - 1].hits[-1] + 1] if number else 0
+            is_last = number + 1 == len(best)
+            highest = len(text) - 1 if is_last else bounds[2 * best[number + 1].hits[0]]
+            span = with_context(bounds, fragment, summarize.length, lowest, highest)
+            shown = list(marked(text, span, bounds, checked(fragment.hits), tags))
+            shown[::4] = [BLANKS.sub(b" ", between) for between in shown[::4]]
+            pieces += *shown, summarize.separator
         return b"".join(pieces)
+
+    def _fragments(self, text: bytes, bounds: Sequence[int], hits: Iterable[int]) -> list[Fragment]:
+        found: list[Fragment] = []
+        for hit in hits:
+            gap = self._gap(text, bounds, found[-1].hits[-1] + 1, hit) if found else None
+            if gap is None:
+                found.append(Fragment())
+            found[-1].hits.append(hit)
+            found[-1].words.add(text[bounds[2 * hit] : bounds[2 * hit + 1]].lower())
+            found[-1].others += gap or 0
+        return found
+
+    def _gap(self, text: bytes, bounds: Sequence[int], start: int, stop: int) -> int | None:
+        """How many of these words are not stop words. None if they are too many."""
+        count = 0
+        for word in range(start, stop):
+            if word % ITEMS_PER_CHECK == 0:
+                self.deadline.check()
+            count += text[bounds[2 * word] : bounds[2 * word + 1]].lower() not in self.stop_words
+            if count > GAP_WORDS_MAX:
+                return None
+        return count
 
 
 def marked(
