@@ -349,6 +349,9 @@ cdef bint begin_steps(RdbLoader loader, uint8_t type) except -1:
     return loader.is_in_value
 
 
+NO_DICTIONARIES = b"\0", b"\2\0\0"     # RediSearch's records before and after the keys
+
+
 cdef int read_module_aux(RdbLoader loader) except -1:
     """A module's state outside any key. Some modules write it even if they were never used."""
     cdef uint64_t id = loader.length()
@@ -362,7 +365,7 @@ cdef int read_module_aux(RdbLoader loader) except -1:
     if name == "ft_index0":
         fields = start[:loader.reader.p - start - 1]    # without the end mark
         loader.aux.append(redis_indexes(id & ((1 << VERSION_BITS) - 1), fields))
-    else:
+    elif name != "scdtype00" or start[2:loader.reader.p - start] not in NO_DICTIONARIES:
         logging.getLogger("shardis").warning(
             "Skipped the auxiliary data of module type '%s' in the RDB file", name)
     return 0

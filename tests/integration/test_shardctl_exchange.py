@@ -105,6 +105,12 @@ def test_import_merges_files_and_reports_duplicates(tmp_path: Path) -> None:
     assert f"{two} cannot be loaded" in import_(one, two, data, "--force", code=1)
 
 
+def test_unused_dictionaries_of_redisearch_cause_no_warning(tmp_path, caplog):
+    head = MODULE_AUX[:10] + b"\2\1\0" + MODULE_AUX[:10] + b"\2\2\2\0\0"
+    assert has_keys(rdb(tmp_path / "1.rdb", head=head, a="1"))
+    assert "scdtype00" not in caplog.text
+
+
 def test_every_reader_skips_auxiliary_module_records(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
