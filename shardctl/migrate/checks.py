@@ -10,7 +10,7 @@ from typing import Final
 from shardctl.common.render import human, number
 from shardctl.common.status import parse_fields
 from shardctl.diagnosis.doctor import Finding, risk, wrong
-from shardctl.migrate import group, probes, surprises
+from shardctl.migrate import group, probes, surprises, timeseries
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.aliases import alias_findings
 from shardctl.migrate.functions import libraries
@@ -59,6 +59,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
         found += _target_indexes(plan)
         found += _json_dialect(plan)
         found += _vector_updates(plan)
+        found += _series_increments(plan)
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
@@ -221,6 +222,11 @@ def _vector_updates(plan: Plan) -> Iterator[Finding]:
                 "verification only notices updates that precede it, in the keys that it samples.",
                 "Until the cutover, have clients send VREM before such a VADD, or use --mode scan.",
             )
+
+
+def _series_increments(plan: Plan) -> Iterator[Finding]:
+    if not plan.is_scan and any(map(timeseries.may_drift, plan.sources)):
+        yield risk(timeseries.DRIFT, timeseries.DRIFT_ADVICE)
 
 
 def _relay(plan: Plan) -> Iterator[Finding]:

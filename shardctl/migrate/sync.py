@@ -117,7 +117,10 @@ def _applied(source: Primary, target: Server) -> int:
 
 
 def _wait_for_link(source: Primary, target: Server, progress: Progress) -> None:
-    """Give up when the link has been down with an error for the timeout, or keeps restarting."""
+    """Wait until the target serves the source's data.
+
+    Give up when the link has been down with an error for the timeout, or keeps restarting.
+    """
     failing_seconds, broken_transfers, received = 0.0, 0, 0
     while True:
         info = target.info("replication", "persistence")
@@ -125,7 +128,11 @@ def _wait_for_link(source: Primary, target: Server, progress: Progress) -> None:
         if link is None:
             raise MigrationError("The target was promoted during the sync.")
         if link.state == "up":
-            return
+            if info["loading"] == "0":
+                return
+            progress("Building the search indexes", 0, None)
+            time.sleep(POLL_SECONDS)
+            continue
         attached = any(one.state != "online" for one in source.replication().replicas)
         if link.state == "down" and link.error and not attached:
             failing_seconds += POLL_SECONDS

@@ -10,6 +10,18 @@ from shardctl.migrate.servers import Server
 TIME_SERIES: Final = "TSDB-TYPE"
 COMPARED: Final = ("totalSamples", "firstTimestamp", "lastTimestamp", "sourceKey", "labels")
 SCAN_COUNT: Final = "1000"
+DRIFT: Final = (
+    "Most RedisTimeSeries releases replicate TS.INCRBY and TS.DECRBY without the time that they "
+    "chose, so these samples get later timestamps on the target."
+)
+DRIFT_ADVICE: Final = "Have clients pass TIMESTAMP until the cutover, or use --mode scan."
+
+
+def may_drift(source: Server) -> bool:
+    """Whether a source may be sending increments without their timestamps."""
+    used = {name.lower() for name in source.optional_info("commandstats")}
+    increments = used & {"cmdstat_ts.incrby", "cmdstat_ts.decrby"}
+    return bool(increments) and "shardis_version" not in source.info("server")
 
 
 def _describe(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, dict[str, Any]]]:

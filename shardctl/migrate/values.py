@@ -5,6 +5,9 @@ This module needs the compiled extensions.
 
 from __future__ import annotations
 
+import json
+from array import array
+from collections.abc import Sequence
 from typing import Final
 
 from persistence.aof.commands import commands_for_key
@@ -12,6 +15,8 @@ from persistence.rdb.dump import is_intact, restore
 from shards.inspect.digest import of_value
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
+from shards.modules.json.document import find_document
+from shards.modules.json.path import compile_path
 from shards.views.hash import HashView
 
 KEY: Final = b"value"
@@ -28,13 +33,8 @@ class Decoder:
 
         Hash fields that expire before the given time are left out.
         """
-        if payload is None:
-            return None
-        data = payload.encode(errors="surrogateescape")
-        value = restore(self._context, KEY, data) if is_intact(data) else None
-        if value is None:
+        if not self._restore(payload):
             return payload
-        value.put()
         try:
             match self._context.type(KEY):
                 case b"hash":
@@ -51,6 +51,28 @@ class Decoder:
                     return list(commands_for_key(self._context, KEY))
         finally:
             self._keyspace.delete(0, KEY)
+
+    def document(self, payload: str | None) -> tuple[object, Sequence[float]]:
+        """A JSON document with 0.0 for each floating-point number, and those numbers."""
+        numbers = array("d")
+
+        def set_aside(text: str) -> float:
+            numbers.append(float(text))
+            return 0.0
+
+        if not self._restore(payload):
+            return payload, numbers
+        found = find_document(self._keyspace, 0, KEY)
+        text = None if found is None else found.text(compile_path(b"$"))
+        self._keyspace.delete(0, KEY)
+        return json.loads(text, parse_float=set_aside) if text else payload, numbers
+
+    def _restore(self, payload: str | None) -> bool:
+        data = (payload or "").encode(errors="surrogateescape")
+        value = restore(self._context, KEY, data) if is_intact(data) else None
+        if value is not None:
+            value.put()
+        return value is not None
 
     def _fields(self, expired_before_ms: int) -> dict[bytes, tuple[bytes, int]]:
         view = HashView.open(self._context, KEY)

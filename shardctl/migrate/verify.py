@@ -6,6 +6,7 @@ the target has caught up. The few that keep changing are left for the write paus
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -19,7 +20,7 @@ from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.key_types import TYPES, unsupported_keys
 from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.migrate.sync import Link
-from shardctl.migrate.timeseries import TIME_SERIES, summaries
+from shardctl.migrate.timeseries import DRIFT, DRIFT_ADVICE, TIME_SERIES, may_drift, summaries
 from shardctl.migrate.vector_sets import VECTOR_SET, element_batches, read_elements
 
 ELEMENTS_MAX: Final = 1000
@@ -31,6 +32,10 @@ BUSY_KEYS_MAX: Final = 10_000
 CLOCK_SKEW_MS_MAX: Final = 5000
 HYPERLOGLOG: Final = "HYLL"
 TOP_K: Final = "TopK-TYPE"
+JSON: Final = "ReJSON-RL"
+JSON_TOLERANCE: Final = 1e-12
+"""RedisJSON may round the last digit of a number differently, and increments carry that on."""
+START_OVER: Final = "run REPLICAOF NO ONE and FLUSHALL on the target, and migrate again."
 FIELD_TTLS: Final = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO keyspace
 
 READS: Final = {  # the command for a value's length, and the one for its first elements
@@ -54,6 +59,7 @@ class Value:
     expiry: int  # Unix ms; with a Redis 6 source, True or -2 for whether there is one
     length: Any = None
     digest: int | None = field(default=None, compare=False)  # None: too large to read
+    numbers: Sequence[float] = field(default=(), compare=False)  # of a document; not in its digest
 
 
 ABSENT: Final = Value("none", -2, -2)
@@ -106,8 +112,12 @@ class Verifier:
             self._link.catch_up(source, self._target)
             for database, keys in databases.items():
                 if differing := self._differing(source, database, list(keys), set()):
+                    advice = ""
+                    if source.call("TYPE", differing[0]) == TIME_SERIES and may_drift(source):
+                        advice = f" {DRIFT} {DRIFT_ADVICE}\nTo start over: {START_OVER}"
                     raise MigrationError(
                         f"Verification failed: key '{differing[0]}' in database {database} differs."
+                        + advice
                     )
                 for key, elements in keys.items():
                     if elements and (stale := self._differing_elements(source, key, elements)):
@@ -237,7 +247,11 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
     dumps = {key: ("DUMP", key) for key, size in sizes.items() if (size or 0) <= DUMP_BYTES_MAX}
     decoder = Decoder()
     for key, payload in Budget(server).read(dumps, sizes):
-        values[key].digest = hash(repr(decoder.contents(payload, 0)))
+        if values[key].type == JSON:
+            contents, values[key].numbers = decoder.document(payload)
+        else:
+            contents = decoder.contents(payload, 0)
+        values[key].digest = hash(repr(contents))
 
 
 def _set_digest(value: Value, reply: Any) -> None:
@@ -258,5 +272,11 @@ def _set_digest(value: Value, reply: Any) -> None:
 def _match(one: Value, other: Value) -> bool:
     """A key that is about to expire may already be hidden on the server whose clock is ahead."""
     is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
-    has_same_digest = one.digest is None or other.digest is None or one.digest == other.digest
-    return (one == other and has_same_digest) or (is_expiring and "none" in (one.type, other.type))
+    is_same = None in (one.digest, other.digest) or (
+        one.digest == other.digest and all(map(_is_close, one.numbers, other.numbers))
+    )
+    return (one == other and is_same) or (is_expiring and "none" in (one.type, other.type))
+
+
+def _is_close(one: float, other: float) -> bool:
+    return math.isclose(one, other, rel_tol=JSON_TOLERANCE)
