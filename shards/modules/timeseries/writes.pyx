@@ -36,13 +36,14 @@ from shards.modules.timeseries.compaction cimport (
 )
 from shards.modules.timeseries.query cimport parse_bounds
 from shards.modules.timeseries.series cimport (
-    LINKS, NAME, POLICY_DEFAULT, POLICY_LAST, Rule, Series, before_rules, field_bytes, last_sample,
-    last_time, links_of, retained_from, rule_count, rules_in, series_append, series_delete,
-    series_upsert,
+    LINKS, NAME, NO_BUCKET, POLICY_DEFAULT, POLICY_LAST, Rule, Series, before_rules, field_bytes,
+    last_sample, last_time, links_of, retained_from, rule_count, rules_in, series_append,
+    series_delete, series_upsert,
 )
 
 cdef enum:
     WINDOW = 16                 # keys of TS.MADD that are prefetched together
+    DELAY_MS_MAX = 10_000       # see `time_for_now`
 
 cdef enum Outcome:
     ADDED
@@ -192,16 +193,27 @@ cdef inline void close_window(const Series *series) noexcept nogil:
     forget_window(key_code(series.fields[<int>NAME].data, series.fields[<int>NAME].n))
 
 
+cdef bint has_open_bucket(const Series *series) noexcept nogil:
+    cdef uint32_t i
+    for i in range(rule_count(series)):
+        if rules_in(links_of(series))[i].bucket != NO_BUCKET:
+            return True
+    return False
+
+
 cdef inline int64_t time_for_now(Context ctx, Shard *shard, const Series *series) except -1:
     """The timestamp for `*`.
 
     A worker sends the command without a plan if the window outlasts its margin. Should it arrive
-    later than that, it gets a time at which it was in flight.
+    later than that, it gets a time at which it was in flight. A command that was overtaken
+    by the key's first rule has seen no window, and that of an idle series may be long past.
     """
     cdef int64_t now = now_ms(shard)
     cdef Window window = Window(0, INT64_MAX)
     if (likely(links_of(series) == NULL) or not may_output(series, now)
             or not peers.is_unplanned(ctx) or not narrow_window(series, &window)):
+        return now
+    if now - DELAY_MS_MAX > window.last and not has_open_bucket(series):
         return now
     now = min(now, window.last - NOW_MARGIN_MS + 1)
     return max(now, min(last_time(series), window.last - 1) + 1)

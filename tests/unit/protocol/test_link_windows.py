@@ -124,3 +124,10 @@ def test_a_delayed_append_at_the_current_time_stays_in_its_window(shard):
     assert run(shard, "TS.ADD raw * 1") == b"%d" % (end - 16)
     assert run(shard, "TS.MADD raw * 1") == [b"%d" % (end - 15)]
     assert run(shard, "TS.INCRBY raw 1") == b"%d" % (end - 14)
+
+
+def test_an_append_that_a_first_rule_has_overtaken_is_not_backdated(shard):
+    run(shard, "DEL raw; TS.ADD raw * 1; TS.CREATERULE raw fine AGGREGATION sum 1000")
+    shard.executor.runner.set_slots(bytes(one == slot(b"raw") for one in range(16384)))
+    shard.now_ms += HOUR
+    assert shard.call("TS.ADD", "raw", "*", 1).startswith(b"-TRYAGAIN")
