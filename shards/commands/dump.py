@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from persistence.rdb.dump import dump, dump_to_send, is_intact, restore
+from persistence.rdb.dump import as_restore, dump, dump_to_send, is_intact, restore
 from persistence.rdb.unsupported import payload_refusal
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
@@ -36,6 +36,7 @@ NOT_REPLICABLE = (
 )
 VERSION_72: Final = 11  # payloads up to this version get Redis 7.2's exact errors
 MODULE_VALUE: Final = b"\7"  # its RDB type
+T_DIGEST: Final = b"TDIS-TYPE"
 UNCHECKED_FOOTER: Final = VERSION_72.to_bytes(10, "little")
 STRUCTURES: Final = {
     9: "Zipmap",
@@ -230,7 +231,9 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if replace:
         ctx.clear(key)  # so that the key counts as a new one, as in Redis
     value.put(expire_ms or -1, options.get(b"IDLETIME", -1), options.get(b"FREQ", -1))
-    if expire_ms and b"ABSTTL" not in options:
+    if ctx.effects.replicates and ctx.type(key, counted=False) == T_DIGEST:
+        ctx.propagate(as_restore(ctx, key))  # Redis cannot read the payloads in our AOF
+    elif expire_ms and b"ABSTTL" not in options:
         ctx.propagate([args[0], key, b"%d" % expire_ms, *args[3:], b"ABSTTL"])
     else:
         ctx.propagate_raw()

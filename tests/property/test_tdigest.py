@@ -11,6 +11,8 @@ import pytest
 
 from persistence.rdb.dump import as_restore
 from persistence.snapshot.snapshot import Snapshot
+from replication.stream.producer import Producer
+from replication.stream.ring import HEADER_BYTES, Ring
 from shards.execution.batch.replay import run_replicated
 from shards.execution.undo.undo import Undo
 from tests.property.test_bloom import damaged
@@ -160,6 +162,42 @@ def test_a_copy_for_another_shard_or_the_aof_is_exact_and_validated():
         assert restore(other, data)
         assert info(other) == info(shard) == before
     assert dumps(other) == dumps(shard)
+
+
+def uncompressed(weights, merged, compressions):
+    nodes = b"".join(struct.pack("=dq", mean, weight) for mean, weight in enumerate(weights))
+    counts = (struct.pack(">BBQ", 2, 129, one) for one in (1, merged, compressions, 0))
+    bounds = struct.pack("<BdBd", 4, 0, 4, len(weights))
+    fields = struct.pack("<Bd", 4, 0), *counts, bounds, struct.pack(">BBI", 5, 128, len(nodes))
+    return DUMP[:10] + b"".join(fields) + nodes + DUMP[-11:]
+
+
+def test_whatever_is_restored_uncompressed_can_be_saved_and_loaded():
+    draw, shard, other, accepted = Random(0), Shard(), Shard(), 0
+    sizes = [1, 2, 513, 2**53 + 1, 2**62 - 1, 2**62, 2**63 - 2**20, 2**63 - 2048, 2**63 - 1]
+    for _ in range(scaled(500, 50_000)):
+        weights = draw.choices(sizes, k=draw.choice([0, 1, 1, 2, 3]))
+        weights += [1] * draw.choice([0, 0, 13, 16])
+        data = uncompressed(weights, draw.randint(0, len(weights)), draw.choice([0, 2**62 - 1]))
+        if restore(shard, draw.choice([data, damaged(draw, data[:-10], 10) + data[-10:]])):
+            accepted += 1
+            for _ in range(2):
+                assert restore(other, as_restore(shard.context, b"key")[3])
+                assert restore(other, ask(shard, "DUMP", "key"))
+                assert restore(other, as_restore(other.context, b"key")[3])
+                shard.call("TDIGEST.ADD", "key", *range(20))
+                shard.call("TDIGEST.QUANTILE", "key", 0, 0.5, 1)
+                shard.keyspace.check()
+    assert accepted > 50
+
+
+def test_replicas_get_a_restored_digest_in_the_format_of_redis():
+    shard, log = logged(Shard())
+    producer = Producer(Ring(bytearray(HEADER_BYTES + (1 << 16))))
+    producer.attach(shard.keyspace, published=False)
+    assert restore(shard, uncompressed([1, 1, 1], 0, 0))
+    assert ask(shard, "DUMP", "key") in log.text
+    producer.detach()
 
 
 def test_dumps_equal_those_of_redis():

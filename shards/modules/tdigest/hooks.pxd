@@ -13,8 +13,9 @@ from protocol.buffer cimport Buffer, buffer_free
 from shards.memory.allocation cimport Pool, malloc_usable_size
 from shards.modules.tdigest.centroids cimport Centroid, Summary, capacity_of
 from shards.modules.tdigest.digest cimport (
-    COMPRESSION_MAX, READ_IN_LOG, READ_LOCALLY, Body, Digest, append, body_bytes, digest_free,
-    digest_is_valid, digest_new, drop_cache, has_unmerged, nodes_of, reserve, summarize,
+    COMPRESSION_MAX, READ_IN_LOG, READ_LOCALLY, WEIGHT_MAX, Body, Digest, append, body_bytes,
+    digest_free, digest_is_valid, digest_new, drop_cache, has_unmerged, nodes_of, reserve,
+    summarize,
 )
 from shards.types.datatype cimport DataType, Decoder, Encoder
 from shards.types.kinds cimport EntryEncoding
@@ -55,12 +56,31 @@ cdef inline void revert(Pool *pool, void *value, const char *record, size_t n) n
     memcpy((<Digest *>value).body, record, n)
 
 
+cdef inline uint64_t loadable(uint64_t compressions) noexcept nogil:
+    """A restored count may have grown past what the decoders accept."""
+    return min(compressions, (<uint64_t>1 << 62) - 1)
+
+
+cdef inline bint is_savable(const Digest *digest) noexcept nogil:
+    """Whether `load_centroids` will accept the weights once they are rounded to doubles."""
+    cdef int64_t weight, room = INT64_MAX
+    cdef uint32_t i
+    if digest.body.weight <= WEIGHT_MAX:
+        return True
+    for i in range(digest.body.count):
+        weight = nodes_of(digest)[i].weight
+        if not <double>weight < <double>room or <int64_t><double>weight != weight:
+            return False
+        room -= weight
+    return not has_unmerged(digest)
+
+
 cdef inline void encode_exactly(Encoder *encoder, const Digest *digest) noexcept nogil:
     cdef const Body *body = digest.body
     save_double(encoder, EXACT)
     save_unsigned(encoder, digest.compression)
     save_unsigned(encoder, body.merged)
-    save_unsigned(encoder, body.compressions)
+    save_unsigned(encoder, loadable(body.compressions))
     save_unsigned(encoder, body.readers)
     save_double(encoder, body.least)
     save_double(encoder, body.greatest)
@@ -100,7 +120,7 @@ cdef inline void *decode_exactly(Decoder *decoder) noexcept:
     if digest.body.count:
         digest.body.least, digest.body.greatest = least, greatest
     digest.body.compressions, digest.body.readers = compressions, readers
-    if is_loaded and digest_is_valid(digest):
+    if is_loaded and digest_is_valid(digest) and is_savable(digest):
         return digest
     digest_free(decoder.pool, digest)
     return NULL
@@ -122,7 +142,7 @@ cdef inline void encode(Encoder *encoder, const void *value) noexcept nogil:
     save_unsigned(encoder, capacity_of(digest.compression))
     save_unsigned(encoder, summary.count)
     save_unsigned(encoder, 0)
-    save_unsigned(encoder, digest.body.compressions + has_unmerged(digest))
+    save_unsigned(encoder, loadable(digest.body.compressions + has_unmerged(digest)))
     save_double(encoder, summary.weight)
     save_double(encoder, 0)
     for i in range(summary.count):
