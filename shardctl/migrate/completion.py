@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from typing import Final
+from typing import Any, Final
 
 from shardctl.common.client import ServerError
 from shardctl.common.render import human
@@ -29,7 +29,7 @@ class Completion:
         self._target = target
         self._report = report
         self._evictions = evictions([target])
-        self._shards = self._shard_pids()
+        self._pids = {name: shard["pid"] for name, shard in self._shards().items()}
         self._history = target.replication().id
         self._has_sentinels = group.has_sentinels(target)
 
@@ -58,7 +58,7 @@ class Completion:
             self._persist()
         if evictions([self._target]) != self._evictions:
             raise MigrationError("The target has evicted keys. Raise its maxmemory.")
-        if self._shard_pids() != self._shards:
+        if self._has_restarted():
             raise MigrationError("A shard of the target has restarted, and may have lost keys.")
         if self._has_sentinels:
             group.await_replicas(self._target, self._history)
@@ -112,6 +112,13 @@ class Completion:
                 progress("Waiting for the target's disk", 0, None)
                 time.sleep(POLL_SECONDS)
 
-    def _shard_pids(self) -> list[int]:
+    def _has_restarted(self) -> bool:
+        """Shards may also come and go, since a large target splits once it is a primary."""
+        return any(
+            shard["pid"] != self._pids[name] if name in self._pids else shard["restarts"] > 0
+            for name, shard in self._shards().items()
+        )
+
+    def _shards(self) -> dict[str, dict[str, Any]]:
         lines = self._target.info("shards").items()
-        return [parse_fields(line)["pid"] for name, line in lines if SHARD.fullmatch(name)]
+        return {name: parse_fields(line) for name, line in lines if SHARD.fullmatch(name)}

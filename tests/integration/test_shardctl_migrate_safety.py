@@ -160,6 +160,19 @@ def test_a_loss_after_the_comparison_is_not_done(source, target, monkeypatch, mo
     assert run(target, "MGET a b c") == [b"1", b"2", b"3"]
 
 
+def test_a_target_that_splits_after_its_promotion_is_done(source, monkeypatch):
+    with running(shards=1) as target:
+
+        def split(*_):
+            run(target, "CONFIG SET shards 2")
+            until(lambda: "shard1:" in target.info("shards"))
+
+        call(target, "CONFIG", "SET", "save", "3600 1")
+        monkeypatch.setattr(migrate_completion, "recreate_indexes", split)
+        assert "Done." in migrate(source, target, "--yes")
+        assert run(target, "MGET a b c") == [b"1", b"2", b"3"]
+
+
 @pytest.mark.parametrize("mode", MODES)
 def test_indexes_are_built_when_it_is_done(target, mode):
     with running(shards=1) as source:
