@@ -152,7 +152,7 @@ def _before_digits(word: bytes) -> bytes:
 
 
 def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
-    """For each set of stems that are used together, rules that give them one tag."""
+    """Return rules that give one hash tag to each set of stems that are used together."""
     stems = _stems(requests)
     components: list[Counter[bytes]] = []  # the keys of each, with their counts
     owners: dict[bytes, Counter[bytes]] = {}  # by stem

@@ -35,7 +35,7 @@ class Request(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What the policy knows of the traffic and the data."""
+    """The sampled requests and keys on which the policy bases its advice."""
 
     requests: Sequence[Request] = ()
     stored: Sequence[tuple[bytes, int]] = ()

@@ -100,7 +100,10 @@ class DirectoryLocks:
             self._earlier.add(identity)
 
     def lock(self, directory: Path, *, exclusive: bool) -> bool:
-        """Only take the lock, and never downgrade it. False: another process holds it."""
+        """Lock a directory without other checks. Return False if another process holds it.
+
+        An exclusive lock is never downgraded.
+        """
         identity = _identity(directory)
         held = self._held.get(identity)
         if held and held[1] >= exclusive:

@@ -39,12 +39,15 @@ class Elector:
         self._is_own = False  # it was the primary, and has not followed another since
 
     def learn(self, epoch: int) -> None:
-        """After a start: it may have promised any epoch up to this one."""
+        """Assume that this member promised every epoch up to `epoch` before it restarted."""
         if epoch > self.promised and Rule.REMEMBER not in SKIPPED:
             self.promised, self._leader = epoch, ""
 
     def promise(self, epoch: int, leader: str) -> bool:
-        """If True, the member must stop writing and acknowledging, and then call `report`."""
+        """Promise an epoch to a leader, and return whether that was allowed.
+
+        If so, the member must stop writing and acknowledging, and then call `report`.
+        """
         is_taken = epoch == self.promised and self._leader not in ("", leader)
         if epoch < self.promised or epoch <= self._closed or is_taken:
             return False

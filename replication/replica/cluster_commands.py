@@ -45,7 +45,7 @@ def _trim(ends: list[bytes]) -> list[bytes]:
 
 
 def notices_of_sync(aux: Iterable[tuple[bytes, bytes]]) -> list[Notice]:
-    """After a full sync, only the imports that its RDB file records are still in progress."""
+    """Return the notices for a full sync: a reset, then each slot import in its RDB file."""
     notices = [[b"RESYNCED"]]
     for name, value in aux:
         if name == b"cluster-asm-task":

@@ -164,7 +164,7 @@ class PrimaryLink:
                 self._timer.cancel()
 
     async def _seek_admission(self, resync: handshake.Resync | None) -> None:
-        """With min-sync-replicas, a member follows only an elected primary. Raises LinkError.
+        """With min-sync-replicas, check that the primary was elected. Raises LinkError.
 
         Before PSYNC, every member also exchanges the shared configuration with its primary.
         """

@@ -251,7 +251,7 @@ class Assembly:
         )
 
     def _build_administration(self) -> None:
-        """What changes the configuration, and the shard count and key groups."""
+        """Build the components that change the configuration, shard count and key groups."""
         core, moves, resizer = self.core, self.moves, self.resizer
         self.regrouping = Regrouping(*core, self.startup.place, self.shutdown.begun)
         data, roles = (self.saver, self.rewriter), (self.replication, self.resync)
@@ -302,7 +302,7 @@ class Assembly:
             self.refusals.hold_during_load(is_replicated=self.replication.is_replicated)
 
     def _build_requests(self) -> None:
-        """What answers the child processes."""
+        """Build the components that answer requests from the child processes."""
         parts = self._parts = Components(
             config=self.config,
             table=self.program.table,

@@ -23,7 +23,7 @@ class UserChanges:
         settings: Collection[str] = (),
         passwords: Iterable[bytes] = (),
     ) -> AbstractAsyncContextManager[None]:
-        """In a group, the change made in this context reaches all members. Raises CommandError."""
+        """Return a context whose changes reach all group members, if any. Raises CommandError."""
         if self.sharing is None:
             return contextlib.nullcontext()
         return self.sharing.change(caller, settings, passwords)

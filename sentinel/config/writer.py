@@ -69,7 +69,7 @@ def merge(old: str, statements: Iterable[Statement], directives: Directives) -> 
 
 
 def _key(words: Sequence[str]) -> tuple[str, ...]:
-    """What a line sets: the directive, and for `sentinel` the option and its group."""
+    """Identify the setting of a line: its directive, and for `sentinel` the option and group."""
     match words[0].lower(), *words[1:]:
         case "sentinel", option, _:
             return "sentinel", option.lower()

@@ -18,7 +18,7 @@ STATISTICS_SECONDS: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
-    """What INFO says about the load without MONITOR. None or 0: unknown."""
+    """The server's load according to INFO, without MONITOR. None or 0 means unknown."""
 
     cpu_share: float | None = None  # of the main thread's core
     commands_per_second: float = 0.0

@@ -108,7 +108,7 @@ class Client:
 
 
 class Profile:
-    """What a capture says about the traffic. Call `add` for each line, in order."""
+    """Traffic statistics of a MONITOR capture. Call `add` for each line, in order."""
 
     def __init__(self, table: CommandTable) -> None:
         self._table = {one.name: one for one in table if F.INTERNAL not in one.flags}

@@ -34,7 +34,7 @@ REQUESTS_MIN: Final = 1000
 
 
 class Speed(StrEnum):
-    """From the best to the worst."""
+    """The expected speed of shardis compared with Redis, ordered from best to worst."""
 
     FASTER = "faster"
     SIMILAR = "similar"
@@ -128,7 +128,7 @@ def _shape(machine: policy.Machine, advice: policy.Advice) -> str:
 
 
 def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, str]]:
-    """What keeps more cores from helping."""
+    """Yield a verdict and an explanation for each factor that keeps more cores from helping."""
     is_pipelined = profile.requests >= PIPELINE_DEPTH_MIN * profile.round_trips
     if cpus == 1:
         yield Speed.SLOWER, "On one CPU, the messages between processes are pure overhead."
@@ -142,7 +142,10 @@ def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, s
 
 
 def _losses(profile: Profile, statistics: Statistics) -> Iterator[tuple[Speed, str]]:
-    """What can cost more than in Redis. A small share of it does not change the verdict."""
+    """Yield a verdict and an explanation for traffic that can cost more than in Redis.
+
+    Traffic with a small share does not change the overall verdict.
+    """
 
     def speed(share: float) -> Speed:
         return Speed.SLOWER if share >= DOMINANT_SHARE else Speed.FASTER

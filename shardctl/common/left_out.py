@@ -30,6 +30,6 @@ class LeftOut:
             yield f"Unsupported keys left out: {counts}."
 
     def fields(self) -> dict[str, Any]:
-        """For a JSON report."""
+        """Return the counts and names of the skipped keys, for a JSON report."""
         keys = [{"database": one[0], "key": one[1], "type": one[2]} for one in self.keys]
         return {"left_out": dict(self.counts), "left_out_keys": keys}

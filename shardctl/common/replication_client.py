@@ -16,7 +16,10 @@ RECEIVE_BYTES: Final = 256 * 1024
 
 
 class ReplicationClient:
-    """Once it is connected, its methods raise ConnectionError, TimeoutError or ProtocolError."""
+    """A connection for reading a server's replication stream.
+
+    Once it is connected, its methods raise ConnectionError, TimeoutError or ProtocolError.
+    """
 
     def __init__(self, target: Target) -> None:
         self.target = target

@@ -14,7 +14,7 @@ TYPES: Final = frozenset({"none", *BY_NAME})
 
 
 def unsupported_keys(source: Server, keys: Sequence[str]) -> dict[str, str]:
-    """Those among some keys of the selected database, with their types."""
+    """Map each of `keys` that has an unsupported type in the selected database to that type."""
     found: dict[str, str] = {}
     for at in range(0, len(keys), SCAN_COUNT):
         batch = keys[at : at + SCAN_COUNT]

@@ -27,7 +27,7 @@ def follow(target: Server, host: str, port: int) -> None:
 
 
 def stay_primary(target: Server) -> None:
-    """After the promotion: make sure that the config file names no primary."""
+    """Make sure that the promoted target's config file names no primary."""
     error = target.refusal(*COMMAND, "NO", "ONE")
     if error.startswith(UNAVAILABLE):
         has_file = target.info("server").get("config_file")

@@ -32,7 +32,7 @@ def _describe(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, dict[s
 
 
 def summaries(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, object]]:
-    """What can be compared of a series of any size."""
+    """Yield each series' metadata and rules, which are cheap to compare at any size."""
     for key, info in _describe(server, keys):
         yield key, ([info[name] for name in COMPARED], sorted(info["rules"]))
 

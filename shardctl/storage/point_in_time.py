@@ -63,7 +63,7 @@ def recent_archive(source: Path | str, second: int | None) -> Archive:
 
 
 def mention_earlier_history(archive: Archive) -> None:
-    """After a disaster, the latest state may be that of a server that came back empty."""
+    """Suggest an --at time if the latest state may be that of a server that came back empty."""
     if unrelated := [one for one in archive.ended() if not archive.catalog.is_abandoned(one)]:
         when = format_time(unrelated[-1].second)
         click.echo(

@@ -96,7 +96,10 @@ def scan(client: Client) -> Iterator[list[bytes]]:
 def read_counters(
     client: Client, values: Values, target: int, policy: Policy, *, advance: bool
 ) -> list[Renumbering]:
-    """With `advance`, make the server's counters skip the backup's IDs. Repeating that is safe."""
+    """Plan the new IDs for each counter of --renumber.
+
+    With `advance`, make the server's counters skip the backup's IDs. Repeating that is safe.
+    """
     client.call("SELECT", str(target))
     found = []
     for counter in policy.counters:

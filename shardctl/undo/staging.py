@@ -99,7 +99,7 @@ def _split_fingerprints(chunk: bytes) -> Iterator[bytes]:
 
 
 def read_fingerprints(client: Client, database: int) -> set[bytes]:
-    """Those of the names that an interrupted undo was staging."""
+    """Return the fingerprints of the key names that an interrupted undo was staging."""
     client.call("SELECT", str(database))
     chunks = (client.call("HGET", MARKER, f"keys:{at}") for at in itertools.count())
     found = map(as_bytes, itertools.takewhile(bool, chunks))
@@ -147,7 +147,7 @@ def revoke(client: Client, database: int) -> dict[str, str]:
 
 
 def clear(client: Client, database: int, staged: set[bytes]) -> None:
-    """Delete the keys with these fingerprints, and then the marker."""
+    """Delete the staged keys, given as fingerprints of their names, and then the MARKER key."""
     client.call("SELECT", str(database))
     for names in scan(client):
         if names := [name for name in names if fingerprint(name) in staged]:
@@ -258,7 +258,7 @@ class Staging:
                 clear(self._client, database, self._staged[database])
 
     def abandon(self) -> None:
-        """After a failure. The record of a commit stays, for the next undo to report."""
+        """Delete the staged keys after a failure, but keep a commit's record for the next undo."""
         with Client(self._client.target, exact=True) as client:
             for database in self._claimed:
                 # A flush removes the marker. So does a commit, which may put other keys there.

@@ -35,7 +35,10 @@ def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:
 
 
 def restore_for_copy(ctx: Context, target: bytes, database: int) -> list[bytes] | None:
-    """What replicas get in place of a finished COPY that Redis would refuse. O(N) then, or O(1)"""
+    """Return a RESTORE to replicate instead of a finished COPY that Redis would refuse.
+
+    Return None if the COPY itself can be sent. O(N) for a RESTORE, otherwise O(1).
+    """
     if ctx.effects.replicates and ctx.type(target, database, counted=False) in NOT_COPIED_BY_REDIS:
         return as_restore(ctx, target, database)
     return None

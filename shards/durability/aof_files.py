@@ -55,7 +55,7 @@ class AofFiles:
 
     @property
     def owner(self) -> str:
-        """As in the manifest."""
+        """This shard's owner string, as the AOF manifest records it."""
         return owner_of(self._index, self._shards, active_groups())
 
     async def link(self, target: Path, shards: int) -> None:

@@ -104,7 +104,7 @@ class Applier:
         return ""
 
     async def apply_scripts(self) -> None:
-        """Also gives all scripts to a shard that has been restarted or added."""
+        """Send script changes to the shards, and all scripts to a restarted or new one."""
         async with self._scripts_lock:
             state, supervisor = self._state, self._supervisor
             due, shards = state.due, [one for one in supervisor.shards if one.ready]

@@ -504,7 +504,10 @@ def _has_mark(config: Config) -> bool:
 
 
 async def _resolve_blocking(deadline: float, host: str) -> str:
-    """Before the first fork there is no worker to ask, and the router must not start threads."""
+    """Return a host's IP address, or an empty string on failure, blocking the event loop.
+
+    Before the first fork there is no worker to ask, and the router must not start threads.
+    """
     with contextlib.suppress(OSError, ValueError):
         if time.monotonic() < deadline:
             found = socket.getaddrinfo(host.encode(), 0, type=socket.SOCK_STREAM)

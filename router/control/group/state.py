@@ -43,7 +43,7 @@ Login = tuple[str, str]
 
 @dataclass(slots=True)
 class Due:
-    """What has changed in the ledger, and has yet to take effect."""
+    """The changes in the ledger that have yet to take effect."""
 
     users: set[str] = field(default_factory=set)
     settings: dict[str, str] = field(default_factory=dict)
@@ -397,7 +397,7 @@ def _user_of(login: Login) -> str:
 
 
 def _logins_in(entries: Entries) -> list[tuple[Login, int]]:
-    """With their stamps, newest first."""
+    """Return the logins in these entries with their stamps, newest first."""
     found = []
     for key, (stamp, value) in entries.items():
         if key.startswith(LOGIN):

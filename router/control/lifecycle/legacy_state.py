@@ -154,7 +154,7 @@ def _is_local(listener: Listener) -> bool:
 
 
 def _start_time(pid: int) -> float:
-    """When a process started, in Unix time, rounded up to a clock tick; 0 if unknown."""
+    """Return a process's Unix start time, rounded up to a clock tick; 0 if unknown."""
     try:
         ticks = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19])
     except OSError:

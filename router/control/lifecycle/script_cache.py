@@ -41,7 +41,10 @@ async def restore_scripts(supervisor: Supervisor, encoded: bytes) -> None:
 
 
 async def pass_on_scripts(supervisor: Supervisor, shard: Child) -> None:
-    """Before a shard is removed. EVAL caches a script only where it ran, and others fetch it."""
+    """Copy the cached scripts of a shard that is about to be removed to shard 0.
+
+    EVAL caches a script only where it ran, and other shards fetch it from there.
+    """
     request: ExportScripts = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
     (scripts,) = await supervisor.ask([shard], request, ASK_SECONDS_MAX)
     if scripts:

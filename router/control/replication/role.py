@@ -193,7 +193,10 @@ class Replication:
         )
 
     async def status(self, *, drain: bool = True) -> Status:
-        """With `drain` the offset covers all acknowledged writes, unless a shard is held up."""
+        """Return the current replication status.
+
+        With `drain` the offset covers all acknowledged writes, unless a shard is stalled.
+        """
         status = await self.replicator.refresh(
             DRAIN_SECONDS_MAX if drain and self._shards_respond else 0
         )

@@ -363,7 +363,7 @@ class Elections:
         self._update()
 
     async def _store_epoch(self) -> None:
-        """After a crash of all members, this shows which was the last primary."""
+        """Persist the promotion, which identifies the last primary if all members crash."""
         await self._replication.settled()
         await asyncio.wait([self._tracker.store_promotion()], timeout=STORE_SECONDS_MAX)
 

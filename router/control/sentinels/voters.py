@@ -20,7 +20,10 @@ RETRY_SECONDS: Final = 2.0
 
 
 class Voters:
-    """Also works while the directive is off, so that turning it on refuses no write."""
+    """Matches connected replicas to the servers in sentinel-servers.
+
+    It also runs while min-sync-replicas is off, so that turning it on refuses no write.
+    """
 
     def __init__(
         self, config: Config, replication: Replication, queries: Queries, run_id: str

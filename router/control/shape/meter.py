@@ -85,7 +85,7 @@ class Meter:
         return rates if min(rates) >= 0 else []
 
     async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
-        """What the only shard has sampled since the last call. None if it did not answer."""
+        """Fetch the only shard's sample since the last call; None if it did not answer."""
         message: TakeSample = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
         (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)
         if answer is None:

@@ -52,7 +52,7 @@ class Obstacles:
     regrouping: Regrouping
 
     def emergency(self) -> str | None:
-        """What also interrupts a resize in flight."""
+        """Return a reason to interrupt even a resize in flight, or None."""
         replication = self.replication
         if self.shutdown.begun.is_set() or self.scheduler.is_ending or replication.is_leaving:
             return "the server is shutting down"
@@ -113,7 +113,7 @@ class Obstacles:
 
 
 def _available_memory() -> float:
-    """What the kernel can provide without swapping, given the machine's other programs."""
+    """Return the bytes that the kernel can provide without swapping; infinity if unknown."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         return int(Path("/proc/meminfo").read_text().split("MemAvailable:")[1].split()[0]) << 10
     return float("inf")

@@ -41,7 +41,7 @@ DECISIONS: Final = ("splits", "merges", "regroupings", "postponed", "failed")
 
 @dataclass(eq=False, repr=False)
 class Reshaper:
-    """What the policy sees of the server, and how it acts on it."""
+    """Shows the server's state to the `shards auto` policy, and carries out its decisions."""
 
     _config: Config
     _supervisor: Supervisor
@@ -181,7 +181,7 @@ class Reshaper:
         self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
 
     async def force(self, count: int) -> None:
-        """DEBUG RESHAPE. Raises ResizeError."""
+        """Resize to `count` shards, for DEBUG RESHAPE. Raises ResizeError."""
         if hindrance := self.hindrance():
             raise ResizeError(hindrance)
         self._forced_until = float("inf")

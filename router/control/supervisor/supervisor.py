@@ -403,7 +403,7 @@ class Supervisor:
 
     @property
     def joined_shards(self) -> list[Child]:
-        """Without one that is starting or stopping in a resize, which clients must not notice."""
+        """The shards that clients may see: all but one that a resize is starting or stopping."""
         return [child for child in self.shards if child.joined]
 
     @property

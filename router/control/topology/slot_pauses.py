@@ -30,7 +30,7 @@ SHORT_HANDOVER_KEYS_MAX: Final = 32_768
 
 
 class PauseBudget:
-    """When an automatic resize abandons a pause, to try again rather than keep clients waiting.
+    """The time for which an automatic resize may pause clients before it gives up and retries.
 
     It adapts, so that slow commands, a slow disk or a busy machine cannot prevent the resize.
     """
@@ -134,7 +134,7 @@ class SlotPauses:
             raise Again(f"{clients} clients are blocked on these slots or watch them")
 
     async def requeue(self, sources: Iterable[Child]) -> None:
-        """Before `release`: requeue blocked clients, then wake those that have data.
+        """Requeue blocked clients, then wake those that have data. Call it before `release`.
 
         These shards have returned their blocked commands to the workers.
         """

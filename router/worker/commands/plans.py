@@ -127,7 +127,7 @@ async def validated(
 
 
 async def first_key(shards: Shards, keys: list[bytes], *, exists: bool) -> int:
-    """The index of the first key that exists, or that does not; `len(keys)` if there is none."""
+    """Return the index of the first key whose existence matches `exists`, or `len(keys)`."""
     start = 0
     if len(keys) > SEARCHED_KEYS_MAX:  # first find the run of keys that has it
         runs = [
@@ -234,7 +234,11 @@ def merge_streams(replies: list[bytes], resp: int) -> bytes:
 
 
 async def read_streams(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """XREAD. Redis looks each stream up for its id, up to the first error, and again to read it."""
+    """Run XREAD on streams of several shards.
+
+    Key lookups are counted as in Redis, which looks up each stream for its ID, stopping at the
+    first error, and then again to read it.
+    """
     calls = per_stream(shards, command, args)
     keys, ids = [call[-2] for call in calls], [call[-1] for call in calls]
     found = await shards.look(*calls, *([b"SHARDIS.LASTID", key] for key in keys))

@@ -295,7 +295,7 @@ class Transaction:
 
     @property
     def waited_ms(self) -> int:
-        """From the expiry time of its first grant to the wall time of its last."""
+        """The time from the first lock grant, by the expiry clock, to the last, by wall time."""
         first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
         return wall_time(self.time_ms) - first_ms
 

@@ -171,7 +171,7 @@ class Shards(Caller):
         return self.retry_args is not None and self.session.closed
 
     def act_for(self, command: Command) -> None:
-        """Only the keys of read-only commands are tracked for the client."""
+        """Turn client-side key tracking on or off for `command`. Only reads are tracked."""
         self.tracks = self.session.tracks and F.READONLY in command.flags
 
     # Keys

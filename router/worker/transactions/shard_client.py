@@ -27,7 +27,7 @@ class ShardAbsent(CommandError):
 
 
 class Caller:
-    """On whose behalf internal commands run. The defaults stand for the worker itself."""
+    """The client on whose behalf internal commands run. The defaults stand for the worker."""
 
     database = 0
     resp = 2

@@ -63,19 +63,19 @@ def add() -> None:
 )
 @native_only
 def madd() -> None:
-    """Add samples to existing series. As TS.ADD for each"""
+    """Add samples to existing series. Each costs as much as a TS.ADD."""
 
 
 @command("TS.INCRBY", arity=-3, flags=GROWS | F.LINKED, keys=CHANGED)
 @native_only
 def incrby() -> None:
-    """Add a sample that exceeds the latest by an amount. As TS.ADD"""
+    """Add a sample whose value is the latest plus an amount. Costs as much as TS.ADD."""
 
 
 @command("TS.DECRBY", arity=-3, flags=GROWS | F.LINKED, keys=CHANGED)
 @native_only
 def decrby() -> None:
-    """Add a sample that is below the latest by an amount. As TS.ADD"""
+    """Add a sample whose value is the latest minus an amount. Costs as much as TS.ADD."""
 
 
 @command("TS.DEL", arity=4, flags=F.WRITE | F.LINKED, keys=Keys(1, flags="RW delete"))

@@ -50,7 +50,7 @@ _plans: list[Plan] = []  # that of the running command, if any
 
 
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
-    """See SHARDIS.LINKED."""
+    """Handle SHARDIS.LINKED: run a command with the links that a worker's plan supplies."""
     end = 3 + 2 * int(args[2])
     command, inner = args[end:], Reply(reply.resp)
     _plans.append(plan := Plan(dict(zip(args[3:end:2], args[4:end:2], strict=True))))
@@ -101,7 +101,7 @@ def admit_links(ctx: Context, links: bytes) -> None:
 
 
 def local_links(ctx: Context, key: bytes) -> bytes:
-    """A key's packed links, NO_SERIES or OTHER_TYPE. It leaves no trace."""
+    """Return a key's packed links, NO_SERIES or OTHER_TYPE, without counting as an access."""
     from shards.modules.timeseries.view import SeriesView
 
     if not is_here(ctx, key):
@@ -168,7 +168,7 @@ def run_output(ctx: Context, args: Args) -> None:
 
 
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
-    """Propagate a write to a source, and deliver its outputs."""
+    """Propagate a write to a series, and send its `outputs` to the rules' destinations."""
     if outputs is None:
         ctx.propagate(args)
         return
@@ -179,7 +179,7 @@ def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
 
 
 def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:
-    """What gives a renamed series its links back, and tells its peers."""
+    """Return the commands that restore a renamed series' links, and notify its peers."""
     told = ([b"SHARDIS.TS.RENAMED", peer, old, new] for peer in Links.unpack(links).peers)
     return [[b"SHARDIS.TS.LINK", new, links, b""], *told]
 

@@ -167,7 +167,10 @@ def _destination(ctx: Context, args: list[bytes]) -> SeriesView | None:
 
 @command("SHARDIS.TS.PUT", arity=6, flags=WRITES, keys=CHANGED)
 def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a bucket: key, source, timestamp, value, and `closed` or `revised`. As TS.ADD"""
+    """Store a compacted bucket. Costs as much as TS.ADD.
+
+    The arguments are key, source, timestamp, value, and `closed` or `revised`.
+    """
     series, is_closed = _destination(ctx, args), args[5] == b"closed"
     if series and series.put(int(args[3]), float(args[4]), may_be_expired=not is_closed):
         peers.log_locally(ctx, args)
@@ -177,7 +180,10 @@ def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.CUT", arity=5, flags=WRITES, keys=CHANGED)
 def cut(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Delete buckets: key, source, first and last timestamp. As TS.DEL"""
+    """Delete compacted buckets. Costs as much as TS.DEL.
+
+    The arguments are key, source, and the first and last timestamp.
+    """
     series = _destination(ctx, args)
     if series and series.delete(int(args[3]), int(args[4])):
         peers.log_locally(ctx, [b"TS.DEL", args[1], *args[3:]])

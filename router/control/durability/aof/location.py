@@ -100,7 +100,7 @@ class AofLocation:
             logger.info("The AOF files of all shards are now in %s", self.path)
 
     def unnest(self) -> None:
-        """Before the one shard of a server starts. If that fails, the AOF stays where it is."""
+        """Move a nested AOF back before a server's only shard starts. On failure, leave it."""
         if self.is_loaded and (base := self.base) in self._nested:
             with contextlib.suppress(OSError):
                 nesting.unnest(base, self._name)
@@ -132,7 +132,10 @@ class AofLocation:
             logger.warning(SHARED, directory)
 
     def claim_for(self, changes: Mapping[str, Any]) -> None:
-        """Before a CONFIG SET, which `hold` must follow. Raises DirectoryInUse."""
+        """Lock the directory that a CONFIG SET will use. Raises DirectoryInUse.
+
+        The caller must call `hold` afterwards.
+        """
         directory = Path(changes.get("dir", self._config["dir"]))
         if "dir" in changes or changes.get("appendonly") or changes.get("save"):
             names, exclusive = self._patterns(changes), self._persists(changes)

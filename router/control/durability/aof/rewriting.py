@@ -234,9 +234,10 @@ class Rewriter:
             raise SaveError("appendonly was changed during the rewrite")
 
     async def nest(self, *, is_required: bool) -> None:
-        """Before several shards write an AOF (persistence/aof/nesting). Needs DATASET.
+        """Move the AOF to the nested layout of persistence/aof/nesting, before a split.
 
-        Raises SaveError if it `is_required`.
+        The caller must hold Resource.DATASET. A failure raises SaveError if `is_required`, and is
+        otherwise only logged.
         """
         if not self.place.awaits_nesting:
             return

@@ -128,7 +128,10 @@ class SnapshotFiles:
         self.saved_in = self.target
 
     async def adopt(self, path: Path) -> None:
-        """Make an fsynced RDB file of the whole dataset the snapshot. Needs DATASET."""
+        """Use an fsynced RDB file of the whole dataset as the snapshot.
+
+        The caller must hold Resource.DATASET.
+        """
         directory, name = path.parent, self._config["dbfilename"]
         self.copy.forget()
         try:

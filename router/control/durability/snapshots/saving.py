@@ -130,7 +130,10 @@ class Saver:
         return not_merged
 
     async def save_exclusively(self) -> None:
-        """Save with reads blocked too, and keep the shards paused. Needs DATASET."""
+        """Save with reads blocked too, and keep the shards paused.
+
+        The caller must hold Resource.DATASET.
+        """
         await self._finish(await self._cut(keep=True, alone=True))
 
     async def save_final(self, stop_others: Callable[[], Awaitable[None]]) -> None:

@@ -152,7 +152,7 @@ class Resizer:
 
     @property
     def longest_pause(self) -> float:
-        """Of the last resize, in seconds."""
+        """The longest client pause of the last resize, in seconds."""
         return max((pause for job in self._jobs for pause in job.pauses), default=0.0)
 
     def figures(self) -> dict[str, Any]:

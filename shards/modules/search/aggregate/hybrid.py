@@ -81,7 +81,7 @@ def _add_loads(plan: HybridPlan, table: Table) -> None:
 def _cursor(
     plan: HybridPlan, options: CursorOptions, table: Table, alias: bytes | None
 ) -> Steps[int]:
-    """As in Redis, WITHCURSOR skips the fusion, and opens a cursor on each query's results."""
+    """Open a cursor on one query's results. As in Redis, WITHCURSOR skips the fusion."""
     if not table.length:
         return 0
     _add_loads(plan, table)

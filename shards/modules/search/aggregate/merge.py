@@ -146,7 +146,7 @@ def write_results(reply: Reply, result: Result) -> Sequence[int]:
 
 
 def frame(resp: int, rows: int, total: int, warnings: Sequence[bytes] = ()) -> tuple[bytes, bytes]:
-    """What precedes and what follows the rows in the reply of FT.AGGREGATE."""
+    """Return the bytes before and after the rows in the reply of FT.AGGREGATE."""
     if resp == 2:
         return b"*%d\r\n:%d\r\n" % (1 + rows, total), b""
     head = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n" % rows

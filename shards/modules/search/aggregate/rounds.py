@@ -115,7 +115,7 @@ def keep(
 
 
 def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
-    """FT.CURSOR READ. The cursor advances only once its page is ready."""
+    """Run FT.CURSOR READ. The cursor advances only once its page is ready."""
     attempts = 0
     while True:
         attempts += 1

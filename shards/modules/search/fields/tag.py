@@ -55,7 +55,7 @@ class TagIndex:
         return [] if field.no_index else list(tags), sort_key
 
     def _split(self, text: bytes) -> Iterable[bytes]:
-        """Without a separator, as in JSON by default, a value is one tag and keeps its spaces."""
+        """Split a value into tags. With no separator, JSON's default, it is one unstripped tag."""
         separator = self.field.separator
         return map(bytes.strip, text.split(separator)) if separator else (text,)
 

@@ -131,7 +131,10 @@ class Follower:
             self.imported.clear()
 
     def rescan(self, index: Index, *, is_backfill: bool) -> None:
-        """Scan all keys again. After a backfill, only the pending fields can have changed."""
+        """Schedule a scan of all keys for an index, replacing any full scan in progress.
+
+        `is_backfill` means that only the index's pending fields need the scan, so it stays usable.
+        """
         for scan, was_backfill in list(self._builds.get(index, {}).items()):
             if scan.is_full:  # the new scan would not find the keys that a migration deleted
                 is_backfill &= was_backfill
@@ -239,7 +242,7 @@ class Follower:
         return self._indexes if self._changed.is_replaced else self._builds
 
     def is_usable(self, index: Index) -> bool:
-        """Whether at most its pending fields are being built."""
+        """Whether an index is complete, apart from pending fields that are being backfilled."""
         if self._changed.is_replaced or index in self.lagging:
             return False
         return all(self._builds.get(index, {}).values())
@@ -410,7 +413,10 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Restore what expired for a query with a later time: readers can overtake each other."""
+        """Reindex the keys hidden as expired by a query with a later time than the current one.
+
+        This is needed because readers can overtake each other.
+        """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
             self._refresh(key)
@@ -507,7 +513,10 @@ class Follower:
             self._expiries.update(key, expiry, covering)
 
     def _field_expiry(self, index: Index, key: bytes, any_field_ms: int) -> int:
-        """Fields that the index does not read matter only if the hash may vanish with them."""
+        """Return the time at which a field expiry can next affect a key's document.
+
+        Fields that the index does not read matter only if the hash may vanish with them.
+        """
         definition = index.definition
         fields = *definition.identifiers, *definition.filter_inputs.values()
         time_ms = 0 if definition.on_json else fields_expiry(self._keyspace, key, fields)

@@ -151,7 +151,10 @@ def attributes(scanner: Scanner) -> Iterator[tuple[bytes, bytes]]:
 
 
 def set_attribute(node: nodes.Node, name: bytes, value: bytes) -> None:
-    """Apply a query attribute. A vector field checks the ones that tune its search."""
+    """Apply a query attribute, such as $weight, to a clause. Raises CommandError.
+
+    Attributes that tune a vector search are validated later, by the vector field.
+    """
     invalid = CommandError(b"Invalid value (%b) for `%b`" % (shown(value), shown(name).lower()))
     if name == b"WEIGHT":
         weight = to_number(value)
