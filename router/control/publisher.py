@@ -35,7 +35,7 @@ class Publisher:
         self._state: object = None
 
     def answer(self, child: Child, message: ToRouter) -> Any:
-        """Handle a child's request, and note that it may change what INFO shows."""
+        """Handle a child's request, and invalidate the published INFO if it may change."""
         op = message["op"]
         if message["op"] == "info" and self._sections is not None:
             return self._sections(child, message)

@@ -297,7 +297,7 @@ class Barriers:
         return reply
 
     async def hear_shards(self) -> None:
-        """Wait until this process has what the shards have sent it for all requests so far."""
+        """Wait for all messages that earlier requests made the shards send to this process."""
 
     async def _receive_invalidations(self, session: Session) -> None:
         """PING must stay a liveness check, so a slow process delays it only for a while."""

@@ -77,7 +77,10 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNMISS", arity=2, flags=READS)
 def unmiss(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Subtract the keyspace misses that lookups of empty partial results caused. O(1)"""
+    """Subtract a count from keyspace_misses. O(1)
+
+    A cross-shard command looks up partial results, and the empty ones must not count as misses.
+    """
     hits, misses = ctx.keyspace.lookups
     ctx.keyspace.lookups = hits, max(misses - int(args[1]), 0)
     reply.ok()

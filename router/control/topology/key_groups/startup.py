@@ -82,7 +82,7 @@ def _from_aof(config: Config, place: AofLocation) -> KeyGroups | None:
 
 
 def _from_snapshot(config: Config, place: AofLocation) -> KeyGroups | None:
-    """A plain RDB file loads under any rules, so it has none of its own."""
+    """Return the snapshot's key groups; None for a plain RDB file, which loads under any rules."""
     with contextlib.suppress(OSError, layout.LayoutError):
         snapshot = layout.read_manifest(Path(config["dir"]))
         return None if snapshot is None else snapshot.groups

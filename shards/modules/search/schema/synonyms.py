@@ -19,5 +19,8 @@ def parse_update(args: list[bytes]) -> tuple[bytes, list[bytes]]:
 
 
 def update_command(index: bytes, group: bytes, terms: list[bytes]) -> list[bytes]:
-    """The reverse of `parse_update`. The option keeps a first term from being taken for it."""
+    """Build the FT.SYNUPDATE that `parse_update` reads.
+
+    SKIPINITIALSCAN is always sent, so that a first term of that name is not taken for the option.
+    """
     return [b"FT.SYNUPDATE", index, group, b"SKIPINITIALSCAN", *terms]
