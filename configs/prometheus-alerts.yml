@@ -78,6 +78,19 @@ groups:
           severity: warning
         annotations:
           summary: A database that had over 1,000 keys is now empty.
+      - alert: ShardisResizeFailing
+        expr: increase(shardis_shape_decisions_total{decision="failed"}[1h]) > 2
+        labels:
+          severity: warning
+        annotations:
+          summary: Automatic resizes keep failing. The server log says why.
+      - alert: ShardisMergeBlocked
+        expr: shardis_shape_stuck == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: One shard would be faster, but the data is too large to merge. Run shardctl doctor.
       - alert: ShardisReplicaLinkDown
         expr: redis_master_link_up == 0
         for: 2m

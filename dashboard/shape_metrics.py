@@ -43,9 +43,14 @@ def shape_metrics(look: InfoSample) -> Iterator[Metric]:
     for name in MODES:
         mode.add_metric([name], name == shape["mode"])
     yield mode
+    yield GaugeMetricFamily(
+        "shardis_shape_stuck",
+        "1 if 'shards auto' would merge, but the data is too large.",
+        value=shape["stuck"],
+    )
     texts = ["reason", "outlook"]
     info = GaugeMetricFamily(
-        "shardis_shape_info", "Why it has this shape, and what would change it.", labels=texts
+        "shardis_shape_info", "Why it has this shard count, and what would change it.", labels=texts
     )
     # The texts quote measurements, each of which would start a new series.
     info.add_metric([NUMBER.sub("N", shape[name]) for name in texts], 1)

@@ -192,6 +192,7 @@ def test_metrics_count_the_decisions(own_server):
     lines = browser.request("/metrics").body.decode().splitlines()
     assert {
         "shardis_shards 2.0",
+        "shardis_shape_stuck 0.0",
         'shardis_shape_mode{mode="auto"} 1.0',
         'shardis_shape_decisions_total{decision="splits"} 1.0',
         "shardis_cross_shard_commands_total 2.0",

@@ -26,6 +26,7 @@ HEALTHY = {
     "redis_connected_slave_lag_seconds": 10,
     "shardis_backup_age_seconds": 60,
 }  # all other metrics are 0
+LABELS = {"shardis_shape_decisions_total": ',decision="failed"'}
 # The samples that follow five healthy minutes, and the alert that fires ten minutes later.
 CASES = [
     ({}, None),
@@ -45,6 +46,9 @@ CASES = [
     ({"redis_aof_last_bgrewrite_status": "0+0x10"}, "AofFailing"),
     ({"redis_db_keys": "0+0x10"}, "DatabaseEmptied"),
     ({"redis_db_keys": "0+0x10", "redis_loading_dump_file": "1+0x10"}, None),
+    ({"shardis_shape_decisions_total": "1+0x10"}, None),
+    ({"shardis_shape_decisions_total": "1+1x10"}, "ResizeFailing"),
+    ({"shardis_shape_stuck": "1+0x10"}, "MergeBlocked"),
     ({"redis_master_link_up": "0+0x10"}, "ReplicaLinkDown"),
     ({"shardis_lost_replicas": "1+0x10"}, "ReplicaLost"),
     ({"shardis_sync_guarantee_inactive": "1+0x10"}, "SyncGuaranteeInactive"),
@@ -60,7 +64,8 @@ def scenario(changes, alert):
     for name in sorted({"up", *re.findall(r"\b(?:redis|shardis)_\w+", RULES.read_text())}):
         usual = HEALTHY.get(name, 0)
         values = f"{usual}+0x4 " + changes.get(name, f"{usual}+0x10")
-        series.append({"series": name + '{job="j",instance="i"}', "values": values})
+        labels = 'job="j",instance="i"' + LABELS.get(name, "")
+        series.append({"series": f"{name}{{{labels}}}", "values": values})
     expected = [{"labels": f'{{alertname="Shardis{alert}"}}', "value": 1}] if alert else []
     firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
     check = {"expr": firing, "eval_time": "15m", "exp_samples": expected}
