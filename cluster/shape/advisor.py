@@ -93,5 +93,6 @@ class Advisor:
         if not direction or wait <= 0:
             return advice
         reason = "earlier splits had to be merged again" if repeats else ""
-        outlook = f"It changes to {advice.shards} if the load stays like this for {wait} seconds"
+        duration = f"{wait} more second{'s' * (wait != 1)}"
+        outlook = f"It changes to {advice.shards} if the load stays like this for {duration}"
         return Advice(shards, reason, outlook)

@@ -173,7 +173,8 @@ def advise_quiet(machine: Machine) -> Advice:
     trigger = "a saturated shard beside idle CPUs"
     if machine.cpus - machine.workers > 1:
         trigger = f"{EARLY_RATE:,} commands per second"
-    outlook = f"It splits with {trigger}, or with {LARGE_KEYS:,} keys or {LARGE_BYTES >> 30} GiB"
+    # INFO turns a comma between words into a semicolon.
+    outlook = f"It splits with {trigger} or with {LARGE_KEYS:,} keys or {LARGE_BYTES >> 30} GiB"
     return Advice(1, "one shard keeps up with the load", outlook)
 
 

@@ -17,7 +17,7 @@ ALWAYS = {
     "persistence": {"rdb_saved_since_start": "0 until a snapshot succeeds."},
     "shards": {
         "shards": "The number of shards.",
-        "shape_mode": "`auto`, `fixed` or `manual`.",
+        "shape_mode": "`auto`, `fixed`, or `manual` if slots were placed by hand.",
         "shape_max": "The most shards that `shards auto` would use.",
         "shape_target": "The number of shards after the current resize.",
         "shape_resizing": "1 during a resize.",

@@ -15,6 +15,7 @@ Limitations of Python's ssl module:
 from __future__ import annotations
 
 import logging
+import os
 import ssl
 import warnings
 from collections.abc import Mapping
@@ -178,7 +179,11 @@ def _load_certificate(context: ssl.SSLContext, settings: Settings) -> None:
         # Always pass a password, or OpenSSL would prompt for one on the terminal.
         context.load_cert_chain(certificate, key, lambda: password.encode(errors="surrogateescape"))
     except (OSError, ValueError) as error:
-        raise _refused(f"Failed to load certificate: {certificate}, {key}: {error}") from None
+        message = f"Failed to load certificate: {certificate}, {key}: {error}"
+        is_relative = not (os.path.isabs(certificate) and os.path.isabs(key))
+        if isinstance(error, FileNotFoundError) and is_relative:
+            message += ". Relative paths start at the 'dir' directive."
+        raise _refused(message) from None
 
 
 def _set_ciphers(context: ssl.SSLContext, settings: Settings) -> None:

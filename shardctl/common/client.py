@@ -79,6 +79,7 @@ class Client:
         )
         self._unread: list[Any] = []
         self._pending = 0  # replies, including those to calls that timed out or were interrupted
+        self._has_replied = False
         self._socket = connect(target)
         if target.password or target.user:
             try:
@@ -124,8 +125,7 @@ class Client:
         self._socket.sendall(b"".join(map(request, commands)))
         self._pending += len(commands)
         while len(self._unread) < self._pending:
-            if not (data := self._socket.recv(RECEIVE_BYTES)):
-                raise ConnectionError("the server closed the connection")
+            data = self._receive()
             try:
                 self._unread += self._reader.feed(data)
             except ValueError as error:
@@ -133,6 +133,21 @@ class Client:
         replies = self._unread[self._pending - len(commands) : self._pending]
         self._unread, self._pending = self._unread[self._pending :], 0
         return replies
+
+    def _receive(self) -> bytes:
+        # A TLS port closes or resets a plain connection at its first request.
+        may_need_tls = not (self._has_replied or self.target.tls or self.target.path)
+        try:
+            data = self._socket.recv(RECEIVE_BYTES)
+        except ConnectionResetError:
+            if not may_need_tls:
+                raise
+            data = b""
+        if not data:
+            hint = " (does this port need TLS?)" if may_need_tls else ""
+            raise ConnectionError(f"the server closed the connection{hint}")
+        self._has_replied = True
+        return data
 
 
 def request(words: Iterable[str | bytes]) -> bytes:

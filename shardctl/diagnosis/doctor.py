@@ -291,9 +291,9 @@ def shared_config(facts: Facts) -> Iterator[Finding]:
             yield risk(f"The group's configuration has drifted: {text}.", remedy)
     if users := facts.info.get("shared_config_stale_file"):
         yield risk(
-            f"This member's files still have a revoked password for {users}.",
-            "It is ignored, unless all members lose their data directories. Update the config "
-            "file or the ACL file, or run CONFIG REWRITE or ACL SAVE.",
+            f"When this member last read its files, they had a revoked password for {users}.",
+            "It is ignored, unless all members lose their data directories. Run CONFIG REWRITE or "
+            "ACL SAVE, or edit the files, which clears this warning at the next start.",
         )
 
 

@@ -315,3 +315,10 @@ def test_one_client_too_many_is_told_so(own_server: Callable[..., Shardis]) -> N
         for client in clients:
             client.close()
     assert processes.is_alive(server.pid)
+
+
+def test_a_missing_certificate_says_where_relative_paths_start():
+    files = ("--tls-cert-file", "a.crt", "--tls-key-file", "a.key", "--tls-auth-clients", "no")
+    code, log = run_to_end("--port", "0", "--tls-port", str(free_port()), *files)
+    assert code == 1
+    assert "Relative paths start at the 'dir' directive." in log

@@ -18,6 +18,7 @@ from tests.support.patience import until
 from tests.support.prober import latencies
 from tests.support.resp_client import RespClient, bulk, encode
 from tests.support.servers import Shardis, free_port
+from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
 pytestmark = [
@@ -314,3 +315,9 @@ def test_one_client_too_many_is_dropped_before_the_handshake(
     assert set_all(plain, maxclients=100) == OK
     assert pings(server)
     assert "rejected_connections:1\r" in server.info("stats")
+
+
+def test_shardctl_suggests_tls_when_it_lacks_the_option(server):
+    done = shardctl(None, "status", "--port", server.tls_port)
+    assert done.returncode == 3
+    assert "does this port need TLS?" in done.stderr
