@@ -109,6 +109,7 @@ class Admin:
         except Exception:
             logger.exception("%s failed", command.name)
             self._error(reply, b"ERR internal error")
+        figures = self.stats.commands.setdefault(command.name.lower(), [0, 0, 0, 0])  # if reset
         figures[0] += 1
         elapsed = max(time.perf_counter_ns() - begun - waits.ns, 0)
         figures[1] += elapsed // 1000

@@ -67,6 +67,12 @@ def slow_sleeps(client: Values) -> list[Any]:
     return [entry for entry in client.call("SLOWLOG", "GET", "-1") if entry[3][0] == b"DEBUG"]
 
 
+def test_resetstat_counts_itself(client: Values) -> None:
+    client.call("CONFIG", "RESETSTAT")
+    found = fields(client.call("INFO", "commandstats"))
+    assert found["cmdstat_config|resetstat"].startswith("calls=1,")
+
+
 def test_a_slow_command_is_logged_with_its_client(client: Values) -> None:
     client.call("CLIENT", "SETNAME", "bob")
     client.call("DEBUG", "SLEEP", "0.02")
