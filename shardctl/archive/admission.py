@@ -27,7 +27,7 @@ def group_object(group: str) -> str:
 
 
 def default_group(client: Client, target: Target) -> str:
-    """The Sentinel group and its sentinels, or else the server's address."""
+    """Name the backup's source: its Sentinel group and sentinels, or else its address."""
     try:
         words = client.call("CONFIG", "GET", "sentinel-group", "sentinel-addresses")
     except ServerError as error:
@@ -52,7 +52,10 @@ def was_promoted(client: Client, info: dict[str, str], catalog: Catalog) -> bool
 
 
 def _has_replicated(client: Client) -> bool:
-    """The IDs alone prove nothing: a server also inherits them from a copy of the data files."""
+    """Return whether the server has received replication data from a primary.
+
+    Replication IDs alone prove nothing: a server also inherits them from copied data files.
+    """
     return read_info(client, "stats").get("total_net_repl_input_bytes", "0") != "0"
 
 

@@ -41,7 +41,10 @@ class AuditedStore:
         self._store.delete(name)
 
     def listing(self) -> dict[str, str]:
-        """Stamps by name. A segment that is compacted meanwhile is seen in one of its places."""
+        """Map each object's name to its stamp.
+
+        A segment that is compacted meanwhile is listed in one of its places.
+        """
         known = list(self._intact)
         found = dict([*self.stamps(), *self.stamps(PACKS)])
         for name in known:

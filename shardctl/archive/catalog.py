@@ -42,7 +42,7 @@ class Catalog:
             merge_range(self._ranges[entry.replid], entry.start, entry.end)
 
     def summary(self) -> list[Segment]:
-        """Nameless segments that make the same catalog as all that were added. O(gaps)"""
+        """Summarize all added segments as a few nameless ones with the same coverage. O(gaps)"""
         tips = {replid: (tip,) for replid, tip in self._tips.items()}
         return [
             Segment(start, end, 0, replid, tips.pop(replid, ()), "")
@@ -56,7 +56,10 @@ class Catalog:
         return Catalog(chain(self.snapshots, records, self.summary(), added))
 
     def overtaken(self, now: Mark) -> list[Ended]:
-        """The records that keep other histories from looking later than this mark. O(histories)"""
+        """Return an `Ended` record for each other history that would look later than `now`.
+
+        O(histories)
+        """
         return [
             Ended(tip.offset, tip.replid)
             for tip in self._tips.values()
@@ -68,7 +71,7 @@ class Catalog:
         return tip.replid in self._ended and tip.offset <= self._ended[tip.replid].offset
 
     def tip(self, replid: str) -> Mark | None:
-        """The last mark on the way to a history's end. O(depth)"""
+        """Return the last mark of a history, or else of an ancestor before the branch. O(depth)"""
         tips = ((self._tips.get(one), limit) for one, limit in self.lineage(replid).items())
         return next((tip for tip, limit in tips if tip and tip.offset <= limit), None)
 

@@ -50,7 +50,7 @@ class Compactor:
         return fresh >= FRESH_SEGMENTS_MAX or indexes != has_packs
 
     def run(self) -> None:
-        """One round of bounded size. Raises StoreError, OSError."""
+        """Run one round of compaction, of bounded size. Raises StoreError, OSError."""
         self._delete_replaced()  # if the store refuses, more packs would only be duplicates
         entries = parse(set(index.list_all(self._store)) - self._corrupt)
         segments = sorted(one for one in entries if isinstance(one, Segment))

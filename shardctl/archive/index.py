@@ -21,7 +21,7 @@ INDEX: Final = "index-"
 
 
 def list_all(store: Store) -> list[str]:
-    """Every name, without the help of the index. Raises StoreError."""
+    """List all object names directly, without using the index. Raises StoreError."""
     return [*store.names(), *store.names(PACKS)]
 
 
@@ -33,7 +33,7 @@ def pack_names(store: Store) -> set[str]:
 
 
 def pack_summary(store: Store) -> list[Entry]:
-    """Enough for a catalog, however many packs there are. Raises StoreError."""
+    """Return entries that summarize all packs, enough to build a catalog. Raises StoreError."""
     if not (indexes := _read(store)):
         return list(parse(store.names(PACKS)))
     return [

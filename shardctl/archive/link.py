@@ -48,7 +48,7 @@ def read_position(client: Client) -> tuple[Mark, dict[str, str]]:
 
 
 class Link(ReplicationClient):
-    """Adds the follower's handshake, whose methods also raise ServerError."""
+    """A replication link with the backup follower's handshake, which also raises ServerError."""
 
     replid = ""  # under which the stream continues
 

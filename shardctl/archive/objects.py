@@ -41,7 +41,7 @@ BUFFERED_BYTES_MAX: Final = 1 << 20
 
 
 class Mark(NamedTuple):
-    """At this time, the server had executed its history up to this offset."""
+    """A point in time, with the replication ID and offset that the server had reached by then."""
 
     time_ms: int
     replid: str
@@ -70,7 +70,7 @@ class Segment(NamedTuple):
 
     @property
     def is_pack(self) -> bool:
-        """Whether it begins with a list of marks, which has no gaps."""
+        """Return whether this is a pack, which begins with a gapless list of marks."""
         return not self.name.startswith("stream-")
 
     @property
@@ -92,7 +92,7 @@ class Branch(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """Another history came after this position, although the clock says otherwise."""
+    """Records that another history followed this position, although the clock says otherwise."""
 
     offset: int
     replid: str
@@ -106,7 +106,7 @@ Entry = Snapshot | Segment | Branch | Ended
 
 
 def parse(names: Iterable[str]) -> Iterator[Entry]:
-    """Skips the names of other objects."""
+    """Parse object names into catalog entries, skipping the names of other objects."""
     for name in names:
         if found := SEGMENT.fullmatch(name):
             replid, pairs = found[1], (text.split("_") for text in found[5].split("-")[1:])

@@ -109,7 +109,7 @@ class Archive:
         self.segments = sorted(one for one in entries if isinstance(one, Segment))
 
     def problem(self, mark: Mark) -> str:
-        """Name the piece that a mark lacks, if any."""
+        """Name the missing object that prevents restoring a mark, or return ""."""
         bases = self.catalog.bases(mark.replid, mark.offset)
         if not bases:
             return f"{self.store}/snapshot-{mark.replid}-* or its branch record is missing"
@@ -217,7 +217,7 @@ class Archive:
                 self._relist()
 
     def _plan(self, offset: int, mark: Mark) -> list[tuple[Segment, int, int]]:
-        """Each segment with the offsets to take from it; empty if they do not reach the mark."""
+        """Return (segment, start, end) for each piece from `offset` to the mark; [] on a gap."""
         limits = self.catalog.lineage(mark.replid, mark.offset)
         pieces = []
         for segment in sorted(self.segments, key=lambda one: (one.start, -one.end)):

@@ -40,7 +40,10 @@ class Point(NamedTuple):
 
 
 def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
-    """Stop at the mark, or before the last flush up to it. Raises ArchiveError, OSError."""
+    """Write the AOF files for the state at a mark. Raises ArchiveError, OSError.
+
+    With `before_flush`, stop before the last flush up to that mark.
+    """
     catalog, earlier = archive.catalog, archive.outline
     warnings: list[str] = []
     snapshot = _write_base(archive, archive.base_of(mark), base, warnings)

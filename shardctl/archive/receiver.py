@@ -93,7 +93,10 @@ class Receiver:
             destination.await_uploads()
 
     def _full_sync(self, first: Link, start: Mark) -> None:
-        """Read the stream on a second link meanwhile, or a busy server would have to buffer it."""
+        """Receive a snapshot, while reading the stream on a second link.
+
+        A busy server would otherwise have to buffer the stream.
+        """
         self._backoff_seconds = min(2 * self._backoff_seconds or 1, SYNC_BACKOFF_SECONDS_MAX)
         with self._destination.lock:
             received = self._destination.received
@@ -119,7 +122,10 @@ class Receiver:
                 first.interrupt()
 
     def _stream(self, link: Link, start: Mark, snapshot: Future[None] | None = None) -> None:
-        """Segments stay staged until the `snapshot` that they depend on is complete."""
+        """Receive the replication stream into segments.
+
+        Segments stay staged until the `snapshot` that they depend on is complete.
+        """
         source, destination = self._source, self._destination
         _log.info("Following %s from offset %d of %s", link.target, start.offset, start.replid)
         staged: deque[Entry] = deque()
@@ -245,7 +251,10 @@ class Receiver:
 
 
 def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list[Branch]:
-    """The server's branch, if it continues a known history. It is added to the catalog."""
+    """Add the server's branch to the catalog if it is new and continues a known history.
+
+    Return the added branches.
+    """
     branch = branch_of(info)
     is_new = branch.offset >= 0 and branch.replid not in catalog.branches
     if not is_new or not (partial or catalog.knows(branch.parent)):
@@ -255,6 +264,9 @@ def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list
 
 
 def has_stalled(idle_seconds: float, unanswered_seconds: float, timeout_seconds: float) -> bool:
-    """Leaving a server that is only slow can overrun its backlog, and cost a new snapshot."""
+    """Return whether the link has been idle for so long that the follower should leave it.
+
+    Leaving a server that is only slow can overrun its backlog, and cost a new snapshot.
+    """
     is_gone = min(idle_seconds, unanswered_seconds) > timeout_seconds + MARK_SECONDS_MAX
     return is_gone or idle_seconds > max(STALL_SECONDS_MAX, timeout_seconds)

@@ -115,7 +115,7 @@ class _Plan:
                 self.unneeded.add(snapshot)
 
     def _keep_from(self, mark: Mark) -> None:
-        """Keep its snapshot and the rest of its history; without a snapshot, all of the history."""
+        """Keep a mark's snapshot and the rest of its history, or all of it without a snapshot."""
         bases = self._catalog.bases(mark.replid, mark.offset)
         for history, limit in self._catalog.lineage(mark.replid).items():
             self._needed[history].append((bases[0].offset if bases else 0, limit))

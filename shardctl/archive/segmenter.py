@@ -41,7 +41,7 @@ class Segmenter:
 
     @property
     def idle_until_ms(self) -> int | None:
-        """A time at which the dataset was still as it is at `start`."""
+        """Return a time at which the dataset was still the same as at `start`, or None."""
         return self._marks[-1].time_ms if len(self._marks) >= MARKS_PER_SEGMENT else None
 
     def feed(self, data: bytes) -> None:
@@ -60,7 +60,10 @@ class Segmenter:
             self.seal()
 
     def take_marks(self, pending: deque[Mark], lineage: dict[str, int]) -> None:
-        """Marks of an ancestor count up to the branch. Those of other histories are dropped."""
+        """Move the marks whose bytes have arrived from `pending` into the segment.
+
+        An ancestor's marks count up to the branch. Marks of other histories are dropped.
+        """
         while pending:
             mark = pending[0]
             is_ours = self._first <= mark.offset <= lineage.get(mark.replid, -1)
@@ -84,7 +87,10 @@ class Segmenter:
         return max(MARKS_PER_SEGMENT, min(self._idle_marks // IDLE_DIVISOR, IDLE_SECONDS_MAX))
 
     def finish(self, time_ms: int | None) -> None:
-        """The stream has ended. `time_ms` is when its last bytes arrived, if none are missing."""
+        """Seal the last segment, because the stream has ended.
+
+        `time_ms` is when its last bytes arrived, or None if some are missing.
+        """
         if time_ms is not None and (self._written > self._marked or not self._has_marked):
             self._add(Mark(max(time_ms, self._time_ms), self.replid, self.offset))
         self.seal()

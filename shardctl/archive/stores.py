@@ -51,20 +51,20 @@ class Store(Protocol):
     def stamps(self, prefix: str = "") -> Iterator[tuple[str, str]]: ...
     def read(self, name: str) -> Generator[bytes, None, None]: ...
     def put(self, name: str, file: Path) -> str:
-        """Read the object back, and return its stamp."""
+        """Store a file as an object, read it back, and return its stamp."""
 
     def delete(self, name: str) -> None: ...
 
 
 def in_parallel(request: Callable[[_Item], _Result], items: Sequence[_Item]) -> Iterator[_Result]:
-    """The results in order, with at most REQUESTS_MAX of them in memory."""
+    """Call `request` on the items in threads, REQUESTS_MAX at a time. Yield results in order."""
     with ThreadPoolExecutor(REQUESTS_MAX) as pool:
         for at in range(0, len(items), REQUESTS_MAX):
             yield from pool.map(request, items[at : at + REQUESTS_MAX])
 
 
 def open_store(location: Path | str) -> Store:
-    """A string is an s3:// URL."""
+    """Open a directory store for a Path, or an S3 store for an s3:// URL string."""
     return S3Store(location) if isinstance(location, str) else DirectoryStore(location)
 
 
@@ -161,7 +161,10 @@ class DirectoryStore:
 
 
 class S3Store:
-    """Credentials, region and endpoint come from the usual AWS variables and files."""
+    """A store in an S3 bucket.
+
+    Credentials, region and endpoint come from the usual AWS variables and files.
+    """
 
     def __init__(self, url: str) -> None:
         try:

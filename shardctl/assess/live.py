@@ -31,7 +31,10 @@ class Statistics:
 
 class Monitor(Client):
     def statistics(self) -> Statistics:
-        """Takes STATISTICS_SECONDS. Managed services may withhold any part of INFO."""
+        """Measure the server's load from INFO over STATISTICS_SECONDS.
+
+        Managed services may withhold any part of INFO.
+        """
         before, began = self._info(), time.monotonic()
         time.sleep(STATISTICS_SECONDS)
         after, seconds = self._info(), time.monotonic() - began
@@ -66,7 +69,7 @@ class Monitor(Client):
         return parse_info(reply) if isinstance(reply, str) else {}
 
     def capture(self, seconds: float) -> bytes:
-        """Whole lines of MONITOR. Raises ServerError, ProtocolError, OSError.
+        """Run MONITOR, and return its whole lines. Raises ServerError, ProtocolError, OSError.
 
         They are parsed later, because the server would buffer what a slow reader leaves.
         """

@@ -95,7 +95,7 @@ class Reservoir:
         return None
 
     def requests(self) -> list[Request]:
-        """Their weights add up to the number seen."""
+        """Return the sampled requests, with weights that add up to the number seen."""
         weight, extra = divmod(self.seen, max(len(self._drafts), 1))
         return [draft.request(weight + (at < extra)) for at, draft in enumerate(self._drafts)]
 
@@ -146,7 +146,7 @@ class Profile:
             draft.add(command, line)
 
     def sample(self) -> Sample:
-        """The keys that were used stand in for the stored ones."""
+        """Return a sample for the policy, in which the used keys stand in for the stored ones."""
         requests = self._simple.requests() + self._compound.requests()
         weights: dict[bytes, int] = {}
         for request in requests:
@@ -215,7 +215,7 @@ class Profile:
         client.watched = []
 
     def _client(self, name: str) -> Client:
-        """The least recently seen client is forgotten at the limit."""
+        """Find or add a client's state. At the limit, forget the least recently seen client."""
         known = self._clients.pop(name, None)
         client = self._clients[name] = known or Client()
         if len(self._clients) > CLIENTS_MAX:

@@ -34,7 +34,7 @@ class Assessment:
 
 
 def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessment:
-    """Raises NoCommands, OSError."""
+    """Assess the workload in a MONITOR capture. Raises NoCommands, OSError."""
     table = full_table()
     profile = Profile(table)
     for line in capture:
@@ -66,7 +66,10 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
 
 
 def _unsupported_calls(statistics: Statistics, table: CommandTable) -> dict[str, int]:
-    """INFO also knows the rare commands, and the administrative ones that MONITOR omits."""
+    """Return INFO's call count for each command that shardis does not support.
+
+    INFO also knows the rare commands, and the administrative ones that MONITOR omits.
+    """
     return {
         name.replace("|", " "): calls
         for name, calls in statistics.calls.items()

@@ -34,7 +34,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def _url_fields(context: click.Context, option: click.Parameter, text: str) -> dict[str, Any]:
-    """Commands cover all databases, so the URL's does not matter."""
+    """Parse a URL option into `Target` fields. Its database is ignored: commands cover all."""
     try:
         return parse_url(text)[0] if text else {}
     except ValueError as error:

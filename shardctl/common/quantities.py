@@ -137,8 +137,9 @@ def _resolve(wall: datetime, zone: tzinfo | None) -> int:
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
-    """Converts to a number of `unit`, which is also the unit of a bare number if `bare` is set.
+    """An option type for durations, converted to a number of `unit`.
 
+    If `bare` is set, a number without a unit is in `unit` too.
     `whole` gives an int. `echo` prints how a value from the command line was understood.
     """
 

@@ -125,6 +125,6 @@ def _replica(line: str, primary_offset: int) -> Replica:
 
 
 def _count(fields: Mapping[str, str], name: str) -> int | None:
-    """None if the field is missing or -1."""
+    """Return a field as an integer, or None if it is missing or -1."""
     text = fields.get(name, "")
     return int(text) if text.isdecimal() else None

@@ -39,7 +39,7 @@ class ReplicationClient:
             self.socket.sendall(data)
 
     def read_line(self) -> bytes:
-        """Skips the newlines that a primary sends while it prepares the snapshot."""
+        """Read a line, skipping the newlines that a primary sends while preparing a snapshot."""
         data = b""
         while b"\n" not in data:
             if len(data) > LINE_BYTES_MAX:
@@ -75,7 +75,10 @@ class ReplicationClient:
 
 @contextlib.contextmanager
 def _as_connection_error() -> Iterator[None]:
-    """Let callers tell a routing or TLS failure from an error of their own disk."""
+    """Turn an OSError other than a timeout into ConnectionError.
+
+    Callers can then tell a routing or TLS failure from an error of their own disk.
+    """
     try:
         yield
     except TimeoutError:

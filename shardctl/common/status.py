@@ -161,7 +161,10 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
 
 
 def _require_main_port(info: dict[str, str], tls_port: int) -> None:
-    """A shard port lists only its own shard, and none of the workers that it counts."""
+    """Raise ProtocolError if INFO came from a shard port instead of the main port.
+
+    A shard port lists only its own shard, and none of the workers that it counts.
+    """
     listed = [index for index in range(int(info["shards"])) if f"shard{index}" in info]
     if info.get("redis_mode") == "cluster" and len(listed) == 1 and "worker0" not in info:
         port = tls_port or int(info["tcp_port"])

@@ -311,7 +311,10 @@ def continuous_backup(facts: Facts) -> Iterator[Finding]:
 
 
 def _uses_field_ttls(facts: Facts) -> bool:
-    """Judged by the statistics, because INFO does not count the fields that have a TTL."""
+    """Return whether the server seems to use hash field TTLs.
+
+    This relies on the statistics, because INFO does not count the fields that have a TTL.
+    """
     used = (facts.status.commands.get(name, {}) for name in FIELD_TTL_COMMANDS)
     return bool(facts.count("expired_subkeys")) or any(
         one.get("calls", 0) > one.get("failed_calls", 0) for one in used
@@ -523,7 +526,7 @@ def machine(facts: Facts) -> Iterator[Finding]:
 
 
 def data_files(facts: Facts) -> Iterator[Finding]:
-    """Whether a server of this machine could restart from its files."""
+    """Check that the server could restart from its files, if it runs on this machine."""
     directory, aof = Path(facts.settings.get("dir", "")), facts.settings.get("appendonly") == "yes"
     busy = ("loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled")
     working = Path("/proc", str(facts.status.process_id), "cwd")

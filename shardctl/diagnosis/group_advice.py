@@ -161,7 +161,7 @@ def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
 
 
 def _scan(client: Client, prefix: bytes) -> tuple[set[bytes], float]:
-    """Keys with the prefix, and by which factor a complete scan would have found more."""
+    """Scan for keys with the prefix. Return them, and the factor that estimates their total."""
     pattern = text_of(re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", prefix) + b"*")
     deadline = time.monotonic() + SCAN_SECONDS_MAX
     found: set[bytes] = set()

@@ -70,7 +70,7 @@ class Member:
                 os.kill(pid, number)
 
     def wait(self, seconds: float) -> None:
-        """Wait for it to exit, and kill it after that time."""
+        """Wait for the process to exit, and kill it after `seconds`."""
         deadline = time.monotonic() + seconds
         while self.pid:
             if time.monotonic() > deadline:
@@ -94,7 +94,7 @@ def _launch(role: str, log: Path) -> subprocess.Popen[bytes]:
 
 
 class Demo:
-    """Processes on consecutive ports. They exit with this one, even after kill -9."""
+    """The demo's processes, on consecutive ports. They exit with this one, even after kill -9."""
 
     def __init__(self, directory: Path, first_port: int, min_sync_replicas: int = 0) -> None:
         self.directory = directory
@@ -124,7 +124,7 @@ class Demo:
         return self.members[-1]
 
     def restart(self, member: Member) -> None:
-        """Stop its process if it still runs, and start another with the same files."""
+        """Stop a member's process if it still runs, and start another with the same files."""
         member.signal(signal.SIGTERM)
         member.wait(START_SECONDS)
         member.process = _launch(member.role, member.log)
@@ -138,7 +138,10 @@ class Demo:
                 click.echo(f"Restarted the server on port {member.port}: pid {member.process.pid}")
 
     def wait_for_port(self, member: Member) -> None:
-        """Something else may be listening there, and must not be reconfigured."""
+        """Wait until the member's own process answers on its port.
+
+        Something else may be listening there, and must not be reconfigured.
+        """
         self.wait_for(member, ("INFO", "server"), f"process_id:{member.pid}\r")
 
     def wait_for(self, member: Member, command: Iterable[object], text: str) -> None:

@@ -15,7 +15,7 @@ POLL_SECONDS: Final = 0.1
 
 
 class Balancer:
-    """Runs in a thread until it is closed. Raises OSError."""
+    """A round-robin TCP proxy that runs in a thread until it is closed. Raises OSError."""
 
     def __init__(self, host: str, port: int, backends: Iterable[int]) -> None:
         from router.worker.primary_port.pump import Pump  # shardctl starts without extensions

@@ -22,7 +22,7 @@ PAUSE_SECONDS: Final = 0.001
 
 
 class Visitor(threading.Thread):
-    """Writes random keys over one connection, and keeps the evidence."""
+    """Writes random keys over one connection, recording requests, errors and the slowest reply."""
 
     def __init__(self, target: Target) -> None:
         super().__init__(daemon=True)
@@ -50,7 +50,7 @@ class Visitor(threading.Thread):
 
 
 def show_splits(target: Target) -> Iterator[None]:
-    """Split and merge by turns. Yields whenever it has nothing to do for a moment."""
+    """Split and merge the server's shards in turn, yielding whenever there is a pause."""
     visitor = Visitor(target)
     with Client(target) as client:
         client.call_patiently("DEBUG", "POPULATE", str(KEYS))

@@ -64,7 +64,7 @@ def _leads_group(client: Client) -> bool:
 
 
 def _switch(target: Target, group: str) -> tuple[str, str, str]:
-    """The group's name, its old primary and its new one. Exits if they are the same."""
+    """Fail over, and return the group, old primary and new primary. Exit if nothing changed."""
     sentinel, own_group = _connect_to_sentinel(target)
     with sentinel:
         group = group or own_group or _only_group(sentinel)

@@ -53,7 +53,10 @@ class Budget:
         return size <= max(self.free_bytes / REPLY_OVERHEAD, BATCH_BYTES_MIN)
 
     def batches(self, sizes: Sizes) -> Iterator[list[str]]:
-        """A key that exceeds the budget, or whose size is unknown, is a batch of its own."""
+        """Yield the keys in batches that fit the memory budget.
+
+        A key that exceeds the budget, or whose size is unknown, is a batch of its own.
+        """
         batch: list[str] = []
         total = 0
         for key, size in sizes.items():

@@ -17,7 +17,10 @@ KEY: Final = "shardctl:migrate:checkpoint"
 
 @dataclass(slots=True)
 class Checkpoint:
-    """Scan cursors. One invalidated by a failover is harmless: the final comparison rescans."""
+    """The SCAN cursors from which an interrupted migration resumes.
+
+    A cursor that a failover has invalidated is harmless: the final comparison rescans.
+    """
 
     source: str
     cursors: dict[str, str] = field(default_factory=dict)  # by "node/database"; "0": finished

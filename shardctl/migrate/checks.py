@@ -47,7 +47,7 @@ class Plan:
 
 
 def check(plan: Plan, progress: Progress) -> list[Finding]:
-    """Errors, which rule out a migration, and then risks."""
+    """Run all checks. Return the errors, which rule out a migration, and then the risks."""
     found = [one for source in plan.sources for one in _servers(source, plan)]
     if not any(one.is_wrong for one in found):
         found += _commands(plan)
@@ -199,7 +199,10 @@ def _target_indexes(plan: Plan) -> Iterator[Finding]:
 
 
 def _json_dialect(plan: Plan) -> Iterator[Finding]:
-    """A replica repeats valkey-json's commands, but with the semantics of Redis 8."""
+    """Warn if a source to be replicated uses valkey-json.
+
+    A replica repeats valkey-json's commands, but with the semantics of Redis 8.
+    """
     if plan.is_scan:
         return
     for source in plan.sources:

@@ -257,7 +257,10 @@ class Migration:
             LiveMigration(name, *common, self.relay_host, verify_keys, self.skips_types).run()
 
     def _copy_settings(self) -> None:
-        """Runs after the sync, so that a failed sync leaves the target's old data alone."""
+        """Copy the source's differing settings to the target, and report the result.
+
+        This runs after the sync, so that a failed sync leaves the target's old data alone.
+        """
         wanted, self.differences = self.differences, {}
         if not wanted:
             return

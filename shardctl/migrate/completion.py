@@ -23,7 +23,10 @@ SHARD: Final = re.compile(r"shard\d+")
 
 
 class Completion:
-    """Create it before the final verification, so that it notices any loss from then on."""
+    """Checks that the target is complete and persisted at the end of a migration.
+
+    Create it before the final verification, so that it notices any loss from then on.
+    """
 
     def __init__(self, target: Server, report: Report) -> None:
         self._target = target
@@ -113,7 +116,10 @@ class Completion:
                 time.sleep(POLL_SECONDS)
 
     def _has_restarted(self) -> bool:
-        """Shards may also come and go, since a large target splits once it is a primary."""
+        """Return whether a shard of the target has restarted since this object was created.
+
+        Added and removed shards do not count, since a large target splits once it is a primary.
+        """
         return any(
             shard["pid"] != self._pids[name] if name in self._pids else shard["restarts"] > 0
             for name, shard in self._shards().items()

@@ -19,7 +19,7 @@ class Dump(NamedTuple):
 
 
 class Copier:
-    """Works on the database that both servers have selected."""
+    """Copies and compares keys in the database that both servers have selected."""
 
     def __init__(self, source: Server, target: Server, *, may_evict: bool = False) -> None:
         from shardctl.migrate.values import Decoder

@@ -91,7 +91,10 @@ def _writes_paused(source: Server) -> Iterator[None]:
 
 
 def _lift_fence(before: dict[Target, dict[str, str]], undo: str) -> None:
-    """Uses new connections, because the old ones may be in the middle of a reply."""
+    """Restore the sources' settings, so that they accept writes again. Raises FenceError.
+
+    This uses new connections, because the old ones may be in the middle of a reply.
+    """
     errors = []
     for address, settings in before.items():
         try:

@@ -90,7 +90,10 @@ class Stream:
 
 
 class Feed(threading.Thread):
-    """Runs until it is closed or sets `error`. Other threads only read its attributes."""
+    """Replicates one primary of the source.
+
+    Runs until it is closed or sets `error`. Other threads only read its attributes.
+    """
 
     def __init__(
         self,
@@ -166,7 +169,10 @@ class Feed(threading.Thread):
         raise TimeoutError("timed out")
 
     def _filter_snapshot(self, types: TypeFilter) -> None:
-        """Another thread does it, so that the source does not time out meanwhile."""
+        """Remove the unsupported types from the received snapshot.
+
+        The work runs in another thread, so that this one can keep the source from timing out.
+        """
         whole = self.snapshot.rename(self.snapshot.with_suffix(".whole"))
         with mapped(whole) as data, self.snapshot.open("wb") as file, ThreadPoolExecutor() as pool:
             copy = pool.submit(types.copy_snapshot, data, file)

@@ -39,7 +39,10 @@ def findings(target: Server, *, is_scan: bool) -> Iterator[Finding]:
 
 
 def await_replicas(target: Server, history: str) -> None:
-    """Return once any replica could take over. A primary that has been deposed lacks one."""
+    """Wait until any of the target's replicas could take over. Raises MigrationError.
+
+    A primary that has been deposed lacks a replica.
+    """
     goal = target.replication()
     deadline = time.monotonic() + target.address.timeout_seconds
     while True:

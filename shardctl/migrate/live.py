@@ -54,7 +54,10 @@ class LiveMigration:
     _own_settings: dict[str, str] = field(default_factory=dict)  # the target's, for afterwards
 
     def run(self) -> None:
-        """A relayed source that fails over, reshards or drops its link is synced again."""
+        """Sync, verify and cut over.
+
+        A relayed source that fails over, reshards or drops its link is synced again.
+        """
         with closing(Server(self.target)) as target:
             self._own_settings = target.settings(*LINK_SETTINGS)
         if self._own_settings["masteruser"] == RELAY_USER:  # from an earlier run

@@ -53,7 +53,7 @@ def missing_on_target(target: Server, *, is_scan: bool) -> list[str]:
 
 
 def has_known_dump_format(source: Server) -> bool:
-    """Judged by one small key, if there is any."""
+    """Return whether we can read the source's DUMP format, judged by one small key, if any."""
     from persistence.rdb.dump import is_intact
 
     batches = (batch for db in source.key_counts() for batch in source.scan(db))

@@ -116,7 +116,7 @@ class Relay:
         return Replication(id=self._replid, offset=self._buffer.offset)
 
     def catch_up(self, source: Server, target: Server) -> int:
-        """Wait until the target has applied all that one primary has executed; its offset."""
+        """Wait until the target has applied one primary's writes. Return the target's offset."""
         feed = next(one for one in self._feeds if one.address == source.address)
         goal = source.replication()
         if goal.link is not None or goal.id != feed.replid:
@@ -130,14 +130,17 @@ class Relay:
         return catch_up(self, target)
 
     def finish(self, sources: Sequence[Server], target: Server) -> int:
-        """Deliver the last writes of a fenced source, and its functions; the target's offset."""
+        """Deliver a fenced source's last writes and functions. Return the target's offset."""
         self._topology.require_unchanged()
         for words in replacing_libraries(sources):
             self._buffer.append(encode([word.encode(errors="surrogateescape") for word in words]))
         return max(self.catch_up(source, target) for source in sources)
 
     def left_out(self, source: Server) -> list[str] | None:
-        """The names that one primary's unsupported keys are among; None if those are relayed."""
+        """Return key names that include all of one primary's unsupported keys.
+
+        Return None if unsupported keys are relayed.
+        """
         types = next(one for one in self._feeds if one.address == source.address).types
         if types is None:
             return None
@@ -160,7 +163,10 @@ class Relay:
                 raise MigrationError(f"Replication from {feed.address} stopped unexpectedly.")
 
     def _serve(self) -> None:
-        """Errors only end the link: the target reports them, with its own reason."""
+        """Accept the target's connection, and send it the snapshot and the stream.
+
+        Errors only end the link: the target reports them, with its own reason.
+        """
         with suppress(OSError, MigrationError):
             while True:
                 self._connection, _ = self._listener.accept()
@@ -171,7 +177,7 @@ class Relay:
                         return
 
     def _greet(self, connection: socket.socket) -> bool:
-        """Answer a replica's handshake; whether it has authenticated and sent PSYNC."""
+        """Answer a replica's handshake. Return whether it has authenticated and sent PSYNC."""
         connection.settimeout(HANDSHAKE_SECONDS)
         scanner, is_trusted = Scanner(unauthenticated=True), False
         with suppress(OSError, ProtocolError):

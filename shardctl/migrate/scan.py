@@ -96,7 +96,11 @@ class ScanMigration:
 
     @contextmanager
     def _watching_evictions(self, sources: Sequence[Server]) -> Iterator[None]:
-        """A source that evicts without being written to does so because it is being read."""
+        """Report the keys that the source evicts during the block.
+
+        Without --allow-eviction, raise MigrationError if there were no writes, because our reads
+        then caused the evictions.
+        """
         counters, before = [_write_counters(source) for source in sources], evictions(sources)
         yield
         if (evicted := evictions(sources) - before) <= 0:

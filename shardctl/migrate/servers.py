@@ -43,7 +43,7 @@ class Pacer:
         self.batch = min(keys_per_second // 10 + 1, SCAN_COUNT) if keys_per_second else SCAN_COUNT
 
     def wait(self, keys: int) -> None:
-        """Wait until the previous batch is paid for, and account for this one."""
+        """Sleep as long as the previous batch requires, then count these keys against the rate."""
         if self._keys_per_second:
             time.sleep(max(self._next_at - time.monotonic(), 0))
             self._next_at = time.monotonic() + keys / self._keys_per_second
@@ -84,7 +84,10 @@ class Server(Client):
         return parse_info(self.optional("INFO", section) or "")
 
     def select(self, database: int) -> None:
-        """Sends nothing for database 0 of a new connection, as proxies may reject SELECT."""
+        """Select a database, unless it is already selected.
+
+        Sends nothing for database 0 of a new connection, as proxies may reject SELECT.
+        """
         if database != self._database:
             self.call("SELECT", str(database))
             self._database = database
@@ -111,7 +114,7 @@ class Server(Client):
         return replication_from(self.info("replication"))
 
     def settings(self, *names: str) -> dict[str, str]:
-        """One CONFIG GET each, because Redis 6 takes no more."""
+        """Return the values of these directives, with one CONFIG GET each, as Redis 6 needs."""
         return {name: self.call("CONFIG", "GET", name)[1] for name in names}
 
     def configure(self, settings: Mapping[str, str]) -> None:

@@ -45,7 +45,7 @@ def findings(found: Differences, *, will_copy: bool) -> Iterator[Finding]:
 
 
 def copy(found: Differences, target: Server) -> dict[str, str]:
-    """Apply the source's values; the target's error for each that it refuses."""
+    """Set the source's values on the target. Return the error for each refused directive."""
     errors = {name: target.refusal("CONFIG", "SET", name, one[0]) for name, one in found.items()}
     return {name: error for name, error in errors.items() if error}
 
@@ -62,7 +62,10 @@ def how_to_keep(copied: Mapping[str, str], target: Server) -> str:
 
 
 def _visible(source: Server) -> dict[str, str]:
-    """Managed services disable CONFIG, but INFO shows all but the keyspace events."""
+    """Return the source's settings as far as they can be read.
+
+    Managed services disable CONFIG, but INFO shows all but the keyspace events.
+    """
     info: Mapping[str, str] = source.info()
     values = {
         "appendonly": {"0": "no", "1": "yes"}.get(info.get("aof_enabled", "")),

@@ -37,7 +37,10 @@ def findings(sources: Sequence[Server], target: Server) -> Iterator[Finding]:
 
 
 def _hidden_commands(source: Server, target: Server) -> Iterator[Finding]:
-    """COMMAND INFO finds a command only under the name that clients must use."""
+    """Warn of commands that the source has disabled or renamed, but the target offers.
+
+    COMMAND INFO finds a command only under the name that clients must use.
+    """
     version = min(source.version(), COMMON_VERSION)
     names = [
         name

@@ -34,13 +34,16 @@ class Link(Protocol):
     """The path of the source's writes to the target."""
 
     def catch_up(self, source: Server, target: Server) -> int:
-        """Wait until the target has applied all that one primary has executed; its offset."""
+        """Wait until the target has applied one primary's writes. Return the target's offset."""
 
     def finish(self, sources: Sequence[Server], target: Server) -> int:
-        """Deliver all that the target still lacks of a fenced source; its offset."""
+        """Deliver the remaining writes of a fenced source. Return the target's offset."""
 
     def left_out(self, source: Server) -> list[str] | None:
-        """The names that one primary's unsupported keys are among; None if none is left out."""
+        """Return key names that include all of one primary's unsupported keys.
+
+        Return None if no key is left out.
+        """
 
 
 class DirectLink:
@@ -90,7 +93,7 @@ def change_settings(target: Server, wanted: dict[str, str]) -> None:
 
 
 def catch_up(source: Primary, target: Server) -> int:
-    """Wait until the target has applied all that the source has executed so far; that offset."""
+    """Wait until the target has applied all of the source's writes so far. Return that offset."""
     goal = source.replication()
     offset = goal.offset
     deadline = time.monotonic() + target.address.timeout_seconds

@@ -15,7 +15,7 @@ from shardctl.migrate.servers import MigrationError, Source, blaming
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """Two are equal if the same nodes own the same slots."""
+    """The source's nodes and slots. Two are equal if the same nodes own the same slots."""
 
     endpoint: Target = field(compare=False)  # as the operator gave it
     primaries: list[Target] = field(compare=False)  # in a cluster, the nodes that own slots

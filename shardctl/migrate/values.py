@@ -29,7 +29,7 @@ class Decoder:
         self._context = Context(self._keyspace, Settings({}), None, 1)  # type: ignore[arg-type]
 
     def contents(self, payload: str | None, expired_before_ms: int) -> object:
-        """A value in a form that can be compared; None without one. O(size)
+        """Decode a DUMP payload into a comparable form, or None if it has no value. O(size)
 
         Hash fields that expire before the given time are left out.
         """
@@ -53,7 +53,7 @@ class Decoder:
             self._keyspace.delete(0, KEY)
 
     def document(self, payload: str | None) -> tuple[object, Sequence[float]]:
-        """A JSON document with 0.0 for each floating-point number, and those numbers."""
+        """Decode a JSON value's payload. Return it with 0.0 for each float, and those floats."""
         numbers = array("d")
 
         def set_aside(text: str) -> float:

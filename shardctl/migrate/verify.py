@@ -76,7 +76,10 @@ class Verifier:
         self._has_field_ttls = any(map(FIELD_TTLS.search, lines))
 
     def sample(self, limit: int, progress: Progress) -> tuple[int, list[BusyKeys]]:
-        """Compare about `limit` keys per primary and database (0: all); how many, and busy ones."""
+        """Compare about `limit` keys per primary and database, or all keys for 0.
+
+        Return how many were compared, and the busy keys, which still differ.
+        """
         counts = [source.key_counts() for source in self._sources]
         total = sum(min(count, limit or count) for node in counts for count in node.values())
         compared = undecided = 0
@@ -145,7 +148,10 @@ class Verifier:
     def _differing(
         self, source: Server, database: int, keys: list[str], unread: set[str]
     ) -> list[str]:
-        """`unread` gets the vector sets that are too large to be compared whole."""
+        """Return the keys that still differ between the servers after several attempts.
+
+        `unread` gets the vector sets that are too large to be compared whole.
+        """
         for _ in range(ATTEMPTS):
             if not keys:
                 break
@@ -219,7 +225,7 @@ class Verifier:
 
 
 def _reply_sizes(server: Server, values: dict[str, Value]) -> dict[str, int | None]:
-    """Estimates for the commands in READS, which return only the start of a long value."""
+    """Estimate each key's reply size for READS, which return only the start of a long value."""
     collections = [key for key, value in values.items() if value.type != "string"]
     sizes = measure(server, collections, ELEMENTS_MAX)
     for key, value in values.items():
@@ -270,7 +276,10 @@ def _set_digest(value: Value, reply: Any) -> None:
 
 
 def _match(one: Value, other: Value) -> bool:
-    """A key that is about to expire may already be hidden on the server whose clock is ahead."""
+    """Return whether a key has the same value on both servers.
+
+    A key that is about to expire may already be hidden on the server whose clock is ahead.
+    """
     is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
     is_same = None in (one.digest, other.digest) or (
         one.digest == other.digest and all(map(_is_close, one.numbers, other.numbers))

@@ -93,7 +93,7 @@ def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
 
 
 def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | None) -> KeyGroups:
-    """The stored rules with this one added, or without it if there is no form."""
+    """Return the stored rules with a rule for `prefix` added, or removed if `form` is None."""
     if form is None:
         if all(rule.prefix != prefix for rule in active.rules + stored.rules):
             refuse(f"There is no key group with the prefix '{text_of(prefix)}'.")

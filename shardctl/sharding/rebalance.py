@@ -91,7 +91,10 @@ def take_plan(
 
 
 def _planned_shards(status: Status, weights: Sequence[str]) -> int:
-    """Unless its count is fixed, a server starts the shards that a move names."""
+    """Return the number of shards to plan for.
+
+    Unless its count is fixed, a server starts the shards that a move names.
+    """
     count, shape = len(status.shards), status.shape
     if shape.get("mode", "fixed") == "fixed":
         return count

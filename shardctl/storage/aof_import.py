@@ -115,7 +115,7 @@ def convert(
     *,
     is_import: bool = False,
 ) -> None:
-    """Write what the files amount to. Raises BackupError unless every command applies."""
+    """Replay the AOF files into an RDB file. Raises BackupError unless every command applies."""
     keyspace, context = load(files, is_import=is_import)
     if edit is not None:
         edit(keyspace)
@@ -126,7 +126,10 @@ def convert(
 
 
 def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
-    """Where the commands begin, the libraries and indexes before them, and their JSON rules."""
+    """Load an AOF's RDB preamble, if it has one.
+
+    Return the offset of the commands, the preamble's libraries and indexes, and the JSON rules.
+    """
     with mapped(path) as data:
         if not has_signature(data):
             return 0, [], 0

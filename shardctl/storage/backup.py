@@ -326,7 +326,10 @@ def _aof_size(directory: Path) -> int:
 
 
 def _warn_if_modified(source: Path) -> None:
-    """A server started on a backup writes to it, and the result still passes validation."""
+    """Warn if the backup's AOF has changed size since the backup was taken.
+
+    A server started on a backup writes to it, and the result still passes validation.
+    """
     recorded = source / SIZE_FILE
     if recorded.exists() and recorded.read_bytes().strip() != b"%d" % _aof_size(source):
         click.echo(

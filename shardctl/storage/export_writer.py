@@ -173,7 +173,7 @@ class _Converter:
                 self._write(label + value[:1] + _string(key) + value[1:])
 
     def _timed_hash(self, view: HashView, database: int) -> bytes:
-        """The type and value; nothing if all fields have expired."""
+        """Encode the RDB type and value of a hash with field TTLs; b"" if all have expired."""
         fields = []
         for name, value in view.items():
             deadline, pair = view.deadline(name) or 0, _string(name) + _string(value)

@@ -43,7 +43,10 @@ def _saved_by(client: Client) -> tuple[Path, str]:
 
 
 def _snapshot_versions(data: Path, dbfilename: str) -> list[tuple[int, int]]:
-    """Every save replaces at least one of these files."""
+    """Return the inode and mtime of the snapshot file and the manifest, to detect a save.
+
+    Every save replaces at least one of these files.
+    """
     from persistence.files.layout import MANIFEST
 
     stats = (path.stat() for path in (data / dbfilename, data / MANIFEST) if path.exists())
@@ -79,7 +82,7 @@ def _check_target(path: Path, force: bool) -> None:
 
 
 def _check_object(store: Store, name: str) -> None:
-    """`_check_target` for S3."""
+    """Refuse to overwrite an S3 object, unless it is an RDB file or empty."""
     from persistence.files.rdb_header import has_signature
 
     if name in store.names(name):
@@ -310,7 +313,10 @@ def import_(
 
 
 def _default_name(directory: Path, sources: tuple[Path | str, ...]) -> str:
-    """A server with another dbfilename would ignore the import, and load its old snapshot."""
+    """Return the default dbfilename, and warn if the directory seems to use another.
+
+    A server with another dbfilename would ignore the import, and load its old snapshot.
+    """
     given = {one.resolve() for one in sources if isinstance(one, Path)}
     paths = (*directory.glob("*.rdb"), *directory.glob("shard-*/*.rdb"))
     names = {one.name for one in paths if one.resolve() not in given}

@@ -43,7 +43,10 @@ def without_unsupported(source: Path, directory: Path, left_out: LeftOut) -> Pat
 
 
 def _copy(path: Path, commands_end: int, target: Path, types: TypeFilter) -> None:
-    """A torn command or a tail of zeros is kept, so that the import treats it as usual."""
+    """Copy an RDB or AOF file without its unsupported types.
+
+    A torn command or a tail of zeros is kept, so that the import treats it as usual.
+    """
     scanner = Scanner(bulk_bytes_max=ARGUMENT_BYTES_MAX)
     with mapped(path) as data, target.open("wb") as output:
         try:

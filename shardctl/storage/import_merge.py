@@ -64,7 +64,10 @@ def _report_keys(
     scratch: Path,
     report: Callable[[str], None],
 ) -> None:
-    """Reads the files again, so that a merge need not remember the origin of every key."""
+    """Report which files contain each duplicate key.
+
+    This reads the files again, so that a merge need not remember the origin of every key.
+    """
     holders: dict[tuple[int, bytes], list[str]] = {one: [] for one in keys}
 
     def find(file: Path, keyspace: Keyspace, database: int) -> None:
@@ -121,6 +124,6 @@ class _Merged:
                 del loader  # it pins the mapping
 
     def _count_duplicate(self) -> bool:
-        """Return whether to show it."""
+        """Count a duplicate key, and return whether to report it."""
         self.duplicates += 1
         return self.duplicates <= DUPLICATES_SHOWN_MAX

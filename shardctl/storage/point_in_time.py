@@ -42,7 +42,7 @@ def is_archive(source: Path | str) -> bool:
 def await_archive(
     source: Path | str, is_ready: Callable[[Archive], bool], seconds: float
 ) -> Archive:
-    """The archive once it is ready, or as it is after the timeout."""
+    """Poll the archive until `is_ready` accepts it or the time is up, and return it."""
     store, deadline = open_store(source), time.monotonic() + seconds
     while True:
         is_last = time.monotonic() >= deadline  # one listing may take longer than the timeout
@@ -105,7 +105,7 @@ class Dataset:
             click.echo(printable(f"Warning: {warning}"), err=True)
 
     def _drop_staged_keys(self, incr: Path) -> None:
-        """An undo that was in progress will never commit them."""
+        """Delete the keys that an undo in progress had staged, as it will never commit them."""
         with incr.open("ab") as file:
             for database in filter(self.keyspace.size, range(self.context.databases)):
                 for keys in batched(staged_keys(Values(self.context, database))):

@@ -81,7 +81,10 @@ def local_backup(source: Path | str) -> Iterator[Path]:
 
 
 def _extract(tar: tarfile.TarFile, directory: Path) -> None:
-    """Extraction filters would need Python 3.11.4."""
+    """Extract a tar's regular files, refusing paths outside `directory`.
+
+    tarfile's extraction filters would need Python 3.11.4.
+    """
     for member in tar:
         path = (directory / member.name).resolve()
         if not path.is_relative_to(directory):

@@ -33,7 +33,10 @@ def stopped(directory: Path) -> Iterator[None]:
 
 
 def require_stopped(directory: Path) -> None:
-    """Fail before any lengthy work. Whatever modifies the directory must still lock it."""
+    """Exit if a server is using the directory, as a check before any lengthy work.
+
+    Whatever modifies the directory must still lock it.
+    """
     with stopped(directory):
         pass
 

@@ -172,7 +172,7 @@ def _load(
 
 
 def _targets(dataset: Dataset, into_db: tuple[str, ...]) -> dict[int, int]:
-    """The server's database for each of the backup's that is to be restored."""
+    """Map each backup database that is to be restored to its database on the server."""
     if dataset.point.database is not None:  # keys deleted from other databases must stay deleted
         dataset.databases = [dataset.point.database]
     sources = dataset.databases

@@ -23,7 +23,10 @@ class Listed(NamedTuple):
 
 
 def list_flushes(archive: Archive) -> list[Listed]:
-    """Oldest first. This reads the whole stream. Raises ArchiveError, OSError."""
+    """List the archive's flushes, oldest first. Raises ArchiveError, OSError.
+
+    This reads the whole stream.
+    """
     catalog, found = archive.catalog, {}
     for replid in {one.replid for one in archive.outline}:
         limits = catalog.lineage(replid)

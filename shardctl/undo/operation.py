@@ -46,10 +46,13 @@ def name_keys(keys: list[tuple[int, str]]) -> Iterator[str]:
 
 
 class Operation:
-    """Every method raises OSError, ServerError or UndoError."""
+    """Plans and runs one undo. Every method raises OSError, ServerError or UndoError."""
 
     def __init__(self, targets: list[tuple[Values, int]], reserved: list[int], policy: Policy):
-        """`reserved` are the databases that the application may use, even if they are empty."""
+        """Prepare to restore each of the backup's databases into its target database.
+
+        `reserved` are the databases that the application may use, even if they are empty.
+        """
         self._targets, self._policy = targets, policy
         self._reserved = [*reserved, *(target for _, target in targets)]
         self.transfers: list[Transfer] = []

@@ -115,7 +115,10 @@ def read_counters(
 
 
 def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
-    """Fill in a new transfer. O(keys of the backup, plus the size of those on both sides)"""
+    """Compare the backup's keys with the server's, and record the result in a new transfer.
+
+    O(keys of the backup, plus the size of those on both sides)
+    """
     values = transfer.values
     client.call("SELECT", str(transfer.target))
     transfer.existing, now_ms = client.call("DBSIZE"), int(client.call("TIME")[0]) * 1000
@@ -158,7 +161,7 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
 
 
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:
-    """Among the first conflicts with a count in the backup, those with one on the server too."""
+    """Return the keys in the first batch of conflicts that hold a counter on both sides."""
     candidates = (key for key in transfer.conflicts if counter_value(transfer.values, key))
     keys = next(batched(candidates), [])
     replies = client.call_all([[b"GETRANGE", transfer.name(key), b"0", b"18"] for key in keys])
@@ -210,7 +213,10 @@ def _existing(
 
 
 def _ask(client: Client, commands: list[list[bytes]]) -> list[Any]:
-    """A key that belongs to another cluster node counts as missing. Writing it will report it."""
+    """Pipeline commands, and return their replies, with None for a redirection.
+
+    A key that belongs to another cluster node thus counts as missing. Writing it will report it.
+    """
     replies = client.call_all(commands)
     for reply in replies:
         if isinstance(reply, ServerError) and not str(reply).startswith(("MOVED", "ASK")):

@@ -71,7 +71,10 @@ def used_databases(client: Client) -> set[int]:
 
 
 def has_database(client: Client, database: int) -> bool:
-    """Found with SELECT, which needs no right to CONFIG. A cluster node has only database 0."""
+    """Return whether the server has this database. A cluster node has only database 0.
+
+    This uses SELECT, which needs no permission for CONFIG.
+    """
     (reply,) = client.call_all([["SELECT", str(database)]])
     return not isinstance(reply, ServerError)
 
@@ -166,7 +169,10 @@ def fits_one_commit(transfers: list[Transfer], policy: Policy) -> bool:
 
 
 class Staging:
-    """Every method raises OSError, ServerError or UndoError."""
+    """Stages an undo's keys in unused databases, and commits them.
+
+    Every method raises OSError, ServerError or UndoError.
+    """
 
     def __init__(self, client: Client, pairs: list[tuple[int, Transfer]], policy: Policy) -> None:
         self._client, self._pairs, self._policy = client, pairs, policy
@@ -230,7 +236,7 @@ class Staging:
                     yield batch
 
     def _checked_size(self, database: int) -> int:
-        """The size that the commit may find. Raises UndoError if any key is an application's."""
+        """Return a staging database's key count. Raises UndoError if it has application keys."""
         self._client.call("SELECT", str(database))
         size: int = self._client.call("DBSIZE")
         staged, marker = self._staged[database], MARKER.encode()

@@ -111,7 +111,7 @@ class Values:
 
 
 def _split(verb: bytes, name: bytes, items: list[bytes]) -> Iterator[Command]:
-    """One command for each element, if the elements are large."""
+    """Yield one command for all items, or one per element if the items are large."""
     if verb == b"HPEXPIREAT" or sum(map(len, items)) <= PIECE_BYTES:
         yield verb, name, *items
     else:

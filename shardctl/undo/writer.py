@@ -87,7 +87,10 @@ class Writer:
             raise UndoError(f"the server has reached {room.limit}")
 
     def await_replicas(self, client: Client | None = None) -> None:
-        """A replica that falls far behind is disconnected. One that has stalled is left behind."""
+        """Wait for the replicas to catch up, as one that falls far behind is disconnected.
+
+        A replica that has stalled is not waited for again.
+        """
         if self._replicas:
             wait = "WAIT", str(self._replicas), str(REPLICA_WAIT_MS)
             self._replicas = (client or self.client).call_patiently(*wait)
