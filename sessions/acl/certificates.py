@@ -20,7 +20,10 @@ class NewClient(ClientInfo, Protocol):
 def log_in_by_certificate(
     accounts: Accounts, session: NewClient, certificate: Mapping[str, Any], field: str
 ) -> None:
-    """Use the first enabled user in a verified certificate. Without one, only log the denial."""
+    """Log the session in as the first enabled user that its verified certificate names.
+
+    If no named user is enabled, only log the denial.
+    """
     names = [name.encode() for name in _names(certificate, field)]
     for name in names:
         account = accounts.by_name.get(name)

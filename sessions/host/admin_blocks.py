@@ -23,7 +23,7 @@ Some clients put one in every MULTI block.
 
 
 class Grant(TypedDict):
-    """The answer to BEGIN. With neither field set, EXEC has to be admitted again."""
+    """The router's answer to BEGIN. With neither field set, EXEC has to be admitted again."""
 
     granted: bool
     error: bytes

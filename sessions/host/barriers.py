@@ -126,9 +126,10 @@ class Barriers:
         raise NotImplementedError
 
     def declared_flags(self, session: Session, calls: list[list[bytes]]) -> int | None:
-        """WRITE and DENYOOM if any of these scripts or functions declares so, STALE if all do.
+        """Return the combined flags that these scripts or functions declare.
 
-        None: this must be looked up first. The session is to be postponed, and resumed then.
+        WRITE and DENYOOM are set if any declares them, and STALE if all do. Return None if a lookup
+        is needed first: the caller postpones the session, which is resumed afterwards.
         """
         raise NotImplementedError
 
@@ -300,7 +301,10 @@ class Barriers:
         """Wait for all messages that earlier requests made the shards send to this process."""
 
     async def _receive_invalidations(self, session: Session) -> None:
-        """PING must stay a liveness check, so a slow process delays it only for a while."""
+        """Wait up to WAIT_SECONDS_MAX for a client's pending invalidations.
+
+        The limit keeps PING usable as a liveness check when a process is slow.
+        """
         sources = [self.spawn(self.hear_shards())]
         if session.id in self.dispatcher.trackers.targets:
             sources.append(self.spawn(self.clients.redirect_listener.drain()))

@@ -272,7 +272,7 @@ class ClientControl:
 
     @property
     def stats(self) -> dict[str, int]:
-        """Overrides for INFO in an admin block, which must not count clients paused by it."""
+        """Return INFO overrides that leave out the clients paused by a running admin block."""
         if self.mode != EXCLUSIVE:
             return {}
         return {"paused_clients": sum(one.paused for one in self._before_block[2])}

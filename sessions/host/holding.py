@@ -22,7 +22,10 @@ logger = logging.getLogger("shardis")
 
 
 class Holding:
-    """`settings` is the live configuration. `on_change` must call `refresh` and apply refusals."""
+    """Holds a worker's replies until replicas confirm the writes, for min-sync-replicas.
+
+    `settings` is the live configuration. `on_change` must call `refresh` and apply refusals.
+    """
 
     def __init__(
         self, host: Barriers, health: Health, worker: int, settings: Mapping[str, Any]
@@ -70,7 +73,7 @@ class Holding:
         return int(self._settings["sync-replicas-timeout"]) * 1000
 
     def refresh(self) -> None:
-        """Follow the directive and the role, and settle the held replies that are due."""
+        """Apply the current min-sync-replicas and role, and release or expire held replies."""
         replies, host, settings = self.replies, self._host, self._settings
         is_wanted, is_primary = bool(settings["min-sync-replicas"]), not settings["replicaof"]
         was_primary, self._was_primary = self._was_primary, is_primary
@@ -105,7 +108,7 @@ class Holding:
         self.replies.release()
 
     def _abandon(self, *, in_flight: bool) -> None:
-        """Another server may be taking over, so no held reply may be sent any more."""
+        """Disconnect the clients with held replies, as another server may be taking over."""
         if count := self.replies.abandon(in_flight=in_flight):
             logger.warning("Disconnected %d clients with unconfirmed replies", count)
             self._host.schedule_flush()

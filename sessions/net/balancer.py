@@ -142,7 +142,7 @@ class Balancer:
         self._close_bell()
 
     def poll(self) -> None:
-        """Accept what is waiting. Call it periodically: a worker may stop after it was woken."""
+        """Accept waiting connections. Call it periodically, as a woken worker may stop."""
         if self._deadlines[self._index] and not os.path.exists(self._bell_path(self._index)):
             self._close_bell()  # the socket directory was deleted
             self._bell = self._open_bell()

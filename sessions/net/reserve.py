@@ -58,7 +58,10 @@ class Reserve:
         self._unproven.pop(client, None)
 
     def intruders(self, sessions: Iterable[Session | None], *, has_room: bool) -> list[Session]:
-        """The sessions to close. With `has_room` below maxclients, they become ordinary clients."""
+        """Return the reserved sessions to close because they are no replica or sentinel.
+
+        With `has_room` below maxclients, they become ordinary clients instead.
+        """
         if has_room:
             self._held.clear()
             self._unproven.clear()

@@ -23,7 +23,7 @@ REVIEW_SECONDS: Final = 10.0
 
 
 def spin_microseconds(setting: int, cpus: int, quota: float, processes: int, peers: int) -> int:
-    """How long to poll. `peers` of the `processes` share this one's CPU list.
+    """Return how long to busy-poll. `peers` of the `processes` share this one's CPU list.
 
     A quota also covers the router and all threads, and exceeding it stalls the whole server.
     """
@@ -53,7 +53,7 @@ class Spinning:
         self._timer: asyncio.TimerHandle | None = None
 
     def follow(self, topology: Topology) -> None:
-        """Call this at the start, and with each new topology."""
+        """Recompute the busy-poll time. Call it at the start, and with each new topology."""
         if not self._setting:
             return
         workers, shards = len(topology.workers), len(topology.shards)

@@ -40,7 +40,10 @@ class Handshake:
 
 
 class TlsAcceptor:
-    """New connections use the current `context`. Handshakes count towards maxclients."""
+    """Runs the TLS handshakes of incoming connections.
+
+    New connections use the current `context`. Handshakes count towards maxclients.
+    """
 
     def __init__(
         self,

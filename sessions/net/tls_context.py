@@ -103,7 +103,10 @@ def client_context(settings: Settings) -> ssl.SSLContext:
 
 
 def outgoing_context(settings: Settings) -> ssl.SSLContext:
-    """A new `client_context`, or the last one while its files are invalid. Raises TlsError."""
+    """Return a new `client_context`, or the previous one if the TLS files are now invalid.
+
+    Raises TlsError.
+    """
     directives = tuple(value for name, value in settings.items() if name.startswith("tls-"))
     try:
         context = client_context(settings)

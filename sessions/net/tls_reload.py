@@ -47,7 +47,10 @@ def file_versions(settings: Settings) -> FileVersions:
 
 
 class CertificateWatcher:
-    """Create it before the files are first loaded. `settings` is the live configuration."""
+    """Watches the TLS files for changes.
+
+    Create it before the files are first loaded. `settings` is the live configuration.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self.loaded = file_versions(settings)

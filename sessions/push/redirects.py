@@ -47,7 +47,7 @@ class RedirectListener:
         self._links: WeakSet[ControlLink[Redirection]] = WeakSet()
 
     async def listen(self, directory: str) -> str:
-        """The socket's path. It is created on first use, and again if it has been deleted."""
+        """Listen on a Unix socket, and return its path. A deleted socket is created again."""
         path = f"{directory}/r.{os.getpid()}"
         async with self._opening:
             if self._server is None or not os.access(path, os.F_OK):
@@ -172,7 +172,10 @@ class RedirectLinks:
             return self._links[path]
 
     async def _drain(self, message: Redirection) -> None:
-        """See `RedirectListener.drain`. The answer follows the invalidations on the same link."""
+        """Send all pending invalidations, for `RedirectListener.drain`.
+
+        The answer follows the invalidations on the same link.
+        """
         await self._hear_shards()
         for link in self._links.values():
             link.flush()
