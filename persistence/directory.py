@@ -65,7 +65,7 @@ def validate(
 
 
 def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
-    """The ID in the directory's files, or "".
+    """Return the dataset ID in the directory's files, or "".
 
     The AOF comes first even if it is not loaded, because it must keep matching the slot map.
     """
@@ -160,7 +160,10 @@ def _require_parts(directory: Path, logs: dict[Path, manifests.Manifest]) -> Non
 
 
 def _require_one_rewrite(logs: dict[Path, manifests.Manifest]) -> None:
-    """A rewrite with `appendonly no` leaves only base files, which then act as a snapshot."""
+    """Raise LayoutError if AOFs that have only a base file come from different rewrites.
+
+    A rewrite with `appendonly no` leaves only base files, which then act as a snapshot.
+    """
     bases = [log / one.base.name for log, one in logs.items() if one.base and not one.increments]
     # A base that is missing here is a single-file AOF that has not been moved in yet.
     stamps = {path: stamp for path in bases if path.exists() and (stamp := read_stamp(path))}

@@ -38,7 +38,7 @@ class Position(NamedTuple):
 
 
 class Generation(NamedTuple):
-    """A stretch of all AOFs. Everything before it is resolved and durable."""
+    """A period of writes across all shards' AOFs. All earlier writes are resolved and durable."""
 
     number: int
     id: int
@@ -49,7 +49,10 @@ class Generation(NamedTuple):
     def after(
         cls, number: int, positions: Iterable[Sequence[int] | None], *, is_start: bool
     ) -> Generation:
-        """The next generation. A shard has no position if its AOF begins with it."""
+        """Create the generation that follows `number`, from each shard's AOF position.
+
+        A position is None if that shard's AOF begins with the new generation.
+        """
         id = FIRST_RANDOM_ID | int.from_bytes(os.urandom(7))
         checkpoint = (
             Position(*position) if position else Position(id, 0) for position in positions
@@ -73,14 +76,17 @@ class Generation(NamedTuple):
 
 
 def has_header(path: Path) -> bool:
-    """Whether an incr file was begun as one of several shards'. Raises OSError."""
+    """Return whether an incr file starts with the header of a multi-shard AOF. Raises OSError."""
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
     return head.startswith(b"#") and b"#CHECKPOINT 0 " in head
 
 
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
-    """A debt as comments. `assigned` is the debtor's last sequence number."""
+    """Yield the AOF comment lines that record a pending transaction outcome.
+
+    `assigned` is the last sequence number of the shard that must redo it.
+    """
     size = 0
     for at in range(0, len(debt.commands), DATA_BYTES_MAX):
         piece = debt.commands[at : at + DATA_BYTES_MAX]
@@ -101,7 +107,10 @@ def joined(lines: Iterable[bytes]) -> bytes:
 
 
 def standalone(number: int) -> int:
-    """The number for a redone part whose siblings are in an earlier generation."""
+    """Return a transaction number with its participant count set to 1.
+
+    It is for a redone part whose other parts are in an earlier generation.
+    """
     return number >> PARTICIPANT_BITS << PARTICIPANT_BITS | 1
 
 
@@ -114,7 +123,7 @@ def map_checksum(slots: Iterable[Sequence[int]]) -> int:
 
 
 def boot_id() -> bytes:
-    """The released formats use this to tell a process crash from a reboot."""
+    """Return the kernel's boot ID, which released formats use to tell a crash from a reboot."""
     try:
         return BOOT_ID.read_bytes().strip()
     except OSError:

@@ -138,7 +138,10 @@ def zero_tails(directory: Path) -> dict[Path, int]:
 
 
 def drop_zero_tails(directory: Path) -> None:
-    """End a checked copy's files at their last whole command. Raises BackupError, OSError."""
+    """Truncate each zero-padded file of a verified copy after its last whole command.
+
+    Raises BackupError, OSError.
+    """
     for path, size in zero_tails(directory).items():
         truncate_to(path, size)
         with mapped(path) as data:
@@ -240,8 +243,9 @@ def cut_at(directory: Path, second: int) -> None:
 
 
 def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
-    """The seconds at which every shard that had slots has an AOF. The last ends at sys.maxsize.
+    """Return the time ranges in which every shard that owned slots has an AOF.
 
+    The ranges are in Unix seconds, and the last ends at sys.maxsize.
     counts: see `shard_counts`. begun: the time of each shard's base file.
     """
     periods: list[range] = []
@@ -254,7 +258,10 @@ def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
 
 
 def _require_covered(directory: Path, second: int) -> None:
-    """Removing a shard deletes its AOF, even if one with the same number is added later."""
+    """Raise BackupError if the backup does not cover this time.
+
+    Removing a shard deletes its AOF, even if one with the same number is added later.
+    """
     begun = [_begun(*log) for log in logs_in(directory)]
     periods = covered_periods(shard_counts(directory), begun)
     if not periods or any(second in period for period in periods):

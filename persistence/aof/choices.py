@@ -29,7 +29,10 @@ class Choice:
     has_map: bool = True  # False: none fits, so keys in the wrong shard will be dropped
 
     def apply(self, root: Path) -> Path | None:
-        """Return the folder that has what was discarded. Raises LogError, OSError."""
+        """Apply the repairs, and return the folder with the discarded data, if any.
+
+        Raises LogError, OSError.
+        """
         folder = apply_repairs(root, self.repairs)
         if self.slots is not None:
             folder = folder or new_folder(root)
@@ -43,7 +46,10 @@ class Choice:
 
 
 def rewind(root: Path, logs: Sequence[ScannedLog]) -> Choice | None:
-    """The latest point that all files have, if any. Raises LayoutError, LogError, OSError."""
+    """Plan a rollback to the latest point that all files have, or return None if none exists.
+
+    Raises LayoutError, LogError, OSError.
+    """
     plan = plan_rewind(logs)
     if plan is None:
         return None

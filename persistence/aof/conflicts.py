@@ -61,14 +61,17 @@ def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
 
 
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
-    """A log without numbers of its own stands where the checkpoint says."""
+    """Return an AOF's last sequence number, or the checkpoint's if the AOF has none."""
     if log.position.is_sequenced or shard >= len(newest.checkpoint):
         return log.position.sequence
     return newest.checkpoint[shard].sequence
 
 
 def _checkpoint_problem(shard: int, log: ScannedLog, newest: Generation) -> str:
-    """A crash may lose a header, but then the log ends where that generation was to begin."""
+    """Describe how an AOF disagrees with the newest checkpoint, or return "".
+
+    A crash may lose a header, but then the AOF ends where that generation was to begin.
+    """
     if shard >= len(newest.checkpoint) or newest.checkpoint[shard].generation != log.generation.id:
         return "is from an earlier time or another history than"
     found, wanted = last_sequence(shard, log, newest), newest.checkpoint[shard].sequence

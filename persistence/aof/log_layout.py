@@ -114,9 +114,9 @@ def has_shard_logs(directory: Path, folder: str) -> bool:
 
 
 def root_in(directory: Path, folder: str = "") -> Path:
-    """The nested root if `directory` has one and no other AOF, or else `directory` itself.
+    """Return the nested AOF root if `directory` has one and no other AOF, or else `directory`.
 
-    Tools do not know `folder`, which is appenddirname.
+    `folder` is appenddirname. Tools do not know it, and leave it empty.
     """
     for root in [nested_root(directory, folder)] if folder else directory.glob(f"*/{NESTED}"):
         manifests = list(root.parent.glob("*.manifest")) if root.is_dir() else []
@@ -153,7 +153,10 @@ def base_of(directory: Path) -> Path:
 
 
 def _is_copy(directory: Path, origin: str) -> bool:
-    """Whether the note was written for another directory, rather than this one under any name."""
+    """Return whether the pointer file was written for another directory, and copied here.
+
+    Another name for the same directory does not count.
+    """
     if origin.isdecimal():  # earlier releases recorded nothing but the inode
         return origin != str(directory.stat().st_ino)
     original = Path(os.fsdecode(unquote_to_bytes(os.fsencode(origin))))
@@ -167,7 +170,10 @@ def write_pointer(directory: Path, place: Path) -> None:
 
 
 def write_nested_pointer(directory: Path, folder: str) -> None:
-    """Earlier releases would otherwise start empty. Raises OSError."""
+    """Write a pointer file to the nested AOF, unless a pointer exists. Raises OSError.
+
+    Earlier releases would otherwise start empty.
+    """
     note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
     if not (directory / ELSEWHERE).exists():
         replace_bytes(directory / ELSEWHERE, note)
@@ -242,7 +248,10 @@ def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> N
 
 
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
-    """Earlier releases consider the AOF unfinished while any file listed with "0 0" is absent."""
+    """Return the text of a marker that lists these manifests and one absent file.
+
+    Earlier releases consider the AOF unfinished while any file listed with "0 0" is absent.
+    """
     names = [str(path.relative_to(directory)) for path in manifests]
     return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
 
@@ -308,7 +317,7 @@ def strays(log: Path, manifest: Manifest) -> list[Path]:
 
 
 def retire(directory: Path, log: Path) -> None:
-    """Move an obsolete AOF aside. The slot map that makes it look obsolete may be the wrong one."""
+    """Move an obsolete AOF aside. It is kept in case the slot map turns out to be wrong."""
     kept = directory / BEFORE / log.relative_to(directory)
     if has_only_signposts(log):  # it must not replace the AOF that it stands for
         shutil.rmtree(log)

@@ -33,7 +33,10 @@ STATE: Final = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, ENDED, log_layout.BEGINS, log
 
 
 def can_nest(directory: Path, name: AofName) -> bool:
-    """An AOF that is already spread over dir/shard-N stays there, as its backup jobs expect."""
+    """Return whether the AOF may move into the nested layout.
+
+    An AOF that is already spread over dir/shard-N stays there, as its backup jobs expect.
+    """
     return not (
         log_layout.has_shard_logs(directory, name.folder) or (directory / name.file).exists()
     )
@@ -80,7 +83,7 @@ def nest_copy(directory: Path, name: AofName) -> Path:
 
 
 def seal(directory: Path, name: AofName) -> None:
-    """Put the nested root in force, in place of any other AOF in `directory`. Raises OSError."""
+    """Make the nested AOF current, and retire any other AOF in `directory`. Raises OSError."""
     for folder in shard_folders(directory):
         log_layout.retire(directory, folder / name.folder)
     replace_file(manifest.path_of(directory / name.folder, name.file), NESTED_SIGNPOST)

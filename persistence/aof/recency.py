@@ -65,7 +65,10 @@ def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -
 
 
 def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
-    """This shard's part of the record. A disabled AOF may have more shards than the server."""
+    """Return the sizes of this shard's AOFs, as text to record in its snapshot.
+
+    A disabled AOF may have more shards than the server.
+    """
     words = []
     with contextlib.suppress(OSError, ManifestError):  # a broken AOF must not fail a save
         for aof in _aofs(root, folder, name, shard, shards):

@@ -163,9 +163,9 @@ def plan_recovery(
 
 
 def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
-    """The only AOF must not end at a time when other shards had slots, as it lacks their keys.
+    """Plan the recovery of a single shard's AOF. Raises LayoutError, LogError, OSError.
 
-    Raises LayoutError, LogError, OSError.
+    The AOF must not end at a time when other shards had slots, as it lacks their keys.
     """
     plan = Plan([], [], [])
     if any(has_header(directory / part.name) for part in manifest.increments):

@@ -57,7 +57,10 @@ class Repair:
 
 @dataclass(slots=True)
 class FileEdit:
-    """Applying it twice does no harm. Unchanged files have one too: the decision rests on them."""
+    """An idempotent edit of one AOF file.
+
+    Unchanged files have one too, because the recovery plan depends on their contents.
+    """
 
     path: str  # relative to the data directory
     size: int  # before the edit
@@ -85,7 +88,7 @@ class FileEdit:
         return has_size and self.read_checksum(root) == self.checksum
 
     def save_discarded(self, root: Path, folder: Path) -> None:
-        """The blanked parts in order, then the tail."""
+        """Copy the bytes that this edit discards to `folder`: the blanked parts, then the tail."""
         target = folder / f"{self.path.replace('/', '_')}.discarded"
         with (root / self.path).open("rb") as source, target.open("wb") as saved:
             for offset, length in (*self.blanks, (self.keep, self.size - self.keep)):
@@ -191,7 +194,10 @@ def _edits(root: Path, repair: Repair) -> Iterable[FileEdit]:
 def _save_plan_or_make_room(
     root: Path, repairs: Collection[Repair], edits: list[FileEdit]
 ) -> Path | None:
-    """A full disk must not block the start. None: the edits need no plan."""
+    """Save the repair plan and return its folder, freeing space first if the disk is full.
+
+    Return None if no edits remain after that. A full disk must not block the start.
+    """
     try:
         try:
             return _save_plan(root, edits)

@@ -61,8 +61,9 @@ class DebtAnnotation(NamedTuple):
 
 
 class ScannedLog:
-    """Offsets count through all incr files. O(commands). Raises OSError, LogError.
+    """The result of scanning one shard's incr files. O(commands). Raises OSError, LogError.
 
+    Offsets run on from one file to the next.
     limit: ignore everything from this offset on.
     wanted: the transactions whose parts are to be listed in `parts`.
     """
@@ -138,7 +139,7 @@ class ScannedLog:
         return self.paths[-1] if self.paths else self.directory, 0
 
     def unpaid(self, end: int) -> list[DebtAnnotation]:
-        """The parts that a recovery has left for this shard to redo, if its log ends there."""
+        """Return the transaction parts that this shard must still redo if its AOF ends at `end`."""
         pending = (note for note in self._redo if note.offset < end)
         return [note for note in pending if not note.offset < self._paid.get(note.number, 0) < end]
 

@@ -20,7 +20,7 @@ logger = logging.getLogger("shardis")
 
 
 def translate(args: list[bytes]) -> list[bytes] | None:
-    """Our equivalent of a command in NAMES, if there is one."""
+    """Return our equivalent of a RediSearch command in NAMES, or log a warning and return None."""
     name = args[0].upper().removeprefix(b"_")
     if name in APPLIED:
         return [name, *args[1:]]

@@ -47,9 +47,9 @@ def _is_temporary(manifest: Path) -> bool:
 def choose_name(
     directory: Path, default: AofName, folder: str | None = None, file: str | None = None
 ) -> AofName:
-    """The name that the directory's server uses, of which parts may be known.
+    """Return the name of the directory's AOF, limited to `folder` and `file` if given.
 
-    Raises LayoutError if the files leave that open.
+    Raises LayoutError if several AOFs match.
     """
     with contextlib.suppress(LayoutError):  # a restore replaces a pointer that leads nowhere
         directory = log_layout.place_of(directory)

@@ -42,7 +42,7 @@ class Debt(NamedTuple):
 
 
 def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:
-    """A RELEASE that has a surviving participant log these debts before it unlocks its keys."""
+    """Build a RELEASE that makes a surviving shard log these outcomes before it unlocks keys."""
     return [b"SHARDIS.RELEASE", *(msgpack.packb(list(debt)) for debt in debts)]
 
 
@@ -95,7 +95,10 @@ class Debts:
         self._has_new_doubt = True
 
     def take_new_doubt(self) -> bool:
-        """Whether this process has recorded a doubt since the last call, even a forgotten one."""
+        """Return whether this process has called `doubt` since the last call of this method.
+
+        A record that has been dropped in the meantime counts too.
+        """
         found, self._has_new_doubt = self._has_new_doubt, False
         return found
 
@@ -111,7 +114,10 @@ class Debts:
             self._note(shard, PAID, None)
 
     def mark_redone(self, shard: int) -> None:
-        """Like `forget`, for the supervisor, as the worker may find out much later. O(bytes)"""
+        """Mark a shard's pending outcomes as redone. O(bytes)
+
+        The supervisor calls this instead of `forget`, as the worker may find out much later.
+        """
         if shard in self.read():
             self._note(shard, PAID, None)
 

@@ -34,7 +34,7 @@ def active_dataset() -> str:
 
 
 def identity_lines(fallback: str = "") -> tuple[str, ...]:
-    """The line for a file that is written now, if the dataset is known."""
+    """Return the dataset ID line to write into a new file, or nothing if the ID is unknown."""
     dataset = _dataset or fallback
     return (f"{KEYWORD} {FORMAT} dataset {dataset}",) if dataset else ()
 

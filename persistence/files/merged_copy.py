@@ -96,7 +96,7 @@ def describes(manifest: Manifest, name: str) -> bool:
 
 
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
-    """The manifest's other lines, with this record for `name`."""
+    """Return the manifest's `others` lines, with the record for `name` replaced or removed."""
     records = _records(manifest) if _is_maintained(manifest) else {}
     records.pop(name_key(name), None)
     for key, other in records.items():
@@ -114,7 +114,10 @@ def _write(directory: Path, name: str, manifest: Manifest, record: _Record) -> N
 
 
 def fingerprint(path: Path, sample_bytes: int = SAMPLE_BYTES) -> str:
-    """An empty string if there is no such regular file. Raises OSError."""
+    """Return a hash of a file's size, start and end, or "" if it is not a regular file.
+
+    Raises OSError.
+    """
     if not path.is_file():
         return ""
     with path.open("rb") as file:
@@ -170,7 +173,7 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
 
 
 def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Record:
-    """A record that says that the present file, if any, is older than snapshot `saving`."""
+    """Return a record that marks dir/dbfilename, if any, as older than snapshot `saving`."""
     found = fingerprint(directory / name)
     known = _records(before).get(name_key(name), _Record(0))
     if found in (known.current, known.older):
@@ -181,7 +184,7 @@ def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Rec
 def lines_for_commit(
     directory: Path, name: str, before: Manifest | None, saving: int
 ) -> tuple[str, ...]:
-    """The other lines of the manifest that commits snapshot `saving`."""
+    """Return the `others` lines for the manifest that commits snapshot `saving`."""
     before = before or Manifest(())
     try:
         return _lines(before, name, _obsolete(directory, name, before, saving))
@@ -200,7 +203,10 @@ def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> Non
 
 
 def record_present(directory: Path, name: str, manifest: Manifest) -> None:
-    """Record only the file that is there now, which must not be RESTORED. Raises OSError."""
+    """Update the manifest to record only the current dir/dbfilename. Raises OSError.
+
+    The file's standing must not be RESTORED.
+    """
     if standing(directory, name, manifest) is Standing.CURRENT:
         record = _Record(manifest.saving, fingerprint(directory / name))
     else:

@@ -45,7 +45,7 @@ class ModeRecord:
 
     @classmethod
     def parse(cls, text: str) -> ModeRecord:
-        """An unknown mode counts as fixed, which changes nothing."""
+        """Parse a mode file. An unknown mode counts as fixed, which changes nothing."""
         fields = dict(line.strip().partition(" ")[::2] for line in text.splitlines())
         mode = next((one for one in Mode if one == fields.get("mode")), Mode.FIXED)
         target = int(fields["target"]) if is_number(fields.get("target", "")) else 0
@@ -67,7 +67,7 @@ def has_mode() -> bool:
 
 
 def read_mode(directory: Path) -> ModeRecord | None:
-    """None if there is no file. Raises OSError."""
+    """Read the directory's mode file, or return None if there is none. Raises OSError."""
     try:
         return ModeRecord.parse((directory / MODE_FILE).read_text("utf-8-sig", "replace"))
     except FileNotFoundError:

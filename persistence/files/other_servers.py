@@ -69,7 +69,7 @@ def _processes() -> Iterator[Process]:
 
 
 def _servers() -> Iterator[Process]:
-    """Other than this process, whatever has started it, and its forks. O(processes)"""
+    """Yield the running servers, except this process, its ancestors and its forks. O(processes)"""
     own = set(_lineage(os.getpid()))
     has_forks = SERVER_NAME.fullmatch(getattr(_process(os.getpid()), "name", ""))
     for process in _processes():
@@ -119,7 +119,10 @@ def _has_open(process: Process, directory: Path) -> bool:
 
 
 def is_any_exiting() -> bool:
-    """A killed server keeps its files open until the kernel has freed its memory."""
+    """Return whether any server or shard process is still exiting.
+
+    A killed server keeps its files open until the kernel has freed its memory.
+    """
     return any(
         one.is_exiting and (SERVER_NAME.fullmatch(one.name) or SHARD_NAME.fullmatch(one.name))
         for one in _processes()
@@ -127,7 +130,7 @@ def is_any_exiting() -> bool:
 
 
 def aof_in_use(paths: Iterable[Path], *, may_wait: bool) -> Path | None:
-    """One of these files that some process is writing."""
+    """Return one of these files that some process is writing, or None."""
     doubtful: dict[Path, int] = {}
     for path in paths:
         with contextlib.suppress(OSError):
@@ -165,7 +168,7 @@ def _is_open_for_writing(path: Path, *, may_fork: bool) -> bool | None:
 
 
 def _take_lease(descriptor: int) -> int:
-    """Return an errno, or 0. The lease ends when the file is closed."""
+    """Take a read lease on a file, until it is closed. Return an errno, or 0 on success."""
     try:
         # An open by a writer would signal the lease holder, by default with a fatal SIGIO.
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
@@ -176,7 +179,10 @@ def _take_lease(descriptor: int) -> int:
 
 
 def _take_lease_as(owner: int, descriptor: int) -> int:
-    """Root in a container usually lacks CAP_LEASE, so a child asks as the file's owner."""
+    """Try `_take_lease` in a child process that runs as `owner`, and return its result.
+
+    Root in a container usually lacks CAP_LEASE.
+    """
     if child := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     problem = errno.EACCES

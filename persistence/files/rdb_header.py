@@ -97,7 +97,7 @@ def _string(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def _decompress(data: bytes) -> bytes:
-    """LZF, up to FIELDS_BYTES_MAX of output. Raises IndexError."""
+    """Decompress LZF data, up to FIELDS_BYTES_MAX of output. Raises IndexError."""
     out, at = bytearray(), 0
     while at < len(data) and len(out) < FIELDS_BYTES_MAX:
         count, low = divmod(data[at], 32)

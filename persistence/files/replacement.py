@@ -84,7 +84,10 @@ def _delete(path: Path) -> None:
 
 
 def _install(source: Path, target: Path, owner: Owner | None) -> None:
-    """Link rather than move, so that an interrupted run can start over."""
+    """Install a staged file or tree at `target`.
+
+    Files are linked rather than moved, so that an interrupted run can start over.
+    """
     if source.is_dir():
         make_directories(target, owner)
         for path in source.iterdir():

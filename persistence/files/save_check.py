@@ -27,7 +27,7 @@ SKEW_SECONDS_MAX: Final = 60
 
 
 def name_key(name: str) -> str:
-    """A dbfilename as one word."""
+    """Percent-encode a dbfilename, so that it is one word in the manifest."""
     return quote(os.fsencode(name), safe="") or "/"
 
 
@@ -40,7 +40,7 @@ def _recorded(manifest: Manifest, name: str) -> tuple[int, str]:
 
 
 def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
-    """The manifest with the dataset's ID and this save's."""
+    """Return a copy of the manifest that records the dataset ID and this save ID."""
     if not save:
         return manifest
     prefix = f"{KEYWORD} {name_key(name)} "
@@ -61,7 +61,10 @@ def listed_files(directory: Path, name: str, manifest: Manifest) -> list[Path]:
 
 
 def _is_committed(pending: Path, manifest: Manifest) -> bool:
-    """Numbers repeat: a restored manifest may meet the leftovers of an unrelated save."""
+    """Return whether a pending file belongs to the save that the manifest has committed.
+
+    Save numbers repeat: a restored manifest may meet the leftovers of an unrelated save.
+    """
     try:
         stamp = read_stamp(pending)
     except (FileNotFoundError, NotADirectoryError):

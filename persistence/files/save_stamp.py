@@ -26,7 +26,10 @@ COPY_FIELD: Final = b"shardis-copy"
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """Files from Redis and from earlier releases have only `created`."""
+    """Identifies the dataset, save and shard that an RDB file comes from.
+
+    Files from Redis and from earlier releases have only `created`.
+    """
 
     created: int = 0
     save: str = ""
@@ -44,14 +47,17 @@ class Stamp:
 
 
 def new_save_id() -> str:
-    """Unique, and ordered by the clock."""
+    """Return a unique save ID. IDs sort by their creation time."""
     return f"{time.time_ns():016x}{os.urandom(4).hex()}"
 
 
 def stamp_fields(
     save: str, index: int = 0, shards: int = 0, aof: str = ""
 ) -> list[tuple[bytes, bytes]]:
-    """An AOF base has only the IDs, since its manifest names the shard."""
+    """Return the RDB aux fields that identify a file's dataset and save.
+
+    An AOF base has only the IDs, since its manifest names the shard.
+    """
     return [
         (DATASET_FIELD, active_dataset().encode()),
         (SAVE_FIELD, f"{save} {index} {shards}".encode()),

@@ -119,7 +119,10 @@ def current_files(directory: Path, name: str) -> list[Path]:
 
 
 def check(directory: Path, name: str) -> list[str]:
-    """The snapshot's half of persistence.directory.validate. Raises LayoutError, OSError."""
+    """Validate the snapshot files, and return warnings. Raises LayoutError, OSError.
+
+    This is the snapshot's half of persistence.directory.validate.
+    """
     require_accounted(directory, name)
     manifest = read_manifest(directory)
     if manifest is None or not manifest.saving:

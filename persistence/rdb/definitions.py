@@ -46,12 +46,12 @@ def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
 
 
 def pack_search(commands: list[list[bytes]]) -> list[bytes]:
-    """The definitions for the commands that recreate all indexes."""
+    """Pack the commands that recreate all search indexes into a list of definitions."""
     return [SEARCH_MARKER + msgpack.packb(commands)] if commands else []
 
 
 def redis_indexes(version: int, payload: bytes) -> tuple[bytes, bytes]:
-    """The aux field that stands for RediSearch's record. The shards decode it."""
+    """Wrap RediSearch's index record in an aux field, which the shards decode."""
     return SEARCH_FIELD, msgpack.packb([[RESTORE, SNAPSHOT, b"%d" % version, payload]])
 
 

@@ -96,7 +96,7 @@ class _Input:
         self._database = 0
 
     def _map(self) -> mmap.mmap | None:
-        """The file so far, or None if all of that has been copied."""
+        """Map the file as written so far, or return None if all of it has been copied."""
         if os.fstat(self._descriptor).st_size <= self._offset:
             return None
         return mmap.mmap(self._descriptor, 0, access=mmap.ACCESS_READ)

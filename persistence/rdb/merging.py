@@ -80,7 +80,10 @@ def is_rdb(path: Path) -> bool:
 
 
 def has_keys(path: Path) -> bool:
-    """False if an RDB file is known to end right after its header. Raises OSError."""
+    """Return whether an RDB file may have keys: False if it ends right after its header.
+
+    Raises OSError.
+    """
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
     try:
