@@ -75,7 +75,10 @@ class History:
             self.on_append(data)
 
     def skip(self, length: int) -> None:
-        """Count bytes that were executed but not kept. A replica that has come since needs them."""
+        """Advance the offset past bytes that were executed but not kept, and empty the backlog.
+
+        A replica that has connected since would need those bytes.
+        """
         if self.backlog is not None:
             self.offset += length
             self.backlog = Backlog(self.offset)
@@ -89,7 +92,7 @@ class History:
         self._next_start[0] = self.offset + 1
 
     def adopt(self, replid: str, offset: int, database: int) -> None:
-        """The dataset has been replaced by a snapshot that was taken at this position."""
+        """Adopt the position of a snapshot that has replaced the dataset."""
         self.change_id()
         self.replid, self.offset, self.database = replid, offset, database
         self.backlog = Backlog(offset)
@@ -97,14 +100,14 @@ class History:
         self.on_new_id()
 
     def continue_as(self, replid: str) -> None:
-        """Go on under another id after a promotion. The old one stays valid up to here."""
+        """Switch to a new replication ID after a promotion. The old one stays valid up to here."""
         if replid != self.replid:
             self.replid2, self.second_offset = self.replid, self.offset + 1
             self.replid = replid
             self.on_new_id()
 
     def use_json_rules(self, rules: int) -> None:
-        """Chained replicas only learn them when they connect."""
+        """Set the JSON rules. A change makes chained replicas reconnect to learn them."""
         if rules != self.json_rules:
             self.json_rules = rules
             self.on_new_id()

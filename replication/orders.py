@@ -20,7 +20,7 @@ class Order:
 
 @dataclass(frozen=True)
 class Describe(Order):
-    """Change nothing. Try for this long to include all acknowledged writes in the offset."""
+    """Only report the status. Wait up to `drain_seconds` for it to cover acknowledged writes."""
 
     drain_seconds: float
 
@@ -54,24 +54,30 @@ class Follow(Order):
 
 @dataclass(frozen=True)
 class Detach(Order):
-    """Have neither a primary nor replicas, so that the offset stands still for an election."""
+    """Disconnect the primary and all replicas, so that the offset stands still for an election."""
 
 
 @dataclass(frozen=True)
 class Promote(Order):
-    """Be a primary. Writes are paused until this is answered."""
+    """Become a primary. Writes are paused until this is answered."""
 
 
 @dataclass(frozen=True)
 class EndHistory(Order):
-    """A shard has crashed. `Status.crashes` repeats the count once nothing older is left."""
+    """End the replication history, because a shard has crashed.
+
+    `Status.crashes` repeats the count once nothing older is left.
+    """
 
     crashes: int
 
 
 @dataclass(frozen=True)
 class Flush(Order):
-    """Writes have stopped: wait this long for every replica to have them (`Status.is_flushed`)."""
+    """Wait up to `seconds` for every replica to have all writes (`Status.is_flushed`).
+
+    Writes have already stopped.
+    """
 
     seconds: float
 
@@ -90,28 +96,28 @@ class RequestAcks(Order):
 
 @dataclass(frozen=True)
 class Recognize(Order):
-    """This replica is in sentinel-servers, perhaps under another address."""
+    """Treat this replica as a member of sentinel-servers, even if its address differs."""
 
     client: int
 
 
 @dataclass(frozen=True)
 class Inject(Order):
-    """DEBUG REPLICATE."""
+    """Add a command to the replication stream, for DEBUG REPLICATE."""
 
     args: list[bytes]
 
 
 @dataclass(frozen=True)
 class Sleep(Order):
-    """DEBUG SLEEP: give the replicas no sign of life."""
+    """Give the replicas no sign of life for `seconds`, for DEBUG SLEEP."""
 
     seconds: float
 
 
 @dataclass(frozen=True)
 class ChangeId(Order):
-    """DEBUG CHANGE-REPL-ID."""
+    """Change the replication ID, for DEBUG CHANGE-REPL-ID."""
 
 
 _BY_NAME: Final = {order.__name__: order for order in Order.__subclasses__()}

@@ -89,7 +89,7 @@ class SyncStats:
 
 @dataclass(slots=True)
 class Status:
-    """The defaults describe a server that has never replicated."""
+    """The replicator's status. The defaults describe a server that has never replicated."""
 
     version: int = 0  # grows with every status of one process
     replid: str = field(default_factory=new_id)

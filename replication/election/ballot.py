@@ -31,7 +31,10 @@ class Mode(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Ballot:
-    """Unless `is_current`, the position is the stored one, and its offset is a lower bound."""
+    """A member's report of its state in an election.
+
+    Unless `is_current`, the position is the stored one, and its offset is a lower bound.
+    """
 
     members: int
     mode: int = Mode.ENFORCING
@@ -55,7 +58,10 @@ class Ballot:
 
     @classmethod
     def parse(cls, text: str) -> Ballot | None:
-        """Unknown names are ignored, so that later versions can add some."""
+        """Parse a ballot, or return None if a field is missing.
+
+        Unknown fields are ignored, so that later versions can add some.
+        """
         pairs = filter(None, map(PAIR.fullmatch, text.split(",")))
         found: dict[str, Any] = {pair[1]: int(pair[2]) for pair in pairs if pair[1] in NAMES}
         return cls(**found) if len(found) == len(NAMES) else None
@@ -108,7 +114,10 @@ def may_still_serve(ballots: Collection[Ballot]) -> bool:
 
 
 def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
-    """Several members may have lost data, and all have reported: pick the best that is left."""
+    """Pick the best remaining member, or None if the operator must decide.
+
+    This applies when all members have reported, and several may have lost data.
+    """
     intact = {key: one for key, one in ballots.items() if not one.is_damaged}
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
     placed = {key: one for key, one in intact.items() if one.epoch != NONE}
@@ -122,7 +131,9 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 
 
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
-    """The last primary had every write, so it wins unless another member shows that it lost some.
+    """Return the member with the most recent data.
+
+    The last primary had every write, so it wins unless another member shows that it lost some.
 
     Unless it is durable, a member that kept running is trusted over its files.
     """

@@ -10,14 +10,14 @@ from replication.election.rules import SKIPPED, Rule
 
 
 class Point(NamedTuple):
-    """How far a member's data goes. Whatever may drop data also changes the ID."""
+    """A member's replication ID and offset. Anything that may drop data also changes the ID."""
 
     replid: str
     offset: int
 
 
 class Offer(NamedTuple):
-    """A primary's stream, as a replica is about to receive it."""
+    """The epoch and position of a primary that a replica is about to follow."""
 
     epoch: int
     since: int  # the offset at which the epoch began
@@ -25,7 +25,10 @@ class Offer(NamedTuple):
 
 
 class Elector:
-    """Lives as long as the process. The caller acts on each answer before it asks again."""
+    """Tracks one member's election promises and the epoch of its data.
+
+    Lives as long as the process. The caller acts on each answer before it asks again.
+    """
 
     def __init__(self) -> None:
         self.promised = 0
@@ -67,7 +70,7 @@ class Elector:
         return True
 
     def adopt(self, epoch: int, since: int) -> None:
-        """Be the primary of this epoch."""
+        """Record that this member is the primary of `epoch`, which began at offset `since`."""
         self.promised = self.epoch = self._closed = epoch
         self.since, self._is_own = since, True
         self._report = self._offer = None
@@ -80,7 +83,10 @@ class Elector:
         return epoch >= self.promised
 
     def follow(self, offer: Offer, at: Point, *, is_full: bool) -> None:
-        """Call before the first byte of an accepted primary is applied or acknowledged."""
+        """Record that the member now follows the primary that made this offer.
+
+        Call before the first byte of an accepted primary is applied or acknowledged.
+        """
         self._replids = {at.replid} if self.is_current(at) else set()
         if self._replids and not is_full:
             self._replids.add(offer.end.replid)
@@ -93,7 +99,7 @@ class Elector:
         return self._offer is not None and self._offer.end.replid == at.replid
 
     def lose(self) -> None:
-        """The member may have lost data."""
+        """Record that the member may have lost data."""
         if self._report is not None:
             self._closed = max(self._closed, self._report[0])
         self._report = self._offer = None
@@ -109,7 +115,7 @@ class Elector:
         return self._is_own or at.replid in self._replids
 
     def ballot(self, stored: Ballot, at: Point) -> Ballot:
-        """Complete a ballot that has the stored position."""
+        """Return the member's ballot: `stored`, updated with its promise and live position."""
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)
         is_stored = stored.epoch == self.epoch

@@ -53,7 +53,10 @@ class FullSync:
         return [replica for replica in self._replicas if not replica.closed]
 
     async def run(self, stream: Stream, *, record: bool) -> None:
-        """Leave every replica online, finished or dropped. `record` starts the stream."""
+        """Send the snapshot, leaving every replica online, finished or dropped.
+
+        With `record`, the stream starts at the snapshot point.
+        """
         target = "replicas sockets" if self.diskless else "disk"
         _log.info("Starting BGSAVE for SYNC with target: %s", target)
         try:

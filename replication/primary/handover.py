@@ -26,7 +26,7 @@ _log = logging.getLogger("shardis")
 
 
 class Handover:
-    """Listens at `path` until it is closed. Raises OSError."""
+    """Accepts replica connections from the workers at `path`, until closed. Raises OSError."""
 
     def __init__(
         self,

@@ -36,7 +36,10 @@ class WriteLag:
         self._draining_since: float | None = None
 
     def sample(self, horizon_seconds: float) -> None:
-        """Due several times a second. Lags are measured up to twice the horizon at least."""
+        """Record when the current offset was reached. Call it several times a second.
+
+        Lags are measured up to twice the horizon at least.
+        """
         now = self._clock()
         is_due = not self._marks or now - self._marks[-1][1] >= 2 * horizon_seconds / MARKS_MAX
         if is_due and self._draining_since is None:

@@ -102,7 +102,7 @@ class Lease:
             self._session.abort()
 
     def wake(self) -> None:
-        """The worker no longer reads from the socket."""
+        """Do nothing: the worker no longer reads from the socket."""
 
     def leave(self) -> None:
         self._ended.set()
@@ -115,7 +115,7 @@ class Lease:
 
 
 class Relay(asyncio.Protocol):
-    """The connection to the replicator, and the `Session.reader` of the replica's."""
+    """A worker's connection to the replicator, and the `Session.reader` of the replica."""
 
     _transport: asyncio.Transport
 
@@ -179,7 +179,10 @@ class Relay(asyncio.Protocol):
         self._ended.set()
 
     def _await_output(self, delay_seconds: float) -> None:
-        """Polled, because a callback would cost every client's writes a branch."""
+        """Resume reading from the replicator once the session's output has been sent.
+
+        This polls, because a callback would cost every client's writes a branch.
+        """
         if self._ended.is_set():
             return
         if self._transport.is_closing() or self._hangup.poll(0):

@@ -238,7 +238,10 @@ class Replicas:
         replica.put_online(awaits_ack=False)
 
     def _stop_buffering_for_snapshot(self, follower: Replica) -> None:
-        """A follower reads the writes made during its full sync on a second connection."""
+        """Stop buffering writes for the connection on which a backup follower gets its snapshot.
+
+        The follower reads the writes made during its full sync on a second connection.
+        """
         for first in self.all:
             handshake = first.request.handshake
             is_syncing = first is not follower and first.state != "online"
@@ -342,7 +345,10 @@ class Replicas:
             backlog.trim(needed)
 
     def _hard_limit(self) -> int:
-        """A limit below the backlog size would drop a replica right after a partial resync."""
+        """Return the replicas' hard output limit, raised to the backlog size; 0 for no limit.
+
+        A lower limit would drop a replica right after a partial resync.
+        """
         hard = self._settings["client-output-buffer-limit"][REPLICA_CLASS][0]
         return int(hard and max(hard, self._settings["repl-backlog-size"]))
 

@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 
 
 class PrimaryClient:
-    """The driver of a session that carries no commands. It lasts as long as one connection."""
+    """Drives the session that represents the primary, for the life of one connection.
+
+    The session carries no commands.
+    """
 
     def __init__(self, host: Worker, link: PrimaryLink) -> None:
         self._link = link

@@ -16,7 +16,7 @@ class Progress:
         self._waiting: dict[tuple[str, int], float] = {}  # since when, by reason and offset
 
     def check(self, status: Status) -> None:
-        """Due about once a second."""
+        """Record since when each stage has been waiting. Call it about once a second."""
         if not self._is_draining:
             self._is_draining = True
             self._stream.after_drain(self._drained)
@@ -24,7 +24,7 @@ class Progress:
         self._waiting = {key: self._waiting.get(key, now) for key in self._pending(status)}
 
     def longest_stall(self, status: Status) -> Stall | None:
-        """A silent replica must not hide a stall of this server."""
+        """Return the longest stall, or None. This server's stalls outrank a silent replica's."""
         now = time.monotonic()
         stalls = (
             Stall(int(now - self._waiting.get(key, now)), key[0]) for key in self._pending(status)
@@ -39,7 +39,7 @@ class Progress:
         self._is_draining = False
 
     def _pending(self, status: Status) -> Iterator[tuple[str, int]]:
-        """Each stage that has input, with the offset that it has reached."""
+        """Yield a stall reason and the current offset for each stage that has pending input."""
         if self._is_draining:
             yield "the shards' writes are not reaching the stream", status.offset
         if status.link.state == "connected" and status.link.read_offset > status.offset:

@@ -432,7 +432,10 @@ class Replicator(Worker):
 
     @property
     def _is_unused(self) -> bool:
-        """Evaluated at every tick, so the delay counts from the end of the last use."""
+        """Return whether the replicator has been unused for UNUSED_SECONDS.
+
+        Call it at every tick, so that the delay counts from the end of the last use.
+        """
         has_peers = self.replicas.is_chained or self.replicas.is_busy or self.waits.pending
         has_history = self.history.resumable or self.stream.running
         if has_peers or has_history or self._changing.locked():

@@ -20,7 +20,10 @@ ACK_AND_FACK: Final = b"*5" + ACK[2:] + b"$4\r\nFACK\r\n$%d\r\n%b\r\n"
 
 
 class Acks:
-    """Lives as long as one connection's stream. Silent while the server has a fault."""
+    """Sends acknowledgments to the primary for one connection's stream.
+
+    It sends none while the server has a fault.
+    """
 
     def __init__(
         self, host: Host, history: History, connection: Connection, health: Health

@@ -22,7 +22,10 @@ Notice = list[bytes]
 
 
 def translate(args: list[bytes]) -> tuple[list[bytes] | None, Notice | None]:
-    """A command for all shards, or a notice, or neither. Raises BadData."""
+    """Convert a cluster command to (command for all shards, notice); either may be None.
+
+    Raises BadData.
+    """
     match [*map(bytes.upper, args[:2]), *args[2:]]:
         case [b"TRIMSLOTS", b"RANGES", count, *ends] if ends and _is_half(count, len(ends)):
             return _trim(ends), None

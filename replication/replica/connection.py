@@ -34,7 +34,10 @@ TIMEOUTS: Final = {
 
 
 class Connection(asyncio.Protocol):
-    """Has one reader. Input that arrived before the connection was lost can still be read."""
+    """A replica's connection to its primary.
+
+    Has one reader. Input that arrived before the connection was lost can still be read.
+    """
 
     def __init__(self, status: LinkStatus) -> None:
         self._status = status

@@ -45,7 +45,7 @@ logger = logging.getLogger("shardis")
 
 
 class FullSync:
-    """One attempt. Cancelling it leaves either the old dataset or the new one."""
+    """One attempt at a full sync. Cancelling it leaves either the old dataset or the new one."""
 
     def __init__(
         self,

@@ -91,7 +91,10 @@ def _json_rules() -> Generator[bytes, bytes, int]:
 
 
 def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
-    """Ask where to relay clients, in the same way as `greet`. 0 if there is no such port."""
+    """Ask the primary for the port to relay clients to; return 0 if it has none.
+
+    Yields requests and receives replies, like `greet`.
+    """
     reply = yield encode([b"REPLCONF", b"primary-port", b"tls" if settings["tls-port"] else b"tcp"])
     if (found := PORT.fullmatch(reply)) and int(found[1]) <= 65535:
         return int(found[1])
@@ -102,7 +105,10 @@ def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def relay_id(proposed: str) -> Generator[bytes, bytes, str]:
-    """Tie relayed clients to this link, in the same way as `greet`. "" if the primary cannot."""
+    """Propose an ID that ties relayed clients to this link. Return it, or "" if refused.
+
+    Yields requests and receives replies, like `greet`.
+    """
     reply = yield encode([b"REPLCONF", b"relay-id", proposed.encode()])
     return proposed if reply.startswith(b"+") else ""
 

@@ -220,7 +220,7 @@ class PrimaryLink:
         await self._applier.run()
 
     def _tick(self, delay: float) -> None:
-        """Check for a timeout, and keep the primary from having one."""
+        """Check repl-timeout, send the primary a keepalive, and schedule the next tick."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._host.loop.call_later(delay, self._tick, min(2 * delay, TICK_SECONDS))

@@ -38,7 +38,10 @@ async def ask_router(host: Host, request: ResyncRequest) -> bool:
 
 
 def check_metadata(host: Host, rdb: RdbLoader) -> int:
-    """Check all but the keys of a parsed file; the stream's selected database. Raises BadData."""
+    """Validate a parsed RDB file except its keys, and return the stream's selected database.
+
+    Raises BadData.
+    """
     if rdb.libraries:
         functions = host.new_interpreter().functions
         functions.limited = False
@@ -57,7 +60,10 @@ def check_metadata(host: Host, rdb: RdbLoader) -> int:
 
 
 class Loading:
-    """Create it after the "begin" step, which freezes the slot map. Methods raise LinkError."""
+    """Loads the primary's RDB file into the shards' staging areas. Methods raise LinkError.
+
+    Create it after the "begin" step, which freezes the slot map.
+    """
 
     def __init__(self, host: Host, total_bytes: int, *, checked: bool) -> None:
         self._host = host

@@ -11,7 +11,10 @@ HEADER: Final = re.compile(rb"\$(?:(\d{1,18})|EOF:(.{40}))")
 
 
 class Payload:
-    """Either `$length`, or `$EOF:mark` with the same mark after the file."""
+    """Extracts the RDB file from the input of a full sync.
+
+    The header is either `$length`, or `$EOF:mark` with the same mark after the file.
+    """
 
     def __init__(self, header: bytes) -> None:
         """Parse the header line of a full sync. Raises LinkError."""
@@ -26,7 +29,7 @@ class Payload:
         self.rest = b""  # once done: what followed the file
 
     def feed(self, data: bytes) -> bytes:
-        """The bytes that are now known to belong to the file."""
+        """Consume input, and return the bytes that are now known to belong to the file."""
         if not self.mark:
             data, self.rest = data[: self._left], data[self._left :]
             self._left -= len(data)

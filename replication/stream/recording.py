@@ -67,7 +67,7 @@ class Recording:
                 self._producer.attach(self._keyspace, published=self._published)
 
     def follow(self) -> None:
-        """Record if the stream is on. Raises OSError."""
+        """Start recording, and connect to the replicator, if the stream is on. Raises OSError."""
         if self._connection is not None:
             self._on_readable()  # it may belong to a stream that has ended
         if self._connection is not None or not self._loaded or not self._path.exists():

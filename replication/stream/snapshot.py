@@ -41,7 +41,7 @@ class SyncError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Rdb:
-    """Iterating yields the bytes once, and may raise SyncError."""
+    """An RDB file as a stream of chunks. It can be iterated once, and may raise SyncError."""
 
     chunks: AsyncIterator[bytes]
     size: int | None = None  # unknown if it is diskless
@@ -90,7 +90,10 @@ async def _chunks(
 async def _forward(
     reader: asyncio.StreamReader, turn: asyncio.Lock, queue: asyncio.Queue[bytes | SyncError | None]
 ) -> None:
-    """Queue one shard's keys, then None. After a failure inside a value it keeps the turn."""
+    """Put one shard's snapshot chunks on the queue, then None or a SyncError.
+
+    After a failure inside a value, the `turn` lock stays held.
+    """
     ending = None
     try:
         while ending != ENDS_SNAPSHOT:

@@ -76,9 +76,9 @@ class Stream:
             self._break(f"can't start the replication stream: {error}")
 
     async def take_over(self, cursors: Cursors | None) -> bool:
-        """Collect the rings of a replicator that has crashed, or have the shards discard them.
+        """Take over the rings of a crashed replicator, and return whether that succeeded.
 
-        After True, nothing is emitted until `resume`.
+        If so, nothing is emitted until `resume`. If not, the shards discard their rings.
         """
         with contextlib.suppress(OSError, ControlFailure):
             if cursors is not None and await self._rewind(cursors):
@@ -167,9 +167,10 @@ class Stream:
             self.collector.request_wakeups()
 
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
-        """Whether writes soon pass a stalled shard, and the stream can outlast this process.
+        """Configure how the stream handles stalls and crashes.
 
-        With `outlasts_shards`, the crash of a shard breaks it only after some seconds.
+        With `is_urgent`, writes soon pass a stalled shard, and the stream can outlast this process.
+        With `outlasts_shards`, a shard's crash breaks the stream only after some seconds.
         """
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):
             return
@@ -212,7 +213,7 @@ class Stream:
     async def snapshot(
         self, *, diskless: bool, only_functions: bool, on_cut: OnCut, record: bool = True
     ) -> AsyncIterator[Rdb]:
-        """One RDB of all shards. Leaving the block aborts it. Raises SyncError.
+        """Yield one RDB file of all shards. Leaving the block aborts it. Raises SyncError.
 
         `on_cut` is called while the shards are held, after every write in the snapshot has been
         emitted. With `record`, the stream starts then if it is off.
@@ -245,7 +246,10 @@ class Stream:
             yield rdb
 
     async def cut(self, path: str) -> tuple[str, int, int] | None:
-        """Answer the router's `Cut`."""
+        """Run the snapshot-point callback of the snapshot at `path`, for the router's `Cut`.
+
+        Return None if the snapshot is unknown or has failed.
+        """
         try:
             return await self._cuts[path]() if path in self._cuts else None
         except SyncError:
