@@ -24,7 +24,10 @@ REQUESTS_MAX: Final = 4096
 
 
 class Advisor:
-    """Call `step` once per tick, with the shard's new sample if `wants_sample` was true."""
+    """Turns load and samples over time into advice on the shard count.
+
+    Call `step` once per tick, with the shard's new sample if `wants_sample` was true.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
@@ -45,7 +48,7 @@ class Advisor:
     def step(
         self, load: Load, sample: Sample | None, groups: KeyGroups, *, may_learn: bool
     ) -> Advice | None:
-        """Return the advice for now, or None if the last one stands."""
+        """Process one tick. Return new advice, or None if the previous advice still applies."""
         self._tick += 1
         if sample is None:
             self._sampled_ticks, self._window = 0, []
@@ -74,7 +77,11 @@ class Advisor:
             self._merges.append(self._tick)
 
     def _close_window(self) -> Sequence[Request]:
-        """A quiet night must not erase what the day's traffic has shown."""
+        """End the sampling window, and return the requests to base the decision on.
+
+        A window with few requests is added to the earlier ones, so that a quiet night does not
+        erase the day's traffic.
+        """
         window, self._window, self._sampled_ticks = self._window, [], 1
         if sum(request.weight for request in window) < REQUESTS_MIN:
             window = [*self._evidence, *window]
@@ -82,7 +89,10 @@ class Advisor:
         return self._evidence
 
     def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
-        """Keep the count unless the advice, which covers `ticks`, has been steady."""
+        """Return the advice if it has been steady, or else advice to keep the shard count.
+
+        `ticks` is the number of ticks that the advice covers.
+        """
         direction = (advice.shards > shards) - (advice.shards < shards)
         if direction != self._direction:
             self._direction, self._since = direction, self._tick - ticks

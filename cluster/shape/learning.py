@@ -74,7 +74,10 @@ def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
 
 
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
-    """Add the candidate that unites the most requests. Shared tags are the last resort."""
+    """Return `groups` plus the rules that bring the most requests into one slot, or None.
+
+    Rules that assign a shared hash tag are the last resort.
+    """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
     for propose in (_prefix_rules, _tag_rules):
@@ -186,7 +189,7 @@ def _tag_component(
 
 
 def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
-    """The part of each key that it shares with its family; empty if there is none."""
+    """Map each key to its stem: the prefix that it shares with similar keys, or b""."""
     uses: Counter[bytes] = Counter()
     for keys, count in requests.items():
         uses.update(dict.fromkeys(keys, count))

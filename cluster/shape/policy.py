@@ -95,7 +95,7 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """The shard count to have. The texts contain no key names."""
+    """A recommended shard count, with its explanation. The texts contain no key names."""
 
     shards: int
     reason: str
@@ -109,7 +109,7 @@ class Advice:
 
 
 def allowance(machine: Machine, load: Load) -> tuple[int, float]:
-    """The shards that the load can use, and the overhead that is acceptable for them."""
+    """Return how many shards the load can use, and the acceptable coordination overhead."""
     worker_us = load.round_trips * WORKER_ROUND_TRIP_US + load.commands * WORKER_COMMAND_US
     useful = math.ceil(HEADROOM * machine.workers * load.work * 1e6 / max(worker_us, 1))
     limit = min(machine.shards_max, max(useful, 2))

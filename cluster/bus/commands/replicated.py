@@ -55,7 +55,10 @@ def _set_slot(state: State, slot: int, action: bytes, rest: list[bytes]) -> None
 
 
 def _track_import(state: State, step: bytes, args: list[bytes]) -> None:
-    """Valkey announces an import with ESTABLISH and FINISH, and Redis with a task description."""
+    """Record the start or end of a slot import that the primary has announced.
+
+    Valkey announces an import with ESTABLISH and FINISH, and Redis with a task description.
+    """
     if step == b"ESTABLISH":
         ends = list(takewhile(bytes.isdigit, _after(args, b"SLOTSRANGE")))
         pairs = zip(ends[::2], ends[1::2], strict=True)

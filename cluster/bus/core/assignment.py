@@ -39,8 +39,9 @@ def take(state: State) -> Assignment:
 
 
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
-    """Whether the change needs the router, rather than just a new view. Assumes no lost slots.
+    """Return whether the router must apply the change, as a new view is not enough.
 
+    Assumes that no slots were lost.
     Blocked clients may have to leave a slot whose import has ended. After ASKING, a client may be
     subscribed to any slot, and that ends when the slot changes its owner.
     """

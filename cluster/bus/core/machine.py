@@ -39,7 +39,7 @@ def configure(state: State, settings: Settings) -> None:
 
 
 def tick(state: State) -> None:
-    """Call every TICK_MS. O(nodes)"""
+    """Run the periodic checks of the cluster. Call every TICK_MS. O(nodes)"""
     state.blacklist = {name: until for name, until in state.blacklist.items() if until > state.now}
     ownership.shorten_chain(state)
     if not state.is_silent:
@@ -57,7 +57,10 @@ def report(state: State, status: ServerStatus) -> None:
 
 
 def connected(state: State, link: Link) -> None:
-    """An outgoing connection is established. Report a broken one with `links.close`."""
+    """Greet the peer on a newly established outgoing link.
+
+    Report a failed connection with `links.close` instead.
+    """
     link.established = True
     if state.is_silent:
         links.close(state, link)

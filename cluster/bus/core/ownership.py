@@ -11,7 +11,7 @@ from cluster.bus.core.state import State
 
 
 def assign(state: State, slots: int, owner: Node | None) -> None:
-    """Take slots from their owners, and give them to this one. O(nodes)"""
+    """Give the slots to `owner`, or leave them unassigned if it is None. O(nodes)"""
     state.disowned &= ~slots
     if not slots or (owner and slots & owner.slots == slots):
         return

@@ -133,7 +133,7 @@ class State:
 
     @property
     def offers_handover(self) -> bool:
-        """Whether `offset` is final, and in the history of the replica that waits for it.
+        """Return whether our offset is final, and the replica taking over shares our history.
 
         Packets carry no replication ID, so a replica would take an equal offset on trust.
         """

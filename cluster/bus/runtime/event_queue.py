@@ -11,7 +11,10 @@ T = TypeVar("T")
 
 
 class EventQueue:
-    """Runs events in order. Their sources apply backpressure: a connection stops reading."""
+    """Runs events in order, and defers them while paused.
+
+    The sources of events apply backpressure: a connection stops reading.
+    """
 
     def __init__(self) -> None:
         self.is_paused = False
