@@ -47,7 +47,7 @@ class CommandLatency:
             samples.popleft()
 
     def totals(self) -> dict[str, Any]:
-        """The latency in microseconds, and its command: None if it is the queueing time."""
+        """Return the latency in microseconds and the slowest command (None for queueing time)."""
         latency: float | None = self._queue_wait
         slowest = None
         for name, histogram in self._samples[-1][1].items() if self._samples else ():

@@ -204,7 +204,7 @@ async def configuration(request: Request, session: Session) -> Response:
 
 
 async def save(request: Request, session: Session) -> Response:
-    """BGSAVE."""
+    """Start a background save with BGSAVE."""
     return JSONResponse({"reply": readable(await session.call("BGSAVE"))})
 
 
@@ -219,7 +219,7 @@ async def kill_client(request: Request, session: Session) -> Response:
 
 
 async def configure(request: Request, session: Session) -> Response:
-    """CONFIG SET of one directive."""
+    """Change one directive with CONFIG SET."""
     given = await body_of(request)
     name, value = given.get("name"), given.get("value")
     if not isinstance(name, str) or not isinstance(value, str):

@@ -14,7 +14,7 @@ LINES_MAX: Final = 16
 
 
 class ReplicationHistory:
-    """A peer keeps its line when it reconnects."""
+    """The lag history of each replication peer. A peer keeps its line when it reconnects."""
 
     def __init__(self) -> None:
         self.peers: list[str] = []  # by line

@@ -52,7 +52,10 @@ class Session:
 
     @property
     def rank(self) -> tuple[bool, float]:
-        """Eviction order, lowest first. Anonymous sessions go first, as they renew themselves."""
+        """Return the sort key for evicting sessions, lowest first.
+
+        Anonymous sessions go first, as they renew themselves.
+        """
         return self.credentials != Credentials(), self.seen_at
 
     def seen(self) -> None:
