@@ -36,7 +36,7 @@ from sessions.net.tls_context import TlsError, server_context
 
 
 class SentinelFormatter(log.LineFormatter):
-    """Redis marks a sentinel's log lines with the role X."""
+    """Formats log lines with the role X, as Redis does for a sentinel."""
 
     def format(self, record: logging.LogRecord) -> str:
         return f"{os.getpid()}:X {super().format(record).partition(' ')[2]}"

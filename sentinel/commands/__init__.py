@@ -18,7 +18,7 @@ EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
 def _adapted(command: Command) -> Callable[..., Any] | None:
-    """Call one of the server's admin handlers with the sentinel's stand-ins for its components."""
+    """Return a command's handler, wrapping an admin handler to use the sentinel's components."""
     if (handler := command.handler) is None or command.place is not Place.ADMIN:
         return handler
     return lambda service, caller, args, reply: handler(
@@ -27,7 +27,10 @@ def _adapted(command: Command) -> Callable[..., Any] | None:
 
 
 def sentinel_table() -> CommandTable:
-    """Shared commands keep the server's declaration; a few get another handler."""
+    """Build the sentinel's command table.
+
+    Shared commands keep the server's declaration; a few get another handler.
+    """
     handlers = {"INFO": info, **server.HANDLERS}
     shared = [
         replace(command, handler=handlers.get(command.name) or _adapted(command))

@@ -49,7 +49,7 @@ def save_and_confirm(state: State, reply: Reply) -> None:
 
 
 def reply_fields(reply: Reply, fields: Mapping[str, object]) -> None:
-    """A map of bulk strings. Fields that are None are omitted."""
+    """Reply with the fields as a map of bulk strings, omitting those that are None."""
     present = {name: value for name, value in fields.items() if value is not None}
     reply.map(len(present))
     for name, value in present.items():

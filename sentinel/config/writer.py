@@ -47,7 +47,7 @@ class ConfigWriter:
 
 
 def merge(old: str, statements: Iterable[Statement], directives: Directives) -> str:
-    """The new text of the file. O(lines)"""
+    """Return the old file's text, updated with these statements and directives. O(lines)"""
     new: dict[tuple[str, ...], deque[tuple[str, bool]]] = defaultdict(deque)
     for name, replacements in directives.items():
         new[name,].extend((line, False) for line in replacements)

@@ -66,7 +66,7 @@ def start(state: State, group: Group, *, forced: bool, coordinated: bool = False
 
 
 def advance(state: State, group: Group) -> None:
-    """Go through as many stages as the known facts allow."""
+    """Advance the group's failover through as many stages as possible now."""
     steps = FENCED_STEPS if group.failover and group.failover.fenced else STEPS
     for stage, step in steps.items():
         if group.failover and group.failover.stage is stage:

@@ -29,7 +29,10 @@ RETRY_MS: Final = 50
 
 
 def applies(state: State, group: Group) -> bool:
-    """Whether the members that answer would refuse any other failover. If none does, all count."""
+    """Return whether the failover must be fenced, because the members would refuse any other.
+
+    Only members that answer count, or all members if none answers.
+    """
     modes = [one.ballot and one.ballot.mode for one in _answering(state, group) or group.servers]
     return Mode.ENFORCING in modes or set(modes) == {Mode.DECIDING}
 
@@ -105,7 +108,7 @@ def collect(
 def promote(
     state: State, group: Group, failover: Failover, on_reply: Callable[[Value], None]
 ) -> bool:
-    """Tell the winner, once per connection. Returns whether that was now."""
+    """Tell the winner to become primary, once per connection. Return whether this call did."""
     chosen, ballots = failover.chosen, failover.ballots
     assert chosen is not None
     if not _is_unasked(failover, chosen):
@@ -142,14 +145,18 @@ def _ask(
 
 
 def _is_unasked(failover: Failover, server: Server) -> bool:
-    """A request that was in flight on an earlier connection is lost."""
+    """Return whether the server is connected, and has not been asked on this connection.
+
+    A request that was in flight on an earlier connection is lost.
+    """
     return server.link.ready and failover.asking.get(server) != server.link.dialed_at
 
 
 def _answering(state: State, group: Group) -> list[Server]:
-    """A member without a role answers PING with an error, so being down says nothing here.
+    """Return the members that have reported recently on their current connection.
 
-    What it reported on an earlier connection may be from before a restart.
+    Being down says nothing here, as a member without a role answers PING with an error. A report on
+    an earlier connection may be from before a restart.
     """
     return [
         one
@@ -168,6 +175,6 @@ def _winner(group: Group, ballots: Mapping[Server, Ballot], *, planned: bool) ->
 
 
 def _distinct(group: Group, ballots: Mapping[Server, Ballot]) -> dict[Server, Ballot]:
-    """A member that is known under two addresses counts once."""
+    """Return one ballot per process, so that a member with two addresses counts once."""
     by_process = {one.endpoint.run_id: one for one in reversed(group.servers) if one in ballots}
     return {one: ballots[one] for one in by_process.values()}

@@ -32,7 +32,7 @@ class Link:
 
     @property
     def is_closed(self) -> bool:
-        """Neither open nor connecting."""
+        """Return whether the link is neither open nor connecting."""
         return self._connection is None
 
     @property

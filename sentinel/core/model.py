@@ -179,7 +179,10 @@ class Group:
 
     @property
     def advertised(self) -> Server:
-        """The primary of `config_epoch`. On the leader, `primary` lags until the failover ends."""
+        """Return the primary to advertise with `config_epoch`.
+
+        On the leader, `primary` is out of date until the failover ends.
+        """
         failover = self.failover
         if failover and failover.chosen and failover.stage is Stage.RECONFIGURATION:
             return failover.chosen

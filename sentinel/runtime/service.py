@@ -46,7 +46,7 @@ class Service(Barriers):
     """
 
     def __init__(self, system: System) -> None:
-        """Raises RenameError."""
+        """Set up the session layer for the sentinel's clients. Raises RenameError."""
         super().__init__(asyncio.get_running_loop())
         self.system, self.state = system, system.state
         self.config, self.settings = system.config, system.config.values
@@ -125,10 +125,10 @@ class Service(Barriers):
         """Return None: no other process has clients."""
 
     async def tell_wanted(self) -> None:
-        """CLIENT TRACKING is accepted, as in Redis, but there are no keys to track."""
+        """Do nothing: CLIENT TRACKING is accepted, as in Redis, but has no keys to track."""
 
     def tracking_ended(self, gone: int, wanted: bool) -> None:
-        """See `tell_wanted`."""
+        """Do nothing: a sentinel has no keys to track."""
 
     def _admit(self) -> int:
         self._admitted += 1
