@@ -34,7 +34,7 @@ class Result:
 
 
 def parse(log: str, tests: Sequence[Definition]) -> Result:
-    """Count the tests in the log, and once each the definitions that it never mentions."""
+    """Count a unit's test results. A test that the log never mentions is counted once."""
     result = Result(failed=HUNG.findall(log))
     reported = set(result.failed)
     # If a server does not start, the suite skips the code that needs it, and reports success.

@@ -149,7 +149,10 @@ def with_rerun(earlier: dict[str, Any], rerun: dict[str, Any]) -> dict[str, Any]
 
 
 def with_dead_primary(source: bytes, port: int) -> bytes:
-    """Tests make up an address for an unreachable primary. Give them a port of ours instead."""
+    """Point the literal REPLICAOF addresses in a test's source at a local port of ours.
+
+    Tests make up such addresses for an unreachable primary.
+    """
     return re.sub(
         rb'(?i)(\s(?:replicaof|slaveof) "?)[\w.]+ \d+', rb"\g<1>127.0.0.1 %d" % port, source
     )

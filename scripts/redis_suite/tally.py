@@ -63,7 +63,7 @@ def _declared(file: Path) -> list[Declared]:
 
 
 def _results(section: str) -> Iterator[tuple[str, bool]]:
-    """For each run of a test, text that starts with its name, and whether it passed."""
+    """Yield (text that starts with the test's name, whether it passed) for each test run."""
     for verdict, text in UNIT_RESULT.findall(section):
         yield text, verdict == "ok"
     running = []  # tests can be nested
