@@ -69,7 +69,7 @@ def flags_of_call(args: list[bytes], look_up: Callable[[bytes, bytes], int | Non
 
 
 def command_flags(scripts: Iterable[ScriptFlags]) -> F:
-    """The flags of a block with these scripts, which decide whether the server refuses it."""
+    """Return the command flags of a block with these scripts, which decide if it is refused."""
     flags = F.STALE
     for declared in scripts:
         if ScriptFlags.COMPATIBLE in declared:

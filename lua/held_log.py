@@ -13,7 +13,7 @@ logger = logging.getLogger("shardis")
 
 
 class HeldLog:
-    """Create it for the first line."""
+    """The buffered `redis.log` lines of one run. Create it when the first line is logged."""
 
     def __init__(self) -> None:
         self.lines: list[tuple[int, str, str]] = []  # arguments of Logger.log

@@ -47,7 +47,10 @@ PADDING: Final = 4  # empty tokens at both ends, so that lookaround needs no bou
 
 
 def uses_only_keys(text: bytes, key_range: Callable[[bytes], KeyRange | None]) -> bool:
-    """`key_range` returns None for the commands that such a script may not call. O(text)"""
+    """Return whether the script provably uses only the keys in KEYS. O(text)
+
+    `key_range` returns None for the commands that such a script may not call.
+    """
     if text.startswith(b"#!"):
         text = text.partition(b"\n")[2]
     source = Source(text)
@@ -92,7 +95,7 @@ class Source:
         )
 
     def _element_end(self, at: int) -> int | None:
-        """The index of the closing bracket, if `KEYS[` starts here."""
+        """Return the index of the closing bracket if `KEYS[` starts at this token, else None."""
         return self.closer[at + 1] if self.tokens[at : at + 2] == [b"KEYS", b"["] else None
 
     def _find_aliases(self) -> set[bytes]:
