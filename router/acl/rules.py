@@ -204,7 +204,10 @@ class Selector:
         return b" ".join(filter(None, parts))
 
     def _withheld(self) -> set[str]:
-        """SHARDIS subcommands that a category does not grant: `+@all -shutdown` denies restarts."""
+        """Return the SHARDIS subcommands that stay denied although a category grants them.
+
+        For example, `+@all -shutdown` denies restarts.
+        """
         return {
             name
             for name, former in FORMER_COMMANDS.items()

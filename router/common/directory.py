@@ -44,7 +44,7 @@ class PrivateDirectory:
         return True
 
     def set_loading(self, port: int | None) -> None:
-        """Keep a file named loading-PORT until this is called with None.
+        """Create a file named loading-PORT, or remove it if `port` is None.
 
         It is for health checks, which get NOAUTH instead of LOADING if they have no password.
         """

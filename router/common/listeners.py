@@ -81,7 +81,7 @@ class Listeners:
     """The current listening sockets, with staged changes for CONFIG SET."""
 
     def __init__(self, inherited: Sequence[Listener] = ()) -> None:
-        """`inherited` holds a previous server's sockets, which `open` reuses if they match."""
+        """Start with no listeners. `open` reuses a previous server's matching `inherited` ones."""
         self.sockets: list[Listener] = []
         self.backlog = 0
         self._inherited = inherited

@@ -128,7 +128,10 @@ def _modules(package: str, folder: str) -> Iterator[tuple[str, str]]:
 
 
 def _restored_path(file: PinnedFile) -> str:
-    """dlopen identifies a library by its path, so this one is unique and stays open."""
+    """Restore a pinned file in memory, and return a path to it.
+
+    dlopen identifies a library by its path, so the path is unique and its file stays open.
+    """
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.restore()}"
 
 

@@ -32,7 +32,7 @@ class PinnedFile:
     __slots__ = ("_address", "_copy", "_inode", "_modified_ns", "_size", "path")
 
     def __init__(self, path: str, *, copy: bool) -> None:
-        """Raises OSError."""
+        """Pin the file by copying it (`copy`) or by mapping it. Raises OSError."""
         self.path = path
         self._address, self._copy = 0, b""
         with open(path, "rb", buffering=0) as file:
@@ -45,7 +45,7 @@ class PinnedFile:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
 
     def is_installed(self) -> bool:
-        """Whether its path still leads to the same, unmodified file."""
+        """Whether the path still leads to the file that was pinned, unmodified."""
         return _identity(self.path) == (self._inode, self._size, self._modified_ns)
 
     def restore(self) -> int:

@@ -35,7 +35,10 @@ def value_in(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class GroupRules:
-    """Each line adds rules; "none", an empty string and "auto" discard the lines before."""
+    """The value type of `key-group`.
+
+    Each line adds rules; "none", an empty string and "auto" discard the lines before.
+    """
 
     several: bool = True
     accumulates: bool = True

@@ -80,7 +80,7 @@ class Kind(Protocol):
 
     @property
     def several(self) -> bool:
-        """Whether it takes any number of arguments, and validates their count itself."""
+        """Whether this kind takes any number of arguments, and validates their count itself."""
 
     @property
     def accumulates(self) -> bool:

@@ -31,7 +31,7 @@ def check_removable(config: Config) -> None:
 
 
 def remove(config: Config) -> None:
-    """Changes no other directive. Raises ValueRefused, ConfigError, OSError."""
+    """Remove only `replicaof` from the config file. Raises ValueRefused, ConfigError, OSError."""
     check_removable(config)
     if _names_primary(config.file):
         rewrite_file(config.file, [(DIRECTIVE, Rewritten())])

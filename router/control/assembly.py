@@ -174,7 +174,7 @@ class Assembly:
         )
 
     def _build_data(self) -> None:
-        """Replication, persistence and the placement of slots."""
+        """Build the components for replication, persistence and the placement of slots."""
         config, supervisor, _ = core = self.core
         plan, refusals, place = supervisor.plan, self.refusals, self.startup.place
         barrier = Barrier(supervisor)
@@ -204,7 +204,7 @@ class Assembly:
         moves.ownership.on_owners = self.claims.owners_changed
 
     def _build_group(self) -> None:
-        """The membership of a cluster or of a sentinel group, if any."""
+        """Build the components for membership in a cluster or a sentinel group, if any."""
         config, supervisor, replication = self.config, self.supervisor, self.replication
         if is_cluster_node(config.values):
             from router.control.bus.bus import Bus

@@ -15,7 +15,10 @@ from router.control.components import Components
 
 
 def follow_rename(parts: Components) -> None:
-    """Normally one system call, which does not touch the disk."""
+    """Update the stored paths in all processes if the data directory has been renamed.
+
+    This normally takes one system call, which does not touch the disk.
+    """
     config, supervisor = parts["config"], parts["supervisor"]
     try:
         directory = os.getcwd()

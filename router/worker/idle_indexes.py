@@ -17,14 +17,20 @@ from router.worker.transactions.shard_client import ShardLost
 
 
 class IdleIndexes:
-    """Uses an ordinary transaction, which waits for locks and reaches the AOF and replicas."""
+    """Drops idle TEMPORARY indexes.
+
+    It uses an ordinary transaction, which waits for locks and reaches the AOF and replicas.
+    """
 
     def __init__(self, host: Host) -> None:
         self._host = host
         self._task: asyncio.Task[None] | None = None
 
     def drop_soon(self) -> None:
-        """Pauses and slot moves wait for the attempt, as for a client's command."""
+        """Start dropping idle indexes, unless that is in progress or clients are paused.
+
+        Pauses and slot moves wait for the attempt, as for a client's command.
+        """
         if (self._task is None or self._task.done()) and not self._host.clients.mode:
             self._task = self._host.spawn(self._drop())
             self._host.barriers.add(self._task)

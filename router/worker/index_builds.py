@@ -74,7 +74,10 @@ class IndexBuilds:
         return True
 
     def is_overdue(self, session: Session) -> bool:
-        """Whether its query must become a barrier, so that `fail_if_overdue` can answer it."""
+        """Whether the session's query has timed out waiting for an index build.
+
+        It must then become a barrier, so that `fail_if_overdue` can answer it.
+        """
         return session in self._overdue
 
     def fail_if_overdue(self, session: Session) -> None:

@@ -45,7 +45,10 @@ class WorkerNode:
         return None
 
     async def _delete(self, slots: list[int] | None) -> bool:
-        """Use ordinary commands, which wait for locks and reach the AOF and replicas."""
+        """Delete the keys of these slots, or all keys if None. Return whether that succeeded.
+
+        It uses ordinary commands, which wait for locks and reach the AOF and replicas.
+        """
         try:
             if slots is None:
                 return await self._step(self._flush)
@@ -69,7 +72,7 @@ class WorkerNode:
         return bool(await task)
 
     async def _delete_some(self, slot: int) -> bool:
-        """Whether there may be more to delete."""
+        """Delete one batch of a lost slot's keys. Return whether there may be more to delete."""
         host = self._host
         shard = host.dispatcher.shard_of(slot)
         query = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % DELETE_BATCH_KEYS]

@@ -297,7 +297,11 @@ class Worker(Host):
     async def ask_router(
         self, session: Session, args: list[bytes], *, in_exec: bool = False, resp: int = 0
     ) -> bytes:
-        """Monitors learn of a stuck router at once. Other commands, such as REPLICAOF, wait."""
+        """Run a command in the router, and return its raw reply.
+
+        If the router is stuck, INFO fails at once so that monitors notice. Other commands, such as
+        REPLICAOF, wait.
+        """
         if args[0].upper() == b"INFO" and self.boot.health.culprit == ROUTER:
             return b"-%b%b\r\n" % (STUCK, self.boot.health.fault.encode())
         return await super().ask_router(session, args, in_exec=in_exec, resp=resp)

@@ -86,7 +86,7 @@ class Bus:
         return self._role.data.is_up
 
     async def start(self, served_until: float) -> None:
-        """Return once the node's view and role are known. Raises StartError.
+        """Start the bus, and wait until the node's view and role are known. Raises StartError.
 
         served_until: after an upgrade, the monotonic time at which the old server stopped serving.
         """
@@ -170,7 +170,7 @@ class Bus:
         self._notify(Configure(op="configure", values=self._values(), reload_tls=reload_tls))
 
     def sleep(self, seconds: float) -> None:
-        """DEBUG SLEEP: go silent at once, as Redis does."""
+        """Silence the bus at once for `seconds`, as DEBUG SLEEP does in Redis."""
         if 0 < seconds < math.inf:
             self._wakes_at = time.monotonic() + seconds
             self._report_now()

@@ -106,8 +106,8 @@ class AdminBlocks:
     async def _settle(self, block: Block, *, must: bool) -> None:
         """Wait for the commands in flight. Raises CommandError.
 
-        A failover needs REPLICAOF most when a process is stuck, so that ends the wait. It does not
-        if the block `must` promise that no write follows.
+        A stuck process ends the wait, because that is when a failover needs REPLICAOF most. The
+        exception is a block that `must` guarantee that no write follows.
         """
         supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
         message: Pause = {**self._pause.announcement(), "for_block": True}
@@ -128,9 +128,10 @@ class AdminBlocks:
         await self._drain_stream()  # so that the offset covers those commands
 
     def _watch(self, block: Block) -> None:
-        """End the block of a dead process. If it may take long, suspend only writes, or nothing.
+        """End the block if its process has died, or relax its isolation if it may take long.
 
-        PING and SCRIPT KILL then get through, and so do reads of the healthy shards.
+        Only writes, or nothing, then stay suspended. PING and SCRIPT KILL then get through, and so
+        do reads of the healthy shards.
         """
         if block.process.epoch != block.epoch or block.process.link is None:
             self._release(block)

@@ -44,7 +44,10 @@ class ClientPause:
         return bool(self.fenced_until)
 
     def fence(self, is_fenced: bool) -> None:
-        """Pause writes, but not PUBLISH: the sentinels' PINGs would queue behind their hellos."""
+        """Pause or resume writes other than PUBLISH.
+
+        PUBLISH is exempt because the sentinels' PINGs would queue behind their hello messages.
+        """
         self.fenced_until = self.clock() + INDEFINITE_SECONDS if is_fenced else 0.0
 
     @property

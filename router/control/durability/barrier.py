@@ -130,7 +130,7 @@ class Barrier:
         return living == self._living
 
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
-        """Wait for as long as the shards work off what is ahead of the hold. Raises SaveError."""
+        """Wait for `answers` while the shards progress through earlier work. Raises SaveError."""
         future = asyncio.ensure_future(answers)
         progress, stall = None, StallTimer(HOLD_SECONDS_MAX)
         try:
@@ -143,7 +143,7 @@ class Barrier:
             _discard(future)
 
     async def _progress(self, before: list[Any] | None) -> list[Any]:
-        """Each shard's progress. It stands still if one is stuck, or busy with a slow script."""
+        """Return each shard's progress, or `before` if one is stuck or busy with a slow script."""
         shards = self._supervisor.shards
         answers = await self._supervisor.ask(shards, {"op": "hold-progress"}, patient=False)
         return before if before is not None and None in answers else answers

@@ -16,7 +16,7 @@ class Requesters:
         self._nodes = set() if node is None else {node}
 
     def join(self, node: int | None) -> bool:
-        """Accept a node's first request for a job that another node started."""
+        """Add a node to a job that another node started. Return False if it cannot join."""
         if node is None or not self._nodes or node in self._nodes:
             return False
         self._nodes.add(node)

@@ -36,7 +36,10 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
 
 
 def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Several shards check this in their joint recovery, which one shard does not have."""
+    """Raise LayoutError if a single shard's AOF is inconsistent with the slot map.
+
+    Several shards check this in their joint recovery, which a single shard does not run.
+    """
     try:
         plan = plan_sole(root, log, manifest)
     except LogError:

@@ -23,7 +23,10 @@ Pairs = list[tuple[bytes, bytes]]
 
 @dataclass(eq=False, repr=False)
 class Applier:
-    """`send_users` updates the other processes. `configure` is CONFIG SET, and raises SetError."""
+    """Applies the group's users, settings and scripts to this server.
+
+    `send_users` updates the other processes. `configure` is CONFIG SET, and raises SetError.
+    """
 
     _state: SharedState
     _supervisor: Supervisor
@@ -39,7 +42,11 @@ class Applier:
         self._has_revoked_links = False
 
     async def apply_users(self, caller: int, *, was_stale: bool) -> None:
-        """`was_stale`: this server may have let anybody in as the changed users."""
+        """Apply the user changes that are due, and disconnect clients whose password is revoked.
+
+        With `was_stale`, disconnect all clients of the changed users: this server may have let
+        anybody log in as them.
+        """
         if (message := self._state.adopt_users()) is None:
             return
         await self._send_users({**message, "caller": caller})
@@ -49,14 +56,17 @@ class Applier:
             await self._ask_holders({"op": "kill", "filters": filters, "caller": caller})
 
     async def end_sessions(self, caller: int) -> dict[int, str]:
-        """Close the clients whose password is revoked, but return replicas' addresses by ID."""
+        """Close the clients whose password is revoked, except replicas.
+
+        Return the addresses of those replicas, by client ID.
+        """
         answers = await self._ask_holders({"op": "revoke", "caller": caller})
         links = {client: address for answer in answers for client, address in answer or ()}
         self._has_revoked_links |= bool(links)
         return links
 
     def drop_revoked_links(self, members: Collection[str]) -> None:
-        """Start to disconnect those replicas, other than from these addresses.
+        """Start disconnecting the replicas whose password is revoked, except those at `members`.
 
         A member behind NAT is not recognized, so this waits until it could log in again.
         """
@@ -77,7 +87,7 @@ class Applier:
         return await supervisor.ask(supervisor.client_holders, request, patient=False)
 
     async def apply_settings(self) -> None:
-        """A setting that fails stays due, and does not hold up the others."""
+        """Apply the group's pending settings. One that fails stays due, and delays no other."""
         async with self._settings_lock:
             due = self._state.due_settings()
             self.rejected &= due.keys()
@@ -94,7 +104,7 @@ class Applier:
                     self.rejected.discard(name)
 
     async def _apply(self, settings: dict[str, str]) -> str:
-        """Return the error, or "" on success."""
+        """Apply these settings with CONFIG SET. Return the error, or "" on success."""
         try:
             await self.configure([(bytes_of(a), bytes_of(b)) for a, b in settings.items()])
         except SetError as error:

@@ -75,7 +75,10 @@ def parse_entries(data: object) -> Entries:
 
 
 class Ledger:
-    """`clock` returns seconds. It only orders changes that were made unaware of each other."""
+    """One member's copy of the shared last-writer-wins map.
+
+    `clock` returns seconds. It only orders changes that were made unaware of each other.
+    """
 
     def __init__(self, clock: Callable[[], float], entries: Mapping[str, Entry]) -> None:
         self._clock = clock
@@ -97,7 +100,7 @@ class Ledger:
         return self._highest
 
     def settle(self) -> None:
-        """Call when all members have stored this copy."""
+        """Allow old deleted users to be forgotten. Call when all members have stored this copy."""
         if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
             self.merge({SETTLED: Entry(self._highest, "")})
 
@@ -107,7 +110,7 @@ class Ledger:
         return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
 
     def put(self, key: str, value: str) -> None:
-        """Override everything that this copy has seen. Call `trim` afterwards."""
+        """Set a value that overrides every change this copy has seen. Call `trim` afterwards."""
         self._highest = max(self._highest + 1, int(1000 * self._clock()))
         self.entries[key], self._digest = Entry(self._highest, value), ""
 

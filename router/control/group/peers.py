@@ -42,7 +42,11 @@ class Kind(Enum):
 
 @dataclass(slots=True)
 class Peer:
-    """`tried`, `answered` and `stored` are the last rounds in which it did so."""
+    """Another server of the group, and the state of the exchanges with it.
+
+    `tried`, `answered` and `stored` are the last rounds in which it was contacted, answered, and
+    stored the ledger.
+    """
 
     address: Address
     kind: Kind = Kind.UNKNOWN
@@ -63,7 +67,10 @@ class Peer:
 
 
 class Peers:
-    """A *round* is an exchange with every other member that begins after the round was started."""
+    """Exchanges the ledger with the other members, in rounds.
+
+    A *round* is an exchange with every other member that begins after the round was started.
+    """
 
     def __init__(
         self,

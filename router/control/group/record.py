@@ -20,7 +20,10 @@ View = dict[str, str]
 
 @dataclass(slots=True)
 class Record:
-    """The views tell an operator's edit from a file that is merely out of date."""
+    """A member's stored ledger entries, and views of its config and ACL files.
+
+    The views tell an operator's edit from a file that is merely out of date.
+    """
 
     monitors: Sequence[str]  # the group's name at each of its sentinels and servers
     entries: Entries = field(default_factory=dict)
@@ -35,7 +38,7 @@ class Record:
 
     @classmethod
     def decode(cls, data: bytes) -> Record:
-        """Raises ValueError."""
+        """Parse a stored record. Raises ValueError."""
         try:
             fields = json.loads(data)
         except RecursionError:

@@ -70,7 +70,10 @@ MALFORMED: Final = b"ERR Invalid request"
 
 
 class Sharing:
-    """Create it and await `open` before the first fork. Call `attach` before serving clients."""
+    """Keeps this member's users, settings and scripts in sync with the group.
+
+    Create it and await `open` before the first fork. Call `attach` before serving clients.
+    """
 
     _applier: Applier
     _replication: Replication
@@ -140,7 +143,11 @@ class Sharing:
         waits: Callable[[], AbstractContextManager[object]],
         on_change: Callable[[], None],
     ) -> None:
-        """`waits` excludes time from a command's duration. `on_change`: `fields` has changed."""
+        """Connect to the running server's components.
+
+        `waits` excludes time from a command's duration. `on_change` is called when `fields`
+        changes.
+        """
         self._applier, self._replication = applier, replication
         self._waits, self._on_change = waits, on_change
         self._connect(queries, run_id, self._receive)
@@ -148,7 +155,7 @@ class Sharing:
         replication.awaits_group = not self._is_informed or bool(self.state.due.scripts)
 
     async def run(self) -> None:
-        """Call whenever the dataset has been loaded."""
+        """Keep exchanging and applying the ledger. Call whenever the dataset has been loaded."""
         state, replication, next_round = self.state, self._replication, 0.0
         if not self._config["sentinel-servers"]:
             self._spawn(self._discover())
@@ -194,7 +201,7 @@ class Sharing:
 
     @property
     def _members(self) -> list[Peer]:
-        """The sentinels also know replicas that are not members."""
+        """The other members, without any non-member replicas that the sentinels know."""
         is_listed = bool(self._config["sentinel-servers"])
         return [one for one in self.peers.others if is_listed or one.kind is not Kind.STRANGER]
 
@@ -204,12 +211,18 @@ class Sharing:
 
     @property
     def _is_unverified(self) -> bool:
-        """No other member has let this one in since its start, so its passwords may be revoked."""
+        """Whether no other member has accepted this one's login since it started.
+
+        If so, its passwords may have been revoked.
+        """
         others = self.peers.others
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
 
     def _has_heard_enough(self) -> bool:
-        """A confirmed change is on two members, of which this is one only if it kept its record."""
+        """Whether enough members have answered for this one to know every confirmed change.
+
+        A confirmed change is on two members. This member counts only if it kept its record.
+        """
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
             return True
@@ -251,7 +264,10 @@ class Sharing:
                 yield f"{peer.name} differs in {labels(peer.differences)}"
 
     def denial(self) -> str | None:
-        """Why a failover could undo a change, although all members are of this version."""
+        """Return a message if a member denies SHARDIS SHARE, else None.
+
+        A failover could then undo a change, although all members are of this version.
+        """
         denying = (one.name for one in self._members if one.kind is Kind.DENYING)
         return next((f"{name} denies SHARDIS SHARE to masteruser" for name in denying), None)
 
@@ -259,18 +275,27 @@ class Sharing:
 
     @property
     def _can_confirm(self) -> bool:
-        """A group that cannot share must still be able to repair that, and to finish an upgrade."""
+        """Whether the other members are able to confirm changes.
+
+        A group that cannot share must still be able to repair that, and to finish an upgrade.
+        """
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
 
     @property
     def _wants_quorum(self) -> bool:
-        """Not by default: startup scripts configure each member before the others are up."""
+        """Whether the configuration asks for a quorum for shared changes.
+
+        By default it does not: startup scripts configure each member before the others are up.
+        """
         setting = self._config["shared-config-quorum"]
         return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
 
     def _needs_quorum(self, is_script: bool) -> bool:
-        """Clients reload a lost script by themselves, and are stuck if that is refused."""
+        """Whether this change needs a quorum. A script needs one only with min-sync-replicas.
+
+        Clients reload a lost script by themselves, and are stuck if that is refused.
+        """
         config = self._config
         is_wanted = self._wants_quorum and (config["min-sync-replicas"] or not is_script)
         has_others = config["sentinel-servers"] and self.peers.size
@@ -349,9 +374,9 @@ class Sharing:
                 await self._outlast_primary(round, stamp)
 
     async def _outlast_primary(self, round: int, stamp: int) -> None:
-        """A primary that is cut off admits revoked passwords on primary-port until it is fenced.
+        """After a revocation since `stamp`, wait until a primary has it or must have been fenced.
 
-        So a revocation after `stamp` waits for that, or until a primary has it.
+        A primary that is cut off admits revoked passwords on primary-port until it is fenced.
         """
         config = self._config
 
@@ -399,7 +424,10 @@ class Sharing:
     # Other members
 
     async def meet_primary(self, address: Address) -> None:
-        """Call before PSYNC: a new primary must have the confirmed changes before it can serve."""
+        """Exchange the ledger with the primary. Call before PSYNC.
+
+        A new primary must have the confirmed changes before it can serve.
+        """
         peers = self.peers
         round = peers.begin_round()
 
@@ -444,7 +472,10 @@ class Sharing:
         await self._store()
 
     async def _apply(self, caller: int) -> None:
-        """Users change before the first await, so no command sees them lag behind the ledger."""
+        """Apply the ledger's pending users, settings and scripts.
+
+        Users change before the first await, so no command sees them lag behind the ledger.
+        """
         applier = self._applier
         self._changes += 1
         try:

@@ -53,7 +53,9 @@ class Due:
 
 
 class SharedState:
-    """`stored` is the member's record, if it has one.
+    """A member's ledger, together with the users and settings that are in effect.
+
+    `stored` is the member's record, if it has one.
 
     `is_rewritten`: the config file descends from a CONFIG REWRITE, and so was not regenerated.
 
@@ -114,7 +116,7 @@ class SharedState:
         return set(filter(is_edited, self._files.keys() | stored.current.keys()))
 
     def _write_edits(self, ledger: Ledger) -> list[str]:
-        """Return the users whose edited passwords were ignored."""
+        """Write the files' edits to the ledger. Return the users whose passwords were ignored."""
         known, ignored, edits = users.users_in(ledger), [], []
         for key in sorted(self._edits):
             # If another member had the same edit first, repeating it would undo later changes.
@@ -165,7 +167,7 @@ class SharedState:
         self._refresh()
 
     def begin_writing(self) -> None:
-        """Call before CONFIG REWRITE or ACL SAVE, and store the record."""
+        """Record what CONFIG REWRITE or ACL SAVE is about to write. Then store the record."""
         self.commit_edits()
         if self._edits:  # they remain a local difference
             self._end_edits()
@@ -174,7 +176,10 @@ class SharedState:
         self.record.writing = _view_of(values, self._acl.definitions())
 
     def note_files(self) -> None:
-        """Call after CONFIG REWRITE, ACL SAVE or ACL LOAD, even if it failed."""
+        """Record the files' contents.
+
+        Call this after CONFIG REWRITE, ACL SAVE or ACL LOAD, even if the command failed.
+        """
         self._files = self.record.current = self._file_view()
         self.record.writing, self.record.as_of, self._view = None, self.ledger.highest, None
 
@@ -194,7 +199,7 @@ class SharedState:
     # Changes made here
 
     def record_users(self, names: Iterable[bytes]) -> None:
-        """Call right after a command has changed these users, or deleted any."""
+        """Record changed and deleted users in the ledger. Call right after the command."""
         self.commit_edits()
         known, acl = users.users_in(self.ledger), self._acl
         in_files = self._users_in_files()

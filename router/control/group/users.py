@@ -26,7 +26,7 @@ def is_credential(facet: str) -> bool:
 
 
 def facets_of(definition: Sequence[str] | None) -> Facets:
-    """Split the result of `User.definition`."""
+    """Split the result of `User.definition` into the facets that the ledger stores."""
     if definition is None:
         return {}
     state, *words = definition
@@ -114,7 +114,7 @@ def record_edit(
 ) -> bool:
     """Record the `edited` facets of a user in a file. Return False if its passwords were ignored.
 
-    They are if the edit would restore a revoked password, or remove the need for one.
+    Passwords are ignored if the edit would restore a revoked one, or remove the need for one.
     """
     if not after:
         if EXISTS in edited:

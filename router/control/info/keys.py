@@ -116,7 +116,7 @@ def crosskeys(figures: Figures, **_: object) -> Fields:
 
 
 def _key_list(keys: list[bytes]) -> str:
-    """Separated by spaces, and without the characters that separate INFO's fields."""
+    """Join keys with spaces, percent-encoding the characters that separate INFO's fields."""
     return " ".join(quote_from_bytes(key, ":/") for key in keys)
 
 

@@ -85,7 +85,7 @@ def shards(
 
 
 def _as_one_value(text: str) -> str:
-    """One line without "," and "=", at which INFO parsers split a value."""
+    """Return the text as one line without "," and "=", at which INFO parsers split a value."""
     return " ".join(text.replace("=", " ").replace(", ", "; ").replace(",", "").split())
 
 

@@ -95,7 +95,7 @@ class Endpoint:
             change.given_up += self._members.commit(change.members, settings)
 
     async def set_primary_port(self, is_open: bool) -> bool:
-        """Open or close it in all workers. Returns False if it cannot be bound."""
+        """Open or close primary-port in all workers. Return False if it cannot be bound."""
         try:
             self._listeners.set_primary_port(self._config.values, is_open)
         except ListenError:

@@ -149,7 +149,7 @@ def _strings(reply: bytes) -> list[bytes]:
 
 
 def _is_local(listener: Listener) -> bool:
-    """Protected mode only admits local connections."""
+    """Whether the listener accepts local connections, the only ones that protected mode admits."""
     return listener.family == socket.AF_UNIX or listener.getsockname()[0] in LOCAL_HOSTS
 
 

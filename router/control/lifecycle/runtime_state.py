@@ -29,7 +29,10 @@ UserRules = list[str] | None
 
 @dataclass(slots=True)
 class RuntimeState:
-    """(value in the files, value in effect) by name. Its JSON form is read by later versions."""
+    """The directives and users changed at run time, as (value in the files, value in effect).
+
+    Its JSON form is read by later versions.
+    """
 
     directives: dict[str, tuple[str | None, str]] = field(default_factory=dict)
     users: dict[str, tuple[UserRules, UserRules]] = field(default_factory=dict)
@@ -37,7 +40,7 @@ class RuntimeState:
 
     @classmethod
     def capture(cls, config: Config, acl: Acl) -> RuntimeState:
-        """Everything that differs from the files."""
+        """Collect the directives and users whose values differ from those in the files."""
         state = cls(has_temporary_link=config.has_temporary_link)
         for name in sorted(config.changed):
             loaded, current = config.loaded[name], config.requested(name)

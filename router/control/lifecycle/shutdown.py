@@ -131,7 +131,7 @@ class Shutdown:
             raise
 
     async def _wait_for_replicas(self, flags: Collection[str]) -> None:
-        """Concurrent requests share one wait, and NOW ends it for all."""
+        """Wait for the replicas to catch up. Concurrent requests share the wait; NOW ends it."""
         if self._catching_up is None or self._catching_up.done():
             seconds = 0 if "now" in flags else self._config["shutdown-timeout"]
             self._hurry.clear()

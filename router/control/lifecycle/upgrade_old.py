@@ -89,7 +89,7 @@ class Successor:
         self.pid = 0
 
     async def receive(self) -> dict[str, Any]:
-        """Receive its next message, or {} if it has exited."""
+        """Receive the new server's next message, or {} if it has exited."""
         try:
             packet = await asyncio.get_running_loop().sock_recv(self._channel, PACKET_BYTES_MAX)
         except OSError:
@@ -100,7 +100,10 @@ class Successor:
         return message
 
     def send_file(self, content: bytes, **message: Unpack[Packet]) -> None:
-        """Attach a memory file: the content may hold passwords, and not fit in a packet."""
+        """Send a message with `content` attached as a memory file.
+
+        The content may hold passwords, and may not fit in a packet.
+        """
         with open(memory_file("runtime-state"), "wb") as file:
             file.write(content)
             file.flush()
@@ -248,7 +251,10 @@ class Upgrade:
         self._shutdown.begun.set()
 
     def _settings(self) -> object:
-        """Not the values that the server derives, which an automatic resize changes."""
+        """Return the configured values and ACL users.
+
+        Values that the server derives are left out, because an automatic resize changes them.
+        """
         config = self._config
         return {name: config.requested(name) for name in config.values}, self._acl.definitions()
 

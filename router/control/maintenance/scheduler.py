@@ -72,7 +72,10 @@ class Scheduler:
         return self._locks[resource].locked()
 
     async def wait_for(self, resource: Resource) -> None:
-        """Wait for those that hold or await a resource. None runs until the next await."""
+        """Wait for the operations that hold or await a resource.
+
+        No other operation uses it until the caller's next await.
+        """
         async with self._locks[resource]:
             pass
 
@@ -86,7 +89,7 @@ class Scheduler:
         self.running.add(operation)
 
     def end(self, operation: Operation) -> None:
-        """Raises KeyError if it is not running, rather than release another's resources."""
+        """End an operation and release its resources. Raises KeyError if it is not running."""
         self.running.remove(operation)
         for resource in reversed(operation.needs):
             self._locks[resource].release()

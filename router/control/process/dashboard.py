@@ -213,7 +213,7 @@ class Dashboard:
 
 
 def _installed_checksum() -> int:
-    """Identifies the version that a new dashboard process would run."""
+    """Return a checksum of the code that a new dashboard process would run."""
     checksum = 0
     with contextlib.suppress(OSError):
         for path in (ROOT / "protocol" / "version.py", *sorted(ROOT.glob("dashboard/*.py"))):

@@ -49,7 +49,10 @@ class Continuity:
         return self._replication.damaged
 
     def read_marker(self) -> None:
-        """Call before a start renames the AOFs of a resized server. Raises OSError."""
+        """Read and remove the marker file with the AOF's replication position. Raises OSError.
+
+        Call this before startup renames the AOFs of a resized server.
+        """
         self._marked = take_position(self._rewriter.place.path, self._config)
 
     def restore(self, *, from_aof: bool) -> None:

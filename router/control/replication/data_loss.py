@@ -45,7 +45,10 @@ class DataLoss:
             self._replication.update_refusals()
 
     def aof_reloaded(self, shard: int, is_complete: bool) -> None:
-        """Settle an awaited shard. A replica needs its full sync in any case."""
+        """Clear the damage if this shard was the last one awaited, and its AOF is complete again.
+
+        A replica needs its full sync in any case.
+        """
         awaited = self._replication.damage.awaited
         if not is_complete or self._replication.primary is not None:
             awaited.clear()

@@ -88,7 +88,10 @@ class ReplicatorHandle:
         return self.status
 
     async def locate(self, path_of: Callable[[str, int], str]) -> str:
-        """The path of one of its sockets, once it runs. Raises ControlClosed, ControlFailure."""
+        """Wait until the replicator runs, and return the path of one of its sockets.
+
+        Raises ControlClosed, ControlFailure.
+        """
         await self.ready.wait()
         if not self._supervisor.relinker.repair_directory():
             raise ControlClosed("the socket directory is unavailable")
@@ -97,7 +100,10 @@ class ReplicatorHandle:
         return path_of(self._supervisor.plan.directory.path, self.child.epoch)
 
     def receive(self, fields: dict[str, Any]) -> Status:
-        """An answer can be processed after a later report, or after the sender has died."""
+        """Decode and return a status, and store it if it is the newest from a live replicator.
+
+        An answer can be processed after a later report, or after the sender has died.
+        """
         status = Status.decode(fields)
         if status.version > self.status.version and self.ready.is_set():
             # Counts for WAIT hold only for the caller that asked for them.

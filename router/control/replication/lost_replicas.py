@@ -16,7 +16,11 @@ class LostReplicas:
         self._online: set[str] = set()
 
     def observe(self, replicas: Sequence[ReplicaStatus]) -> None:
-        """A new address replaces the oldest lost one, because a restarted container gets one."""
+        """Update the lost replicas from the list of connected ones.
+
+        A new address replaces the oldest lost one, because a restarted container gets a new
+        address.
+        """
         online = {
             f"{one.ip}:{one.port}"
             for one in replicas

@@ -43,7 +43,7 @@ class Damage:
                 self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"
 
     def set(self, reason: str, awaited: int | None = None) -> None:
-        """Durable before a shard restarts, unless the disk fails."""
+        """Record the damage. It is durable before a shard restarts, unless the disk fails."""
         if awaited is None:
             self.awaited.clear()
         elif self.awaited or not self.reason:
@@ -131,7 +131,10 @@ def _matches(recorded: object, found: dict[str, list[int | str]]) -> bool:
 
 
 def _fingerprint(directory: Path, config: Config) -> dict[str, list[int | str]]:
-    """Detects a restored backup, a truncation, or a run of a version that ignores the record."""
+    """Return the size and fingerprint of each AOF file.
+
+    They reveal a restored backup, a truncation, or a run of a version that ignores the record.
+    """
     return {
         str(path.relative_to(directory)): [path.stat().st_size, fingerprint(path)]
         for path in files_of_logs(directory, config["appenddirname"], config["appendfilename"])

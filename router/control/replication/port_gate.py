@@ -22,7 +22,10 @@ NO_ROUTE_SECONDS_MAX: Final = 3.0
 
 @dataclass(eq=False, repr=False)
 class PortGate:
-    """The port starts closed. `set_port` returns False if it has to be retried."""
+    """Opens and closes primary-port, which starts closed.
+
+    `set_port` returns False if it has to be retried.
+    """
 
     _replication: Replication
     _set_port: Callable[[bool], Awaitable[bool]]

@@ -121,7 +121,10 @@ class Replication:
 
     @property
     def is_failing(self) -> bool:
-        """A replica that cannot apply the stream misses writes, however recent its last contact."""
+        """Whether this server is leaving its group, or cannot apply the replication stream.
+
+        Such a replica misses writes, however recent its last contact.
+        """
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
         awaits_disk = self._refusals.has_aof_error and not ignores_disk
         is_leaving = self._has_sentinels and self.is_leaving
@@ -205,7 +208,10 @@ class Replication:
         return status
 
     async def acks(self, *, in_exec: bool) -> Status:
-        """The status with the counts for WAIT. A script may itself be holding up the stream."""
+        """Return the status with the acknowledgement counts for WAIT.
+
+        Inside EXEC or a script the wait is limited, as the caller may be holding up the stream.
+        """
         if in_exec:
             return await self.replicator.refresh(DRAIN_IN_EXEC_SECONDS)
         await self.settled()
@@ -243,7 +249,7 @@ class Replication:
         await self.settled()
 
     async def run(self) -> None:
-        """Follow what changes without an event, for as long as there is a replicator."""
+        """Periodically update the refusals and the write pause, and stop an unused replicator."""
         while True:
             if self.replicator.child is None and not self.is_replicated:
                 await self.replicator.ready.wait()
@@ -256,7 +262,10 @@ class Replication:
                 await self.replicator.stop_if_unused(self._needs_replicator)
 
     def _needs_replicator(self) -> bool:
-        """Writes are held for every role change, failover, shutdown and upgrade."""
+        """Whether the server is a replica, is changing its role, or is stopping.
+
+        Paused writes count too: every role change, failover, shutdown and upgrade pauses them.
+        """
         is_changing = bool(self._pause.holds) or not self._settled.is_set()
         return self.primary is not None or is_changing or self._supervisor.stopping
 
@@ -281,7 +290,10 @@ class Replication:
         await self._settled.wait()
 
     async def settled_in_exec(self) -> None:
-        """Do as much as EXEC can wait for. A demotion waits for that EXEC in turn."""
+        """Wait for as much of a role change as is possible inside EXEC.
+
+        A demotion cannot complete there, because it waits for that EXEC.
+        """
         if self.primary is not None and self._in_force != self.primary:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
         elif self.primary is None and self._in_force is not None:
@@ -349,7 +361,10 @@ class Replication:
         await self.replicator.order(orders.Follow(*primary, failover, was_primary))
 
     async def _check_blank(self) -> None:
-        """Promoting a blank replica would empty every server that then syncs from it."""
+        """Update `is_blank`: whether this replica has neither keys nor a link to its primary.
+
+        Promoting a blank replica would empty every server that then syncs from it.
+        """
         request: SyncStep = {"op": "resync", "step": "count"}
         shards, page = list(self._supervisor.shards), self._supervisor.plan.page
         answers = await self._supervisor.ask(
@@ -364,7 +379,7 @@ class Replication:
         self.is_blank = not (any(counts) or self.is_link_up)
 
     def _recount(self) -> None:
-        """A shard that missed the last count may have keys."""
+        """Count a blank replica's keys again, since a shard that missed the count may have some."""
         if self.is_blank and self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())
 
@@ -483,7 +498,7 @@ class Replication:
         self.replicator.end_history(self.crashes)
 
     def note_loss(self) -> None:
-        """Keys may be gone, so a replica may have become blank."""
+        """Report that keys may be lost, and check whether this replica has become blank."""
         self.on_loss()
         if self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())

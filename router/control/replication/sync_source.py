@@ -27,7 +27,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 @dataclass(eq=False, repr=False)
 class SyncSource:
-    """Answers one request of the replicator."""
+    """Handles a request of the replicator: a stream switch, or a full sync's snapshot."""
 
     _config: Config
     _supervisor: Supervisor

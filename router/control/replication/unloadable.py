@@ -39,9 +39,10 @@ def set_aside_unloadable(
     replication: Replication,
     losses: DataLoss,
 ) -> None:
-    """Call when a process has exited. Its successor then starts empty, and a full sync follows.
+    """Move aside the files that an exited shard cannot load, if its data may be given up.
 
-    The failure has to outlast the grace period, so that a passing one costs no data.
+    Its successor then starts empty, and a full sync follows. The failure has to outlast the grace
+    period, so that a passing one costs no data.
     """
     if not child.unloadable:
         return
@@ -68,7 +69,7 @@ def set_aside_unloadable(
 
 
 def _rename_snapshot(directory: Path, name: str) -> None:
-    """The files of all shards go, because a part of a snapshot cannot be loaded."""
+    """Move the snapshot files of all shards aside, because a partial snapshot cannot be loaded."""
     try:
         for path in (directory / name, *shard_files(directory, name), directory / MANIFEST):
             if path.exists():
@@ -80,7 +81,7 @@ def _rename_snapshot(directory: Path, name: str) -> None:
 
 
 def _replace_aof(child: Child, directory: Path, empty: Manifest, *, only_deleted: bool) -> None:
-    """A shard never takes a missing AOF for an empty one, so it gets an explicitly empty one."""
+    """Move a shard's AOF aside and create an empty one, as a missing AOF never counts as empty."""
     kept = directory.with_name(directory.name + SUFFIX)
     path = path_of(directory, empty.name)
     increment = directory / empty.add_increment().name

@@ -147,7 +147,10 @@ def _is_eligible(info: Fields, views: Sequence[View]) -> bool:
 
 
 def _is_empty(info: Fields) -> bool:
-    """A server that has synced is not: it may hold functions or index definitions."""
+    """Whether this INFO shows a server that has no keys and has never synced.
+
+    A server that has synced may hold functions or index definitions.
+    """
     has_counted = "member_position" in info or info.get("sentinel_state") != "asking"
     is_loaded = info.get("loading") == "0" and has_counted
     return is_loaded and info.get("slave_priority") == "0" and not _has_keys(info)

@@ -44,12 +44,15 @@ SUPERSEDED: Final = "STALE This server has moved on from that election"
 
 
 class Refused(Exception):
-    """The error reply to a sentinel."""
+    """An election request was refused. The message is the error reply to the sentinel."""
 
 
 @dataclass(eq=False, repr=False)
 class Elections:
-    """Does nothing while min-sync-replicas is 0. `on_change` is called when `fields` has."""
+    """Takes part in the sentinels' elections, unless min-sync-replicas is 0.
+
+    `on_change` is called when `fields` changes.
+    """
 
     _config: Config
     _replication: Replication
@@ -101,7 +104,10 @@ class Elections:
         return [*guarantee.info_fields(self._reason), (FIELD, str(ballot))]
 
     def _point(self, status: Status) -> Point:
-        """A status from before a shard's crash says nothing about the data."""
+        """Return the status's replication ID and offset.
+
+        The ID is "" if the dataset is damaged, or a shard has crashed since that status.
+        """
         is_valid = status.crashes == self._replication.crashes and not self._replication.damaged
         return Point(status.replid if is_valid else "", status.offset)
 
@@ -129,7 +135,7 @@ class Elections:
     # Whether the rules apply
 
     async def run(self) -> None:
-        """Call whenever the dataset has been loaded."""
+        """Keep surveying the group and tracking the epoch. Call after each load of the dataset."""
         if SKIPPED:
             logger.warning("%s is set: elections can lose writes", VARIABLE)
         self._elector.lose()
@@ -186,7 +192,7 @@ class Elections:
         return self._elector.is_current(self._point(self._replication.replicator.status))
 
     def _keep_epoch(self) -> None:
-        """A primary that was not elected takes the epoch of its stored position, or steps down."""
+        """Make a primary that was not elected adopt its stored position's epoch, or step down."""
         replication, position = self._replication, self._tracker.position
         if self._leads or _is_running(self._fencing) or not replication.is_settled:
             return
@@ -199,7 +205,10 @@ class Elections:
             self._elector.adopt(position.epoch, status.offset)
 
     async def _catch_up(self, primary: Address) -> None:
-        """Note the link's progress. A link that is older than the directive gets its epoch here."""
+        """Record the replication link's progress in the elector.
+
+        A link that is older than min-sync-replicas gets its epoch here.
+        """
         replication, elector = self._replication, self._elector
         known = self._survey.servers.get(primary)
         if not self._is_informed or (known is not None and ballot_in(known) is None):
@@ -259,7 +268,7 @@ class Elections:
         return offer is not None and self._is_informed and self._elector.accepts(offer.epoch)
 
     async def admit(self, request: AdmitPrimary) -> str:
-        """Answer a link before and after its PSYNC. Returns why it must not go on, or ""."""
+        """Check a replication link before and after its PSYNC. Return why to refuse it, or ""."""
         if self._mode is None:
             return ""
         host, port = request["primary"]
@@ -287,7 +296,7 @@ class Elections:
     # Requests from the leader of an election
 
     async def promise(self, epoch: int, leader: str, *, flush: bool) -> Ballot:
-        """Stop writing and acknowledging, then report. Raises Refused.
+        """Stop writing and acknowledging, and return this server's ballot. Raises Refused.
 
         With `flush`, a primary first lets its replicas catch up.
         """

@@ -60,7 +60,7 @@ class IsolationMonitor:
                 logger.warning("Closed primary-port, because this server is isolated: %s", reason)
 
     async def _is_connected(self, now: float) -> bool:
-        """Whether it is an unfenced primary, or has just heard from its primary."""
+        """Whether this server is an unfenced primary, or has just heard from its primary."""
         config, status = self._config, await self._replication.status(drain=False)
         if self._replication.primary is None:
             wanted: int = config["min-replicas-to-write"] if config["min-replicas-max-lag"] else 0

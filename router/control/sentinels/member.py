@@ -89,7 +89,10 @@ class Member:
         )
 
     def fields(self, shared: list[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Sentinels discover replicas only in the INFO of the server that they name."""
+        """Return this member's INFO fields, listing the candidates for promotion as replicas.
+
+        Sentinels discover replicas only in the INFO of the server that they name.
+        """
         candidates = self._candidates if self._replication.is_asking else []
         return [*self._tracker.fields, *self.elections.fields, *shared] + [
             (f"slave{index}", f"ip={host},port={port},state=wait_bgsave,offset=0,lag=0")
@@ -214,7 +217,10 @@ class Member:
         self._on_change()
 
     async def _announced(self, address: Address) -> Address:
-        """Sentinels accept hostnames only if they are configured for them, as this one then is."""
+        """Return the address with its host resolved, unless this server announces a hostname.
+
+        Sentinels accept hostnames only if they are configured for them.
+        """
         (host, port), announced = address, self._config["replica-announce-ip"]
         if announced and not _is_ip(announced):
             return address

@@ -91,9 +91,10 @@ class Record:
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:
-        """The clock lets it outrank epochs that this member has missed, or lost with its volume.
+        """Return a new epoch: above all known ones, and at least the current Unix time.
 
-        An elected primary of min-sync-replicas takes its election's epoch instead.
+        The clock lets it outrank epochs that this member has missed, or lost with its volume. An
+        elected primary of min-sync-replicas takes its election's epoch instead.
         """
         return max(max(self.epochs.values(), default=0) + 1, int(now_seconds))
 

@@ -104,7 +104,10 @@ class Queries:
         return (await self.identify(address))[0]
 
     async def is_announced(self, address: Address) -> bool | None:
-        """Behind NAT, a server may be unable to reach the address that it announces."""
+        """Whether this server announces this address; None if the host cannot be resolved.
+
+        Behind NAT, a server may be unable to reach the address that it announces.
+        """
         config, (host, port) = self._config, address
         announced, ports = config["replica-announce-ip"], (config["port"], config["tls-port"])
         announced_port = config["replica-announce-port"]

@@ -140,7 +140,10 @@ class StallFence:
             self._announce()
 
     def _abandon_writes(self) -> None:
-        """Through shared memory: a stalled worker may read its clients before the pause."""
+        """Request that clients with a write in flight be disconnected.
+
+        This uses shared memory, because a stalled worker may read its clients before the pause.
+        """
         health = self._supervisor.plan.health
         health.set_contested(self._ask is not None)
         health.abandon_writes()

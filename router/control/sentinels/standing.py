@@ -32,7 +32,10 @@ class StandingQuery:
         return has_majority and all(any(view.replicas.values()) for view in views)
 
     async def ask(self) -> Standing:
-        """Sentinels that do not answer raise no objection. min-replicas-to-write covers those."""
+        """Ask the sentinels whether this server's role as primary is confirmed or contested.
+
+        Sentinels that do not answer raise no objection. min-replicas-to-write covers that case.
+        """
         views = list((await self._queries.views()).values())
         if any(view.stage and view.stage not in AFTER_PROMOTION for view in views):
             return Standing(is_contested=True)

@@ -35,9 +35,9 @@ class StepDown:
     _task: asyncio.Task[None] | None = None
 
     def begin(self) -> bool:
-        """Start stepping down if possible.
+        """Start stepping down if possible, and return whether it is in progress.
 
-        Return whether this, not the caller, ends the history.
+        If so, the step-down ends the replication history, and the caller must not.
         """
         if self._task is None:
             if self._supervisor.stopping or not could_be_deposed(self._config, self._replication):
@@ -64,7 +64,10 @@ class StepDown:
                 replication.writes.release(REASON)
 
     async def _flush(self) -> bool:
-        """Whether the replicas have every write that was acknowledged, or ever will be."""
+        """Flush the replication stream.
+
+        Return whether the replicas have every write that was acknowledged, or ever will be.
+        """
         await self._replication.writes.confirm()
         self._supervisor.plan.health.abandon_writes()
         await self._replication.writes.confirm()

@@ -34,7 +34,10 @@ SETTLING_CHECKPOINTS: Final = 3
 
 @dataclass(eq=False, repr=False)
 class Tracker:
-    """Create it before the start changes the AOF. `on_change` is called when `fields` has."""
+    """Stores this member's replication position, and reports it for INFO.
+
+    Create it before startup changes the AOF. `on_change` is called when `fields` changes.
+    """
 
     _config: Config
     _replication: Replication
@@ -60,7 +63,7 @@ class Tracker:
 
     @property
     def epoch(self) -> int:
-        """The highest that this member has stored."""
+        """The highest epoch that this member has stored."""
         return max(self._record.epochs.values(), default=0)
 
     @property
@@ -176,7 +179,10 @@ class Tracker:
         return Position(epoch, status.offset, status.offset, status.replid)
 
     async def _is_legitimate(self, status: Status) -> bool:
-        """A promotion that the group ignores must not outrank the real primary's later writes."""
+        """Whether the sentinels name this primary or, without their majority, it has its replicas.
+
+        A promotion that the group ignores must not outrank the real primary's later writes.
+        """
         queries = self._queries
         named = named_primary(list((await queries.views()).values()), len(queries.sentinels))
         if named is None:
@@ -201,7 +207,7 @@ class Tracker:
         return known
 
     async def _store(self, record: Record, position: Position | None, files: Sizes) -> None:
-        """Replicas may see a position only once it is on disk."""
+        """Write the record to disk, and only then show the position to replicas."""
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)
         path = self._path
@@ -220,7 +226,10 @@ class Tracker:
         self._on_change()
 
     async def _forget(self) -> None:
-        """Under the position of an earlier history, this data would lose to older data."""
+        """Clear the position, and delete its file.
+
+        With the position of an earlier history, this data would lose to older data.
+        """
         self._position = self._stored = None
         self._on_change()
         with contextlib.suppress(OSError):

@@ -36,7 +36,7 @@ class Voters:
         self.strangers: dict[int, Address] = {}
 
     def review(self) -> None:
-        """Check each new connection of a replica. Due several times a second."""
+        """Start checking each newly connected replica. Call this several times a second."""
         is_due = self._listed and self._replication.primary is None
         replicas = self._replication.replicator.status.replicas if is_due else ()
         voters = {one.client: (one.ip, one.port) for one in replicas if one.can_promise}
@@ -54,7 +54,10 @@ class Voters:
         self._replication.replicator.tell(orders.Recognize(client))
 
     async def _is_listed_elsewhere(self, address: Address) -> bool:
-        """A member that is down must not delay the answer."""
+        """Whether the server at this address is a member that is listed under another address.
+
+        Members are asked concurrently, so that one that is down does not delay a match.
+        """
         if (run_id := await self._run_id_at(address)) in (None, self._run_id):
             return False
         questions = [asyncio.ensure_future(self._run_id_at(one)) for one in self._listed]

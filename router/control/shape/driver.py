@@ -84,7 +84,7 @@ class Driver:
             logger.warning("shards auto: %s. %s", advice.reason, advice.outlook)
 
     async def _regroup(self, advice: Advice) -> bool:
-        """Apply the rules that a split depends on. False: the split must not happen now."""
+        """Apply the key groups that a split depends on. Return False if the split must wait."""
         if advice.groups is None or advice.groups == active_groups():
             return True
         try:

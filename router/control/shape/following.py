@@ -98,5 +98,5 @@ class Following:
 
 
 async def _numeric(host: str) -> str:
-    """The link's address is already resolved."""
+    """Return the host unchanged, because the link's address is already resolved."""
     return host

@@ -93,7 +93,10 @@ class Meter:
         return Sample(self._requests(answer["requests"]), answer["stored"], load.data_bytes)
 
     def _requests(self, sampled: Sequence[Sequence[Any]]) -> list[Request]:
-        """Requests of one form get their median time, since any one may have been preempted."""
+        """Convert the sampled requests to the policy's `Request` objects.
+
+        Requests of one form get their median time, since any one may have been preempted.
+        """
         forms: defaultdict[tuple[Any, ...], list[Sequence[Any]]] = defaultdict(list)
         for ids, is_exec, commands, *rest in sampled:
             forms[tuple(ids), is_exec, commands].append(rest)
@@ -110,7 +113,10 @@ class Meter:
 
 
 def _with_links(request: Request) -> Request:
-    """An append to a linked series costs as much as an EXEC, wherever its destinations are."""
+    """Adjust a request's cost if it appends to a linked time series.
+
+    Such an append costs as much as an EXEC, wherever its destinations are.
+    """
     if not (count := sum(map(appends_need_plan, request.keys))):
         return request
     if request.kind is not Kind.SPLIT:

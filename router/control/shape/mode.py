@@ -53,7 +53,7 @@ class ShardMode:
         return stored
 
     async def change(self, record: ModeRecord) -> None:
-        """Takes effect at once, and is on disk on return unless the disk has failed."""
+        """Switch to this mode at once, and wait until it is on disk or the write has failed."""
         self.record = record
         use_mode(record)
         await DATA_DISK.run(self._write)

@@ -35,7 +35,7 @@ SHARD_DISK_BYTES: Final = 8 << 20
 
 @dataclass(slots=True)
 class Obstacles:
-    """Each method returns a reason for the log and INFO, or None."""
+    """Checks what prevents a resize. Each method returns a reason for the log and INFO, or None."""
 
     config: Config
     supervisor: Supervisor
@@ -69,7 +69,7 @@ class Obstacles:
         return None
 
     def activity(self) -> str | None:
-        """Other work on the processes or the whole dataset, which a resize must not delay."""
+        """Describe other work on the processes or dataset that a resize must not delay, or None."""
         status = self.replication.replicator.status
         if self.supervisor.is_loading:
             return "the dataset is loading"
@@ -91,7 +91,7 @@ class Obstacles:
         return None
 
     async def shortage(self, count: int) -> str | None:
-        """Whether memory and disk allow a resize to `count` shards."""
+        """Return which of memory and disk is too short for a resize to `count` shards, or None."""
         used = self.supervisor.plan.page.total("used_memory")
         added = max(count - len(self.supervisor.shards), 0)
         batch = max(used * SLOTS_AT_ONCE // SLOTS, min(used, SMALL_SHARD_BYTES))

@@ -125,7 +125,7 @@ class Reshaper:
         return self._mode.record.target if self._mode.record else 0
 
     async def _resize(self, count: int, reason: str) -> str:
-        """Return what kept it from finishing, or ""."""
+        """Resize to `count` shards. Return what kept the resize from finishing, or ""."""
         before, began, resizer = self.shards, time.monotonic(), self._resizer
         async with self._scheduler.run(Operation.CONFIGURE):
             if not self.active:
@@ -165,7 +165,7 @@ class Reshaper:
         return ""
 
     async def _announce(self, count: int) -> None:
-        """Let every process raise its open file limit, as CONFIG SET does."""
+        """Send the shard count to every process, so that it can raise its open file limit."""
         allow_clients(self._config["maxclients"], {**self._config.values, "shards": count})
         message: SetConfig = {"op": "config", "changes": {"shards": count}}
         await self._supervisor.ask(self._supervisor.everyone, message, patient=False)
@@ -223,7 +223,7 @@ class Reshaper:
 
     @property
     def shards_on_demand(self) -> int:
-        """A slot move may name this many shards, as it could when they all started at once."""
+        """The number of shards that a slot move may name, including those not yet started."""
         is_fixed = self._mode.current is Mode.FIXED
         return self.shards if is_fixed else max(self.shards, self.shards_max, processors())
 
@@ -256,7 +256,7 @@ class Reshaper:
 
     @property
     def phase(self) -> object:
-        """Differs whenever cached INFO texts must not be reused."""
+        """A value that changes with the mode or resize state, to invalidate cached INFO text."""
         return self._mode.record, self._is_resizing
 
     def texts(self) -> tuple[str, str]:

@@ -36,7 +36,7 @@ class Sample:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether it may count blocked keys, which another shard's reply can release."""
+        """Whether the sample may count blocked keys, which another shard's reply can release."""
         if not self.answers.done():
             return True
         answer = self.answers.result()[self.index]

@@ -78,7 +78,7 @@ class ServerStats:
         return await self.replicator_ledgers.stats.complete(children, asked)
 
     async def keep_stats_of(self, shard: Child) -> None:
-        """A removed shard's counters and slow commands outlive it."""
+        """Save the counters and slow log of a shard that is being removed."""
         shards, ledgers = list(self.supervisor.shards), self.shard_ledgers
         ask = partial(self.fanout.ask, shards)
         await ledgers.stats.complete(shards, ask({"op": "stats"}))

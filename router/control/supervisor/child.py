@@ -59,7 +59,7 @@ class Child:
 
     @property
     def number(self) -> int:
-        """Among all processes, as actors/ipc/vitals counts them."""
+        """The child's number among all processes, as actors/ipc/vitals counts them."""
         return FIRST_SHARD + self.index if self.role is Role.SHARD else self.index
 
     @property
@@ -71,7 +71,7 @@ class Child:
 
     @property
     def has_successor(self) -> bool:
-        """Whether it is restarted if it dies. A shard always is, because it owns slots."""
+        """Whether the process is restarted if it dies. A shard always is, because it owns slots."""
         return self.role is Role.SHARD or not self.leaving
 
     @property

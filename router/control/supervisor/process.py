@@ -21,9 +21,10 @@ POLL_SECONDS: Final = 0.01
 
 
 class ChildProcess:
-    """Owns `sentinel`, the read end of a pipe whose write end only the child holds.
+    """A handle on a child process, whose exit is detected through `sentinel`.
 
-    The child is reaped and the sentinel closed even if the owner drops this object.
+    It owns `sentinel`, the read end of a pipe whose write end only the child holds. The child is
+    reaped and the sentinel closed even if the owner drops this object.
     """
 
     def __init__(self, pid: int, sentinel: int) -> None:

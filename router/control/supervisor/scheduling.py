@@ -11,7 +11,10 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 def follow_process_count(config: Config, supervisor: Supervisor) -> None:
-    """Call after a resize. New processes read the directive; running ones are switched here."""
+    """Resolve `sched-batch` again after a resize, and apply it to the running processes.
+
+    New processes read the directive themselves.
+    """
     before = config["sched-batch"]
     resolve_scheduling(config)
     if config["sched-batch"] == before:

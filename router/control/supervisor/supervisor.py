@@ -330,7 +330,7 @@ class Supervisor:
         self._beginning.add(self.replicator or self._new_replicator())
 
     async def begin_replicator(self) -> None:
-        """Start it beside running workers. They first finish their lock-free writes."""
+        """Start the replicator once the running workers have finished their lock-free writes."""
         child = self._new_replicator()
         self.broadcast_topology()
         await self.all_informed()

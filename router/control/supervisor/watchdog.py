@@ -61,7 +61,7 @@ class Watchdog:
         self._fault = ""
 
     async def run(self) -> None:
-        """Look for as long as the server serves. There are no faults before or after."""
+        """Check the children's health while the server serves. No faults count before or after."""
         self._health.vitals.started(ROUTER, os.getpid())
         self._is_running = True
         try:

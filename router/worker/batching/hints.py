@@ -29,7 +29,7 @@ def count_down(runs: OrderedDict[int, int], name: bytes) -> bool:
 
 
 class Hints:
-    """Indexed by the hash of a request's name: its script, or else its first key."""
+    """Batching hints, indexed by the hash of a request's name: its script, or its first key."""
 
     def __init__(self) -> None:
         self.backoff: OrderedDict[int, int] = OrderedDict()  # runs left outside batches
@@ -40,35 +40,38 @@ class Hints:
         self.last_home = -1  # the shard that was last chosen to execute a batch
 
     def found_data(self, first_key: bytes) -> None:
-        """A blocking command did not have to block, so the next one probably will not either."""
+        """Record that a blocking command found data, so the next one probably will not block."""
         remember(self.ready, first_key, None)
         self.streak += 1
 
     def back_off(self, name: bytes) -> None:
-        """A request could not run in a batch. Spare the next ones the attempt."""
+        """Record that a request could not run in a batch, so that the next ones do not try."""
         remember(self.backoff, name, BACKOFF_RUNS)
         self.ready.pop(hash(name), None)
         self.streak = 0
 
     def skips(self, name: bytes) -> bool:
-        """Whether to skip this attempt, which counts it."""
+        """Return whether this request should skip batching, and count down its backoff."""
         return count_down(self.backoff, name)
 
     def found_costly(self, script: bytes) -> None:
-        """A batch has copied more than is worthwhile for a single script."""
+        """Record that a batch has copied more than is worthwhile for this script alone."""
         remember(self.costly, script, BACKOFF_RUNS)
 
     def is_costly(self, script: bytes) -> bool:
         return count_down(self.costly, script)
 
     def found_contended(self, script: bytes, keys: set[bytes]) -> None:
-        """A batch has repeatedly failed to lock these undeclared keys without waiting."""
+        """Record undeclared keys that a batch has repeatedly failed to lock without waiting."""
         keys = keys | self.contended.get(hash(script), (set(), 0))[0]
         if sum(map(len, keys)) <= CONTENDED_BYTES_MAX:
             remember(self.contended, script, (keys, CONTENDED_BATCHES))
 
     def take_contended(self, script: bytes) -> set[bytes]:
-        """The undeclared keys that a batch should lock from the start, which counts it."""
+        """Return the undeclared keys that a batch should lock from the start.
+
+        Each call counts towards the hint's expiry.
+        """
         keys, left = self.contended.pop(hash(script), (set(), 0))
         if left > 1:
             self.contended[hash(script)] = keys, left - 1

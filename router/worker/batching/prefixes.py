@@ -31,7 +31,10 @@ Candidate = tuple[bytes, int]
 
 
 class PrefixCounts:
-    """Approximate counts in bounded memory: when the table is full, its rarer half is dropped."""
+    """Counts the key prefixes of sampled requests, approximately and in bounded memory.
+
+    When the table is full, its rarer half is dropped.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -85,7 +88,10 @@ class PrefixCounts:
         return self._interval - 1
 
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
-        """Count a script by the closest undeclared key of its batch; the rest may be others'."""
+        """Count a script's declared keys with the most similar undeclared key of its batch.
+
+        The remaining undeclared keys may belong to other scripts.
+        """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
         if declared and candidates:

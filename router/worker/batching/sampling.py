@@ -23,9 +23,10 @@ KEY_BYTES_MAX: Final = 256
 
 
 class Sampler:
-    """Approximate counts in bounded memory: when the table is full, its rarer half is dropped.
+    """Counts the keys of sampled requests, approximately and in bounded memory.
 
-    `report` gets the keys of each sample, for auto-unite.
+    When the table is full, its rarer half is dropped. `report` gets the keys of each sample, for
+    auto-unite.
     """
 
     def __init__(

@@ -30,7 +30,7 @@ class Timeouts:
         self._timer_due = 0.0
 
     def add(self, id: int, seconds: float) -> None:
-        """IDs are never reused. O(log N)"""
+        """Schedule a timeout in `seconds`. IDs must never be reused. O(log N)"""
         due = self._loop.time() + seconds
         self._live.add(id)
         heapq.heappush(self._heap, (due, id))
@@ -38,7 +38,7 @@ class Timeouts:
             self._set_timer()
 
     def cancel(self, id: int) -> None:
-        """Amortized O(1)"""
+        """Cancel a timeout, if it is pending. Amortized O(1)"""
         self._live.discard(id)
         if not self._live:
             self._heap.clear()

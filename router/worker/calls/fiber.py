@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Fiber(greenlet):  # type: ignore[misc]
-    """Keeps track of how long it has been running."""
+    """A greenlet that measures how long it has been running."""
 
     resumed_ns = spent_ns = 0
 
@@ -43,7 +43,10 @@ def wait(awaitable: Awaitable[T]) -> T:
 
 
 async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object) -> T:
-    """The fiber may also switch out with a Transaction, whose last reply resumes it directly."""
+    """Run a function in a fiber, awaiting whatever it waits for, and return its result.
+
+    The fiber may also switch out with a Transaction, whose last reply resumes it directly.
+    """
     fiber = Fiber(function)
     request = fiber.run_until_it_waits(*args)
     while not fiber.dead:
@@ -60,7 +63,10 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 
 
 class RoundTrips:
-    """Resumes a fiber from the reactor. `done` gets its first request of any other kind."""
+    """Resumes a fiber from the reactor each time its transaction is answered.
+
+    `done` receives the fiber's first request of any other kind.
+    """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:
         self.done: asyncio.Future[Any] = host.loop.create_future()

@@ -114,7 +114,7 @@ class Block:
         return OVERSIZE_REPLY if is_oversize else array(replies)
 
     def _check_memory(self) -> None:
-        """Check maxmemory again: other writes may have committed while it waited for its locks."""
+        """Check maxmemory again, as other writes may have committed while EXEC awaited locks."""
         needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:
             if needs_memory:
@@ -166,7 +166,10 @@ class Block:
         return time_reply(shards.read_time()) if command.name == "TIME" else reply
 
     async def _tell_wanted(self) -> None:
-        """Like `TrackingSync.tell_wanted`, whose messages would block on this EXEC's locks."""
+        """Send the tracking state to all shards, inside this EXEC's transaction.
+
+        The messages of `TrackingSync.tell_wanted` would block on this EXEC's locks.
+        """
         tracking = self._shards.services.tracking
         tracking.told_inside += 1
         listen = tracking.listen_command

@@ -40,7 +40,7 @@ Group = list[Member]
 
 
 class LinkedAppends:
-    """A group gathers members while the previous one runs."""
+    """Groups appends to linked keys. A group gathers members while the previous one runs."""
 
     def __init__(self, services: Services) -> None:
         self._services = services

@@ -146,7 +146,7 @@ async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
 
 
 def next_round(exchange: Exchange, replies: list[bytes] | None) -> tuple[list[bytes], bool] | bytes:
-    """The next request, or else the client's reply."""
+    """Pass replies to a fan-out. Return its next request, or the client's reply if it is done."""
     try:
         return next(exchange) if replies is None else exchange.send(replies)
     except StopIteration as stop:

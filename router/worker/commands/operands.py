@@ -96,7 +96,10 @@ async def run_with_copies(
 async def duplicate(
     shards: Shards, command: Command, args: list[bytes], source: bytes, target: bytes, event: bytes
 ) -> bytes:
-    """Store the copy of a large source itself. The handler would copy it again, in one step."""
+    """Copy a large source to the target's shard, and store that copy directly.
+
+    The ordinary handler would copy it a second time, in one step.
+    """
     home = shards.of(target)
     (lent,) = await shards.look([b"SHARDIS.LEND", source])
     await shards.transaction.borrow(target, home, lent, shards.of(source), source, stores=True)
@@ -136,7 +139,7 @@ async def run_at(
     sources: list[bytes],
     found: set[bytes],
 ) -> bytes | list[bytes]:
-    """Run a command at home; its reply, or the further keys that it needs."""
+    """Run a command on the shard `home`. Return its reply, or the further keys that it needs."""
     transaction = shards.transaction
     await shards.locate(found)
     named = list(dict.fromkeys(shards.keys(command, args)))

@@ -116,7 +116,7 @@ class Sources:
         return False
 
     async def gather(self, home: int, args: list[bytes]) -> list[bytes]:
-        """Lend home what it needs, and return the command that it has to run."""
+        """Copy the needed sources to the shard `home`, and return the command to run there."""
         transaction, operands = self.shards.transaction, self.operands
         remote: dict[int, list[int]] = {}
         for at, key in enumerate(self.keys):

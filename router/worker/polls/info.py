@@ -58,7 +58,7 @@ class InfoView:
         self._errors = self._health = self._other_calls = -1
 
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
-        """Whether `text` will do for a client whose last other command was before `active_at`."""
+        """Whether `text` is fresh enough for a client last active before `active_at`."""
         if not self._are_stats_ready(now, active_at, may_lag):
             return False
         if self._has_keyspace:
@@ -96,7 +96,7 @@ class InfoView:
         return self._template.fill()
 
     async def refresh(self, active_at: int, may_lag: bool) -> None:
-        """Make `text` fit for the polls so far. Raises ControlClosed, ControlFailure."""
+        """Refresh the data of `text` for all polls so far. Raises ControlClosed, ControlFailure."""
         await self._refresh_stats(active_at, may_lag)
         if self._has_keyspace:
             if (section := await self._sources.keyspace.section()) is None:

@@ -105,7 +105,7 @@ class Polls:
         answer_now(session, reply)
 
     def _delegate(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Run it in the router, like any other admin command."""
+        """Run the command in the router, like any other admin command."""
         self._host.spawn(self._host.answer_barrier(session, command, args))
 
     async def _delegate_with_keyspace(
@@ -140,7 +140,10 @@ class Polls:
         return topic
 
     def _note(self, session: Session, now: int) -> int:
-        """Count an INFO. Returns its `active_at`, or 0 if no command has ever left the worker."""
+        """Count an INFO call, and return a time by which the client was last active (`active_at`).
+
+        Return 0 if none of its commands has ever left the worker.
+        """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0
         self._may_lag = self._count > EXACT_POLLS_MAX

@@ -94,7 +94,10 @@ class RoleView:
         return status
 
     async def _let_router_act(self, status: Status) -> None:
-        """A client that sees a link go up or down expects the refusals that follow from that."""
+        """Wait briefly until the router has published this replication status.
+
+        A client that sees a link go up or down expects the refusals that follow from that.
+        """
         facts = facts_of(status)
         for _ in range(ROUTER_LOOKS_MAX):
             state = self.state

@@ -88,7 +88,7 @@ class PrimaryPort:
 
     @property
     def has_clients(self) -> bool:
-        """Whether there are any that are not sessions."""
+        """Whether any connections are waiting or being relayed. Sessions do not count."""
         return bool(self._pump or self._waiting)
 
     def disconnect(self) -> None:
@@ -337,7 +337,7 @@ class PrimaryPort:
     async def _read_line(
         self, source: socket.socket, deadline: float, is_wanted: Callable[[], bool]
     ) -> bytes:
-        """One line, leaving what follows it unread; b"" if none arrives. Raises OSError."""
+        """Read one line, leaving the rest unread. Return b"" if none arrives. Raises OSError."""
         line = b""
         while len(line) < preamble.LINE_BYTES_MAX:
             try:
@@ -373,7 +373,7 @@ class PrimaryPort:
 
 
 def _has_event(connection: socket.socket, event: int) -> bool:
-    """Errors and hangups count too."""
+    """Whether the socket has this poll event, an error or a hangup. Does not wait."""
     poll = select.poll()
     poll.register(connection, event)
     return bool(poll.poll(0))

@@ -54,7 +54,10 @@ class Attempt:
     def run(
         self, command: Command, group: list[list[bytes]], habits: dict[int, bytes | None]
     ) -> list[bytes]:
-        """The group's replies. Raises Ungroup, NeedsMore, CommandError, ShardLost."""
+        """Run a group of script calls, and return their replies.
+
+        Raises Ungroup, NeedsMore, CommandError, ShardLost.
+        """
         shards, scripts = self.shards, self.scripts
         self.is_group = len(group) > 1
         scripts.in_exec = shards.transaction.is_granted
@@ -93,7 +96,10 @@ class Attempt:
         return replies
 
     def _run_once(self, guesser: Guesser, group: list[list[bytes]], how: int) -> list[bytes]:
-        """An empty reply ends a wrong run."""
+        """Run each call of the group once, and return the replies.
+
+        An empty reply means that the run has guessed wrong, and ends it.
+        """
         session, accounts = self.shards.session, self.shards.dispatcher.accounts
         guesser.begin_run()
         self.scripts.begin_run()

@@ -333,6 +333,6 @@ async def library_of(shards: Shards, function: bytes) -> bytes:
 
 
 def first_known(answers: Iterable[bytes | BaseException]) -> list[bytes]:
-    """The first reply to SHARDIS.SCRIPT that has found something, decoded; else nothing."""
+    """Decode the first SHARDIS.SCRIPT reply that found something; return [] if none did."""
     known = (one for one in answers if isinstance(one, bytes) and one.startswith(b"*2"))
     return [bulk(item) for item in items(next(known, array([])))]

@@ -16,12 +16,15 @@ POLL_SECONDS: Final = 0.001
 
 
 def needs_announcement(needs: Needs) -> bool:
-    """A transaction with the whole server cannot restart, so it announces all keys."""
+    """Whether a transaction must announce its keys before it requests its locks.
+
+    A transaction that locks the whole server cannot restart, so it announces all keys.
+    """
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 
 
 async def announce(needs: Needs, host: Barriers) -> Announcement:
-    """Call this before requesting the locks."""
+    """Announce a transaction's keys, and wait out the grace period. Call before locking."""
     announcement = Announcement(None if needs.mode == EXCLUSIVE else needs.announced)
     grace, polls = GracePeriod(), 0
     try:

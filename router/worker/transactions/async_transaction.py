@@ -64,7 +64,9 @@ class ClientGone(Unanswerable):
 
 
 class Transaction:
-    """Requests raise ShardAbsent if a shard is unavailable and nothing has happened.
+    """A cross-shard transaction whose requests can be awaited.
+
+    Requests raise ShardAbsent if a shard is unavailable and nothing has happened.
 
     They raise ShardLost during the commit, and in a block (`begin_block`), whose commands may have
     had effects outside the shards.
@@ -115,7 +117,7 @@ class Transaction:
 
     @property
     def time_ms(self) -> int:
-        """The timestamp that all its commands see: that of the last grant."""
+        """The time that all the transaction's commands see: that of the last lock grant."""
         return self._native.time_ms
 
     @property
@@ -124,7 +126,10 @@ class Transaction:
 
     @cached_property
     def publisher(self) -> int:
-        """The shard that publishes its messages and events. Without keys, any shard takes part."""
+        """The shard that publishes the transaction's messages and events.
+
+        If the transaction has no keys, an available shard is added to it.
+        """
         if not self.locks:
             dispatcher = self.context.dispatcher
             shards = range(dispatcher.shard_count)
@@ -175,10 +180,11 @@ class Transaction:
     async def borrow(
         self, key: bytes, to: int, lent: bytes, source: int, name: bytes, *, stores: bool = False
     ) -> None:
-        """Give a shard a value that `source` has under `name`. lent: its reply to SHARDIS.LEND.
+        """Copy the value that shard `source` has under `name` to shard `to`, as `key`.
 
-        A large value goes piece by piece, so that other clients are served in between. If the shard
-        `stores` it as it is, the pieces go to its AOF too (persistence/migration/staging).
+        `lent` is the source's reply to SHARDIS.LEND. A large value goes piece by piece, so that
+        other clients are served in between. If the shard `stores` it as it is, the pieces go to its
+        AOF too (persistence/migration/staging).
         """
         is_large = lent.startswith(b":")
         size = integer(lent) if is_large else len(lent)
@@ -247,7 +253,7 @@ class Transaction:
             self._answered.set_result(None)
 
     async def _replies(self, shards: Iterable[int]) -> Replies:
-        """Raises ShardLost if one of these shards has died."""
+        """Wait for these shards' replies and return them. Raises ShardLost if one has died."""
         await self._all_answered()
         return {shard: cut_up(self._native.replies_of(shard)) for shard in shards}
 
@@ -258,9 +264,10 @@ class Transaction:
         return await self._round_trip(parts, partial(self._send, parts, flags), in_block=in_block)
 
     async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
-        """The transaction's time is only known after the last grant.
+        """Take the locks, run the transaction's first commands, and return their replies.
 
-        Quiet reads go with the locks, and are repeated on the shards that granted them earlier.
+        The transaction's time is only known after the last grant. Quiet reads go with the locks,
+        and are repeated on the shards that granted them earlier.
         """
         early = parts if flags & QUIET else {}
         replies = await self._round_trip(early, partial(self._send, early, flags))
@@ -300,7 +307,10 @@ class Transaction:
         return wall_time(self.time_ms) - first_ms
 
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
-        """Whether what ran with a shard's grant would have done the same at `time_ms`."""
+        """Whether a shard granted its locks at `time_ms`, so that what ran then is still valid.
+
+        With `is_timeless`, the same tick of the LRU clock is enough.
+        """
         tick_ms = LRU_TICK_MS if is_timeless else 1
         return self._granted_ms[shard] // tick_ms == self._native.time_ms // tick_ms
 
@@ -395,7 +405,10 @@ class Transaction:
         return [answer[0] for answer in answers]
 
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
-        """A shard that has borrowed a value could not redo its writes, so it is the leader."""
+        """Run the writes, and commit them unless in undo mode. Return their replies.
+
+        A shard that has borrowed a value could not redo its writes, so it is the leader.
+        """
         parts = by_shard(steps)
         first = next(iter(parts), -1)
         leader = first if len(parts) == 1 or first in self._borrowers else -1
@@ -431,7 +444,7 @@ class Transaction:
         return {shard: cut_up(raw) for shard, raw in replies.items()}
 
     def forgo_redo(self, shard: int) -> None:
-        """Keep no commands for this shard. Its crash during the commit leaves that in doubt."""
+        """Keep no redo commands for this shard. A crash during the commit leaves it in doubt."""
         self._native.forgo_redo(shard)
 
     def _check_repeatable(self, parts: Mapping[int, Commands]) -> None:
@@ -444,7 +457,7 @@ class Transaction:
 
 
 def is_repeatable(command: Declaration) -> bool:
-    """Whether it makes the same change when it runs again."""
+    """Whether the command makes the same change when it runs again."""
     is_script = F.NO_MANDATORY_KEYS in command.flags
     return not (is_script or isinstance(command.cross, Nondeterministic))
 
@@ -462,7 +475,7 @@ def in_order(steps: Iterable[Step], replies: Replies) -> list[bytes]:
 
 
 def checked(replies: Replies) -> Replies:
-    """Raises ShardLost if a shard has died, or forgotten the transaction."""
+    """Return the replies. Raises ShardLost if a shard has died, or forgotten the transaction."""
     if any(some and some[-1] in FAILURES for some in replies.values()):
         raise ShardLost
     return replies

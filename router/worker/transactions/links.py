@@ -58,7 +58,7 @@ async def run_linked(
 
 
 def single_key_calls(command: Command, args: Args) -> list[Args]:
-    """Empty if the arguments do not divide."""
+    """Split a command into one call per key. Return [] if the arguments do not divide evenly."""
     if not isinstance(command.cross, PerKey):
         return [args]
     step = command.keys[0].step
@@ -92,7 +92,10 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
 
 
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
-    """The keys that hold a series. None if outputs may go to one, so that their order matters."""
+    """Return the keys that hold a time series.
+
+    Return None if one is the destination of another, so that the order of appends matters.
+    """
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
     series: set[bytes] = set()
@@ -111,7 +114,7 @@ async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
 
 
 async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -> list[bytes]:
-    """Plain samples for existing series share a TS.MADD. Returns each sample's reply."""
+    """Run appends, merging plain samples for existing series into TS.MADD. Return each reply."""
     steps = _Steps(shards)
     places = [
         steps.merge([WRITE, args[1], b"0", b"TS.MADD"], args[1:])
@@ -142,7 +145,7 @@ class _Steps:
         self._open: dict[int, int] = {}  # by shard: the step that may take more arguments
 
     def add(self, command: Args) -> int:
-        """Return the index of its step."""
+        """Add a command as a new step, and return the step's index."""
         shard = self._shard_of(command[1])
         self._open.pop(shard, None)
         if self._is_ordered:
@@ -161,7 +164,10 @@ class _Steps:
 
 
 async def _deliveries(shards: Shards, outputs: Args) -> list[Step]:
-    """`outputs` alternates keys and packed commands. The keys may have yet to be locked."""
+    """Return the steps that deliver `outputs`, which alternates keys and packed commands.
+
+    Raises NeedsMore if the keys are not locked yet.
+    """
     keys = dict.fromkeys(outputs[::2], True)
     shards.needs.require(keys)
     await shards.locate(keys)
@@ -187,7 +193,10 @@ def _marks(homes: Iterable[int], sequence: int) -> list[Step]:
 
 
 async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
-    """Replicas run the command itself, so marks keep its place among the writes to its peers."""
+    """Run a command on its key's shard, supplying the links that it asks for.
+
+    Replicas run the command itself, so marks keep its place among the writes to its peers.
+    """
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])
     home = shards.of(key)

@@ -38,7 +38,10 @@ class LongMerges:
         return reply_bytes > INLINE_BYTES_MAX
 
     async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
-        """Call a function that pauses at its checkpoints. They raise once `client` has left."""
+        """Run `merge` in time slices, and return its result.
+
+        It pauses at its checkpoints, which raise once `client` has disconnected.
+        """
         async with self._turn:
             fiber = greenlet(_in_slices)
             result: T = fiber.switch(merge, client)

@@ -22,7 +22,7 @@ class NeedsMore(Exception):
 
 
 class LockConflict(NeedsMore):
-    """A late lock has failed. Its keys are among the needs already."""
+    """A lock requested mid-transaction has failed. Its keys are already in the `Needs`."""
 
     def __init__(self) -> None:
         super().__init__({})

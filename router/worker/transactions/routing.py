@@ -19,7 +19,10 @@ from sessions.host.barriers import Rejected
 
 
 class LockedRoute:
-    """Create it after locking. It keeps that moment's view, so a script cannot fail halfway."""
+    """Checks a transaction's commands against the cluster view. Create it after locking.
+
+    It keeps that moment's view, so a script cannot fail halfway.
+    """
 
     def __init__(self, gate: Gate, shards: Shards) -> None:
         self._gate = gate

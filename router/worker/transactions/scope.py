@@ -122,7 +122,10 @@ class Shards(Caller):
         raise AssertionError("a command needs more than the whole server")
 
     def _publish_windows(self) -> None:
-        """Call this after the commit, while the keys are still locked."""
+        """Make the shards publish the announced keys' link windows (protocol/link_windows).
+
+        Call this after the commit, while the keys are still locked.
+        """
         needs = self.needs
         keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
         if self.transaction.is_granted:
@@ -143,7 +146,10 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """The same for late locks, which the next attempt takes from the start."""
+        """Restart, once, if a late lock took so long that the transaction's time is outdated.
+
+        The next attempt takes that lock from the start.
+        """
         waited_ms = (self.host.loop.time() - asked_at) * 1000
         if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
             self._has_renewed_time = True
@@ -158,7 +164,7 @@ class Shards(Caller):
             self.transaction.oom_error = partial(NeedsMore, {})
 
     def note_command(self, command: Command) -> None:
-        """A command of an EXEC or a script is about to run. It may rule out reruns."""
+        """Prepare for a command of an EXEC or a script, ruling out reruns if it is irreversible."""
         if not is_reversible(command):
             if self.in_script:
                 self.needs.require(None)  # it may find more keys, and cannot restart for them
@@ -197,9 +203,10 @@ class Shards(Caller):
         return groups
 
     async def locate(self, keys: Iterable[bytes]) -> None:
-        """Let `of` find locked keys of migrating slots (router/control/topology/shard_ports).
+        """Find the shard of each locked key in a migrating slot, so that `of` can return it.
 
-        Such a key is at the source if that has it, and otherwise at the target.
+        Such a key is at the source if that has it, and otherwise at the target
+        (router/control/topology/shard_ports).
         """
         unknown = {
             key: target
@@ -226,7 +233,7 @@ class Shards(Caller):
         return await self.transaction.write(self._steps(commands))
 
     def touch(self, name: bytes, keys: Iterable[bytes]) -> None:
-        """Repeat the side effects of Redis's lookups, which `look` has avoided, with a command."""
+        """Send the command `name` for each key, to cause the lookup effects that `look` avoids."""
         self.transaction.tell([(self.of(key), [name, key]) for key in keys])
 
     def expire(self, keys: Iterable[bytes]) -> None:
@@ -243,7 +250,7 @@ class Shards(Caller):
 
     @cached_property
     def _one_request(self) -> asyncio.Lock:
-        """Callers may gather several `run`s, but a transaction awaits one request at a time."""
+        """The lock that serializes concurrent `run` calls into one request at a time."""
         return asyncio.Lock()
 
     async def run(self, shard: int, args: Sequence[bytes]) -> bytes:

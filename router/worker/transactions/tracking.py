@@ -33,7 +33,7 @@ class TrackingSync:
                 await self._tell_anew(shard)
 
     async def hear_shards(self) -> None:
-        """A round trip to each available shard, whose reply follows its earlier invalidations."""
+        """Ping each available shard, so that its earlier invalidations have arrived on return."""
         shards = range(len(self.shard_client.epochs))
         available = [shard for shard in shards if not self.dispatcher.absence_of([shard])]
         calls = [self.shard_client.call(shard, [b"SHARDIS.NOOP"]) for shard in available]

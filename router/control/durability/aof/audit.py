@@ -56,7 +56,10 @@ class AofAudit:
             self._check_reload(child)
 
     def _check_reload(self, child: Child) -> None:
-        """Loading or a manual repair may have cut off a corrupt part, or a file may be back."""
+        """Check whether a restarted shard has loaded all its writes, and report the result.
+
+        Loading or a manual repair may have cut off a corrupt part, or a missing file may be back.
+        """
         if (shard := child.index) not in self._written:
             return
         record = self._plan.aof_records[shard]

@@ -90,7 +90,10 @@ class AofLocation:
         return has_mode() and self.base not in self._nested
 
     def nest(self) -> None:
-        """A disk job. The shards must then be told the new `path`. Raises OSError."""
+        """Move the AOF to the nested layout, if needed. Raises OSError.
+
+        Run it as a disk job, and then send the new `path` to the shards.
+        """
         base = self.base
         if self.awaits_nesting and nesting.can_nest(base, self._name):
             try:
@@ -122,7 +125,7 @@ class AofLocation:
             self._unloaded = replace(files, directory=rename(files.directory)), fingerprint
 
     def claim(self) -> None:
-        """At startup, before anything in `dir` changes. Raises DirectoryInUse."""
+        """Lock `dir` at startup, before anything in it changes. Raises DirectoryInUse."""
         self._claim(Path(self._config["dir"]), exclusive=self._persists({}))
 
     def _claim(self, directory: Path, *, exclusive: bool) -> None:
@@ -151,14 +154,14 @@ class AofLocation:
         return Patterns.exactly(*(changes.get(name, self._config[name]) for name in names))
 
     def hold(self) -> bool:
-        """Lock `dir` and the AOF's directory, and no others. False: another process has one."""
+        """Lock only `dir` and the AOF's directory. Return False if another process holds either."""
         directories = {Path(self._config["dir"]), self.base}
         locked = [self._locks.lock(one, exclusive=self._persists({})) for one in directories]
         self._locks.keep_only(directories)
         return all(locked)
 
     def let_go(self) -> None:
-        """The successor of an upgrade takes over."""
+        """Release the directory locks, so that the new server of an upgrade can take over."""
         self._locks.keep_only()
 
     async def take_back(self) -> None:
@@ -206,7 +209,10 @@ class AofLocation:
         return files.kind if files.fingerprint() == fingerprint else ""
 
     def _require_restored_name(self) -> None:
-        """A restore into an empty directory cannot know the server's names. Raises LayoutError."""
+        """Raise LayoutError if a restored AOF has other file names than this server's.
+
+        A restore into an empty directory cannot know the server's names.
+        """
         own = self._name
         if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
             for name in names:
@@ -332,7 +338,7 @@ class AofLocation:
         self._elsewhere = None
 
     def _close_logs(self, place: Path, *, is_whole: bool) -> None:
-        """A disk job."""
+        """Finalize the files of a disabled AOF, and store its slot map. Runs as a disk job."""
         with contextlib.suppress(OSError):  # the next start then creates a new AOF
             log_layout.install_first_rewrite(place)
             log_layout.unmark_first_rewrite(place)

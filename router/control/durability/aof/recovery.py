@@ -56,7 +56,10 @@ class Recovery:
         self._recovered.set()
 
     def next_generation(self, positions: Iterable[Sequence[int] | None]) -> Generation | None:
-        """Begin one while all shards are held, and their AOFs are durable up to here."""
+        """Begin a new AOF generation and return it, or None if there is only one shard.
+
+        All shards must be paused, with their AOFs durable up to `positions`.
+        """
         generation = Generation.after(self._last_number, positions, is_start=False)
         self._last_number = generation.number
         self.generation = generation if len(generation.checkpoint) > 1 else None

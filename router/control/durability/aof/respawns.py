@@ -9,20 +9,23 @@ from router.control.supervisor.child import Child
 
 
 class Respawns:
-    """Entries are by shard index, and last until that shard is ready again."""
+    """Records how shards that are down must restart, by index, until they are ready again."""
 
     def __init__(self) -> None:
         self.pinned: dict[int, Path] = {}  # the AOF has the only copy, though it is off by now
         self.abandoned: set[int] = set()  # these start empty if they fail to load once more
 
     def pin(self, shards: Iterable[Child], place: Path) -> None:
-        """Call when a complete AOF in `place` is switched off."""
+        """Make the shards that are down load the AOF in `place` when they restart.
+
+        Call this when a complete AOF is switched off.
+        """
         for shard in shards:
             if shard.joined and not shard.ready:
                 self.pinned.setdefault(shard.index, place)
 
     def abandon(self, shards: Iterable[Child]) -> bool:
-        """Give up the data of the shards that cannot load it. Return whether there are any."""
+        """Let the shards that cannot load their data start empty. Return whether there are any."""
         failing = {shard.index for shard in shards if shard.unloadable and not shard.ready}
         self.abandoned |= failing
         return bool(failing)

@@ -135,7 +135,7 @@ class Rewriter:
             self.respawns.pinned[index] = rename(path)
 
     def begin_serving(self) -> None:
-        """Call once the dataset is loaded."""
+        """End the recovery, and schedule a rewrite if one is needed. Call after the load."""
         self._recovery.begin_serving()
         self._schedule_if_split()
 
@@ -194,7 +194,7 @@ class Rewriter:
     async def _prepare_cut(
         self, directory: Path, *, base: bool
     ) -> Callable[[], Awaitable[list[int]]]:
-        """The part of `_cut` that pauses nothing. Returns the rest."""
+        """Do the steps of `_cut` that need no pause, and return a function that does the rest."""
         epochs, switched = self._barrier.epochs, self._switched
         await self._barrier.ask_all(
             {
@@ -465,7 +465,7 @@ class Rewriter:
         self.is_whole.clear()
 
     def switched(self, on: bool) -> None:
-        """Call just before `appendonly` changes."""
+        """Update the rewrite state for turning the AOF on or off. Call just before that change."""
         if on:
             self._require_new_base()
             return

@@ -68,7 +68,7 @@ class CopyKeeper:
         self.held_at: float | None = None  # LASTSAVE, while the copy is behind the snapshot
 
     def found(self, directory: Path, name: str) -> None:
-        """Take charge of the snapshot on disk at startup. `tick` brings its copy up to date."""
+        """Record where the snapshot found at startup is. `tick` brings its copy up to date."""
         self.forget()
         self._place = directory, name
         self._is_on = None

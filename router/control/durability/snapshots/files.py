@@ -144,7 +144,10 @@ class SnapshotFiles:
     def _commit(
         self, temporary: str, number: int, slots: tuple[layout.Ranges, ...], directory: Path
     ) -> None:
-        """A disk job. The running save keeps the state that it reads from changing."""
+        """Install the finished files as the snapshot. Runs as a disk job.
+
+        The state that it reads cannot change while the save is running.
+        """
         _, name = self.target
         shards = len(self._supervisor.shards)
         if shards == 1:

@@ -86,7 +86,7 @@ class MergeJob:
         return sources, output, kept
 
     async def wait(self) -> None:
-        """Call once the sources are complete. Raises MergeError, OSError."""
+        """Wait for the merge to end. The sources must be complete. Raises MergeError, OSError."""
         if (process := self._process) is None:
             return
         stall = StallTimer(STALL_SECONDS_MAX)

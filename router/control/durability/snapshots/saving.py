@@ -78,7 +78,7 @@ class Saver:
 
     @property
     def last_save(self) -> float:
-        """LASTSAVE: it advances only once dir/dbfilename can be copied."""
+        """The time that LASTSAVE reports. It advances only once dir/dbfilename can be copied."""
         return self._last_save if self.files.copy.held_at is None else self.files.copy.held_at
 
     @property
@@ -103,7 +103,7 @@ class Saver:
         return self.scheduled or self._flushes_saved < self._flushes
 
     def require_intact(self) -> None:
-        """A damaged dataset must reach neither the files nor a replica. Raises SaveError."""
+        """Raise SaveError if the dataset is damaged, so that it reaches no file or replica."""
         if self._refusals.restrictions.saving:
             raise NotNow("the dataset is damaged")
 

@@ -149,14 +149,20 @@ class Regrouping:
                 raise RegroupError(f"can't store the key groups: {error}") from None
 
     def _update_copies(self, groups: KeyGroups) -> None:
-        """Outdated rules beside the data would cost a conversion, in a copy or after an edit."""
+        """Update the copies of the key group rules that are stored beside the data.
+
+        Outdated rules would cost a conversion, in a copy of the data or after an edit.
+        """
         for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
             with contextlib.suppress(OSError, LayoutError):
                 if group_file.read_groups(directory) not in (None, groups):
                     group_file.write_groups(directory, groups)
 
     async def _switch(self, groups: KeyGroups) -> None:
-        """Raises Lost, MoveError; the shard then has the old rules, or has died."""
+        """Switch the shard, then the router, to these key groups.
+
+        Raises Lost, MoveError; the shard then has the old rules, or has died.
+        """
         shard, number = self._supervisor.shards[0], generation() + 1
         epoch = shard.epoch
         message = BeginRegroup(op="regroup-begin", groups=groups.encode(), generation=number)
@@ -168,7 +174,10 @@ class Regrouping:
         self._config.derive(DIRECTIVE, str(groups))
 
     async def _tell_coordinators(self, groups: KeyGroups) -> None:
-        """Wait until each has switched and finished its older commands, or has been replaced."""
+        """Send the key groups to the workers and the replicator.
+
+        Wait until each has switched and finished its older commands, or has been replaced.
+        """
         supervisor = self._supervisor
         message: Regroup = {"op": "regroup", "groups": groups.encode(), "generation": generation()}
         left = list(supervisor.coordinators)

@@ -71,7 +71,10 @@ class HotSlots:
             self._unite(star)
 
     def _unite(self, slots: Collection[int]) -> None:
-        """Ask for the shard whose slots are used most, so that a hot slot keeps its partners."""
+        """Request that these slots move to the shard whose slots among them are used most.
+
+        That way a hot slot keeps its partners.
+        """
         shards: Counter[int] = Counter()
         for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):
             shards[self._shard_of(slot)] += self._slots[slot]

@@ -154,7 +154,7 @@ class SlotMover:
         return job
 
     def require_movable(self, slots: Sequence[int]) -> None:
-        """Raises MoveError."""
+        """Raise MoveError if there are no slots, or one is invalid or being migrated manually."""
         if not slots or min(slots) < 0 or max(slots) >= SLOTS:
             raise MoveError(f"slots must be between 0 and {SLOTS - 1}")
         for slot in slots:
