@@ -354,7 +354,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
                 self._write(Frames.encode_answer(number, answer))
 
     def _finished(self, kind: int, number: int, body: Any, result: asyncio.Future[Any]) -> None:
-        """Like `_finish`, without the cost of a task."""
+        """Send the reply of a handler whose future is done. Like `_finish`, but needs no task."""
         self._tasks.discard(result)
         try:
             answer = result.result()

@@ -99,14 +99,20 @@ class Health:
         self.state[0] += 1 << CULPRIT_BITS
 
     def set_contested(self, is_contested: bool) -> None:
-        """A failover may be in progress, so no replica counts for min-replicas-to-write."""
+        """Record whether a failover may be in progress.
+
+        If so, no replica counts for min-replicas-to-write.
+        """
         self._fields[_CONTESTED] = is_contested
 
     def set_old_members(self, has_some: bool) -> None:
         self._fields[_OLD_MEMBERS] = has_some
 
     def has_old_members(self) -> bool:
-        """Until a rolling upgrade ends, every replica counts for min-sync-replicas."""
+        """Whether the group has members of an older version, as during a rolling upgrade.
+
+        Every replica then counts for min-sync-replicas.
+        """
         return bool(self._fields[_OLD_MEMBERS])
 
     def set_good_replicas(self, count: int) -> None:

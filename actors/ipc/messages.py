@@ -40,7 +40,10 @@ def operations(kind: Any) -> frozenset[str]:
 
 
 def is_a(message: Mapping[str, object], kind: TypeForm[T]) -> TypeGuard[T]:
-    """Use this in an `if`: as the guard of a `case`, it takes mypy a second to check."""
+    """Return whether a message's "op" belongs to the message type `kind`.
+
+    Use this in an `if`: as the guard of a `case`, it takes mypy a second to check.
+    """
     return message["op"] in operations(kind)  # type: ignore[arg-type]
 
 
@@ -283,7 +286,10 @@ class Reload(Op[Literal["reload"]]):  # DEBUG RELOAD, while paused -> {"error"}
 
 
 class SaveStep(Op[Literal["seek-hold", "hold-progress", "saved", "changes"]]):
-    """Replies: "saved" -> {"error", "bytes", "copied"}; "hold-progress" -> a changing value."""
+    """A message about a shard's snapshot that has no arguments.
+
+    Replies: "saved" -> {"error", "bytes", "copied"}; "hold-progress" -> a changing value.
+    """
 
 
 Snapshots = Hold | Release | Save | Export | Reload | SaveStep

@@ -11,7 +11,7 @@ UNUSABLE_BYTES_MAX: Final = 16 << 20
 
 
 def free_bytes(path: str | int) -> int:
-    """sys.maxsize if the file system does not tell."""
+    """Return the usable free bytes of a path's file system, or sys.maxsize if unknown."""
     try:
         disk = os.statvfs(path)
     except OSError:

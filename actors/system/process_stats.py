@@ -40,7 +40,10 @@ def resident_bytes(pid: int) -> int:
 
 
 def shared_excess_bytes(pid: int) -> int:
-    """RSS minus PSS: other processes' share of this one's pages; 0 if unknown. O(resident pages)"""
+    """Return how many bytes of a process's RSS are other processes' share (RSS minus PSS).
+
+    The result is 0 if unknown. O(resident pages)
+    """
     try:
         with open(f"/proc/{pid}/smaps_rollup", "rb") as file:
             words = file.read().split()

@@ -17,7 +17,7 @@ def redacted(text: str) -> str:
 
 
 def redacted_traceback(error: BaseException) -> str:
-    """The frames and type of an exception, without its causes and notes, which may quote data."""
+    """Format a traceback without the exception's causes and notes, which may quote user data."""
     frames = "".join(traceback.format_tb(error.__traceback__))
     summary = f"{type(error).__name__}: {redacted(str(error))}"
     return f"Traceback (most recent call last):\n{frames}{summary}"
