@@ -29,7 +29,7 @@ FIXES: Final = {
 
 
 def rules_of_redis(module_version: int) -> int:
-    """The flags for a version of RedisJSON, such as 20803 for 2.8.3."""
+    """Return the JSON rule flags for a RedisJSON version, such as 20803 for 2.8.3."""
     rules = CLAMPS_INDEXES
     for rule, fixes in FIXES.items():
         if module_version < next(
@@ -40,7 +40,10 @@ def rules_of_redis(module_version: int) -> int:
 
 
 def rules_of_release(major: int, minor: int) -> int:
-    """The flags for a release of Redis. From 8.0 on, it has a RedisJSON of the same branch."""
+    """Return the JSON rule flags for a Redis release.
+
+    From 8.0 on, Redis includes a RedisJSON of the same branch.
+    """
     branch = major * 10000 + minor * 100
     oldest, newest = map(rules_of_redis, (20000, 20899) if major < 8 else (branch, branch + 99))
     return newest | (oldest & ~newest) << UNCERTAIN_SHIFT

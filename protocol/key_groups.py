@@ -43,7 +43,7 @@ class Rule(NamedTuple):
 
     @classmethod
     def parse(cls, prefix: bytes, form: bytes) -> Rule:
-        """The inverse of `form`. Raises RuleError."""
+        """Parse a rule from its prefix and its form (`2`, `2x_` or `{jobs}`). Raises RuleError."""
         if tagged := re.fullmatch(rb"\{(.+)\}", form, re.DOTALL):
             return cls(prefix, tag=tagged[1])
         if counted := re.fullmatch(rb"([0-9]{1,9})(?:x(.))?", form, re.DOTALL):
@@ -65,7 +65,7 @@ class Rule(NamedTuple):
         return self.tag or self.separator.join(segments) or key
 
     def validate(self) -> None:
-        """Raises RuleError."""
+        """Raise RuleError unless the prefix, and the tag or the separator and depth, are valid."""
         if not self.prefix:
             raise RuleError("a key group prefix can't be empty")
         if self.tag:
@@ -134,11 +134,11 @@ class KeyGroups:
         return KeyGroups(rules, self.learned.intersection(rules))
 
     def marked(self, learned: Iterable[Rule]) -> KeyGroups:
-        """The same rules, of which exactly those in `learned` count as learned."""
+        """Return a copy in which exactly the rules in `learned` are marked as learned."""
         return KeyGroups(self.rules, frozenset(learned).intersection(self.rules))
 
     def words(self) -> list[str]:
-        """The inverse of `from_words`."""
+        """Return each rule's prefix and form, as the words that `from_words` parses."""
         pairs = ((rule.prefix, rule.form()) for rule in self.rules)
         return [text_of(word) for pair in pairs for word in pair] or [NONE]
 
@@ -154,14 +154,17 @@ class KeyGroups:
 
     @classmethod
     def decode(cls, word: str) -> KeyGroups:
-        """The inverse of `encode`. Raises RuleError."""
+        """Parse rules from the word that `encode` returns. Raises RuleError."""
         if word == NONE:
             return cls()
         pairs = (rule.partition(b"=")[::2] for rule in bytes_of(word).split(b","))
         return cls.of(Rule.parse(*map(unquote_to_bytes, pair)) for pair in pairs)
 
     def rule_for(self, key: bytes) -> Rule | None:
-        """The rule with the longest prefix of a key, whether or not that has a tag. O(rules)"""
+        """Return the rule with the longest prefix that matches a key, ignoring hash tags.
+
+        O(rules)
+        """
         for rule in reversed(self.rules):  # a prefix sorts before its extensions
             if key.startswith(rule.prefix):
                 return rule

@@ -72,7 +72,10 @@ def module_category(command: str) -> str | None:
 
 
 def index_bits(name: bytes) -> int:
-    """The bits of a search index or alias in the shared page's Bloom filter of builds."""
+    """Return the Bloom filter bits that mark a search index or alias as being built.
+
+    The filter is in the shared page.
+    """
     code = hash(name)  # equal in all processes, which are forked from one
     return sum({1 << (code >> shift) % BUILD_MASK_BITS for shift in (0, 16, 32, 48)})
 

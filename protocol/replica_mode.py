@@ -7,13 +7,16 @@ from typing import Any
 
 
 def enforced_maxmemory(values: Mapping[str, Any]) -> int:
-    """The limit for eviction and OOM errors. By default a replica leaves both to its primary."""
+    """Return the maxmemory that triggers eviction and OOM errors, or 0 for no limit.
+
+    By default a replica has no limit, and leaves both to its primary.
+    """
     if values["replicaof"] and values["replica-ignore-maxmemory"]:
         return 0
     return int(values["maxmemory"])
 
 
 def has_fence(settings: Mapping[str, Any]) -> bool:
-    """Whether the operator prefers a pause to writes that a failover could discard."""
+    """Whether the settings call for pausing writes that a failover could discard."""
     wants_replicas = settings["min-replicas-to-write"] and settings["min-replicas-max-lag"]
     return bool(wants_replicas or settings["sentinel-group"])

@@ -243,7 +243,7 @@ class Local:
 
 @dataclass(frozen=True, slots=True)
 class Nondeterministic:
-    """Makes a different change each time it runs (SPOP)."""
+    """Marks a command that makes a different change each time it runs (SPOP)."""
 
     effect: Callable[[Args, bytes], Args]
     """Given the raw reply: a command that makes the same change."""
@@ -251,7 +251,10 @@ class Nondeterministic:
 
 @dataclass(frozen=True, slots=True)
 class InPlace:
-    """Describes the stored structure, so it cannot run on a copy (HSCAN, MEMORY USAGE)."""
+    """Marks a command that depends on how a value is stored, and so cannot run on a copy.
+
+    Examples are HSCAN and MEMORY USAGE.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ VALUELESS: Final = frozenset(
 
 @lru_cache(maxsize=4)
 def value_rules(table: CommandTable) -> bytes:
-    """The rule of each command id, for `reads_value` in value_checks.pxd."""
+    """Return the value-use rule of each command ID, for `reads_value` in value_checks.pxd."""
     return bytes(map(_rule_of, table.by_id))
 
 
