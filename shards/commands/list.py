@@ -19,7 +19,7 @@ SIDES = {b"LEFT": False, b"RIGHT": True}
 
 
 def side(argument: bytes) -> bool:
-    """Whether LEFT or RIGHT means the tail."""
+    """Parse LEFT or RIGHT, and return True for RIGHT, the tail. Raises CommandError."""
     at_tail = SIDES.get(word(argument))
     if at_tail is None:
         raise CommandError(SYNTAX)

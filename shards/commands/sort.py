@@ -18,7 +18,7 @@ def stores_without_patterns(args: list[bytes]) -> bool:
 
 
 def sort_nothing(key: bytes) -> list[bytes]:
-    """A SORT whose only effect is to convert a sorted set to a skiplist."""
+    """Build a SORT whose only effect is to convert a sorted set to a skiplist."""
     return [b"SORT_RO", key, b"BY", b"nosort", b"LIMIT", b"0", b"0"]
 
 

@@ -310,7 +310,7 @@ def mset() -> None:
 
 
 def none_may_exist(args: list[bytes], now_ms: int) -> bool:
-    """Validate an MSETNX and return its condition."""
+    """Validate MSETNX's arguments, and return its condition: False, as no key may exist."""
     pairs(args)
     return False
 
@@ -419,7 +419,10 @@ def lcs(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def check_lcs_memory(ctx: Context, first_length: int, second_length: int) -> None:
-    """Refuse what Redis refuses, by the size of the table it would need (ours is smaller)."""
+    """Raise CommandError if Redis would refuse an LCS of strings this long.
+
+    The limit is on the size of Redis's table, although ours is smaller.
+    """
     longest = (1 << 32) - 2
     if first_length >= longest or second_length >= longest:
         raise CommandError(b"ERR String too long for LCS")

@@ -44,7 +44,10 @@ BOUNDS: Final = (
 def add_integer(
     value: bytes | None, increment: int, low: int, high: int, *, saturate: bool
 ) -> tuple[bytes, bytes, bool]:
-    """The counterpart of `add_bounded` for integers."""
+    """Add an integer within bounds, like `add_bounded`.
+
+    Return the new value, the increment that was applied, and whether it was applied.
+    """
     old = 0 if value is None else int64(value)
     new = min(max(old + increment, low), high)
     if new != old + increment and not saturate:

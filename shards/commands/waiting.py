@@ -108,7 +108,7 @@ def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
-    """The type, group and keys in SHARDIS.WAIT's arguments."""
+    """Parse SHARDIS.WAIT's arguments into the awaited type, the consumer group and the keys."""
     wants = WANTED[args[0]]
     return (wants, args[2], args[4:]) if args[1] == b"GROUP" else (wants, None, args[2:])
 

@@ -103,9 +103,10 @@ class AofRewrite:
         self._next, self._prepared_at = (descriptor, manifest), time.monotonic()
 
     def _preallocate(self, descriptor: int) -> None:
-        """The writes right after the cut need space in the new file. Raises OSError.
+        """Reserve disk space in the new incr file for the writes after the cut. Raises OSError.
 
-        While writes are refused there are none, and a rewrite may be the only way to free space.
+        A failure is ignored while writes are refused, because a rewrite may then be the only way to
+        free space.
         """
         if problem := preallocate(descriptor):
             release_preallocated(descriptor)

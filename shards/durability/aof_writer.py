@@ -97,7 +97,10 @@ class AofWriter:
             self.log.timestamps = bool(changes["aof-timestamp-enabled"])
 
     def flush(self) -> bool:
-        """Write what is logged, and the slot map's stamps. False: that is not possible."""
+        """Write the buffered AOF data and the slot map's stamps.
+
+        Return False if that fails or the AOF is off.
+        """
         self.log.record_slot_map()
         return self.on and self.log.flush()
 
@@ -203,7 +206,7 @@ class AofWriter:
             waiter.set_result(success)
 
     def unsynced_ms(self) -> int:
-        """Return the age of the oldest change awaiting fsync, at most; 0 if none is awaited."""
+        """Return an upper bound on the age of the oldest change awaiting fsync, or 0 if none."""
         asked = self.on and self._values["appendfsync"] != "no"
         if not asked or self.log.synced >= self.log.logged:
             return 0

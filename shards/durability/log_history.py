@@ -40,7 +40,7 @@ class LogHistory:
 
     @property
     def is_durable(self) -> bool:
-        """Whether the last header is on disk."""
+        """Whether the latest generation header has been fsynced."""
         return self._log.synced >= self._header_end
 
     @property
@@ -50,7 +50,10 @@ class LogHistory:
         )
 
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
-        """Log a generation's header. `was_sharded`: the files have an earlier one."""
+        """Start an AOF generation by logging its header.
+
+        `was_sharded` means that the files already have an earlier header.
+        """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
         self.generation = generation
@@ -72,7 +75,7 @@ class LogHistory:
             self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
-        """Log the parts that dead shards owe, before anything can see their transaction."""
+        """Log the parts of a transaction that dead shards must redo, before it becomes visible."""
         for debt in debts_in(release) if self.generation else ():
             for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):
                 self._log.annotate(line)

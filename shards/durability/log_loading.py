@@ -101,7 +101,10 @@ def replayable_sizes(paths: Sequence[Path]) -> list[int]:
 
 
 def _is_complete(first: Path) -> bool:
-    """A base is fsynced before it is used, as is the beginning of a single-file AOF."""
+    """Whether an AOF's first file is known to be completely written.
+
+    A base is fsynced before it is used, as is the beginning of a single-file AOF.
+    """
     if first.name.endswith(".incr.aof"):
         return False
     return first.name.endswith((".base.rdb", ".base.aof")) or not written_size(first)
@@ -150,9 +153,10 @@ class LogLoading:
                 self._runner.set_slots(self._own_slots)
 
     def _serve_all_slots(self) -> None:
-        """A logged command had all its keys here, wherever their slots are now.
+        """Accept keys of all slots during the replay, and remember the shard's own slots.
 
-        The slot map may change between any two steps.
+        A logged command had all its keys here, wherever their slots are now. The slot map may
+        change between any two steps.
         """
         if (slots := self._runner.context.own_slots) is not None:
             self._own_slots = slots
@@ -225,7 +229,10 @@ class LogLoading:
             self._truncate(part, valid, in_multi, is_last)
 
     def _step(self, replay: Replay) -> bool:
-        """Scripts in an old AOF write even if clients may not, as on a read-only replica."""
+        """Replay one time slice of the AOF, with the refusal of script writes lifted.
+
+        Scripts in an old AOF must write even if clients may not, as on a read-only replica.
+        """
         self._serve_all_slots()
         scripts = self._runner.context.scripts
         refusals = scripts.refused_writes, scripts.refused_data
@@ -282,7 +289,7 @@ class LogLoading:
                 raise LoadError(f"commands in {part.name} cannot be replayed")
 
     async def _pause(self, data: mmap.mmap, position: int) -> None:
-        """Unmap what has been read, and let the control link have its turn."""
+        """Release the mapped pages that have been read, and yield to the event loop."""
         self._position = position
         if position - self._given_back > GIVEN_BACK_BYTES:
             end = position // mmap.PAGESIZE * mmap.PAGESIZE

@@ -116,7 +116,10 @@ class LogRecovery:
 
 
 def _sync(logs: Iterable[ScannedLog]) -> None:
-    """A killed process may have left writes in the page cache, and new ones will depend on them."""
+    """Fsync the AOF files that a killed process may have left in the page cache.
+
+    New writes will depend on their contents.
+    """
     paths = []
     for log in logs:
         unsettled = log.first_header.start if log.headers else 0
@@ -126,7 +129,7 @@ def _sync(logs: Iterable[ScannedLog]) -> None:
 
 
 async def _in_thread(job: Callable[..., T], *args: Any) -> T:
-    """The shard keeps answering the router meanwhile. Raises LoadError."""
+    """Run a job in a thread, so that the shard keeps answering the router. Raises LoadError."""
     try:
         with ThreadPoolExecutor(1) as pool:
             return await asyncio.get_running_loop().run_in_executor(pool, job, *args)

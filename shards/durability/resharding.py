@@ -66,7 +66,10 @@ def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own
 
 
 class Resharding:
-    """One shard's part in resharding. `numbers`: its index, the new and the old shard count."""
+    """Runs one shard's part in resharding the AOFs.
+
+    `numbers` holds the shard's index, the new shard count and the old shard count.
+    """
 
     def __init__(
         self,

@@ -87,7 +87,7 @@ class Saving:
         self.expired = 0
 
     def answer(self, message: Snapshots) -> Any:
-        """Return the reply, or an awaitable of it."""
+        """Handle a control message about snapshots. Return the reply, or an awaitable of it."""
         match message["op"]:
             case "hold":
                 return self.hold(message["alone"], message.get("position", 0))

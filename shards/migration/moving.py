@@ -431,7 +431,7 @@ class Moving:
         self._runner.memory_limit.evictor.forget()  # its candidates may include these keys
 
     def answer(self, message: Migration) -> Any:
-        """Return the reply, or an awaitable of it."""
+        """Handle a slot migration message. Return the reply, or an awaitable of it."""
         self._runner.refresh_time()
         match message["op"]:
             case "slots-read" | "slots-put" if not self._is_in_time(message):
@@ -657,7 +657,10 @@ class Moving:
         return True
 
     async def _await_indexing(self, answer: int) -> int:
-        """Backpressure: after the cutover, queries would wait for whatever is not indexed."""
+        """Wait until search has indexed the imported keys, then return `answer`.
+
+        This is backpressure: after the cutover, queries would wait for keys that are not indexed.
+        """
         while self._context.search.follower.imported:  # noqa: ASYNC110 - the follower does no I/O
             await asyncio.sleep(STEP_SECONDS)
         return answer

@@ -73,7 +73,10 @@ class Indexing:
         catalog.has_all_keys = lambda: self._has_all_keys
 
     def _wake(self) -> None:
-        """Publish a build at once, so that workers hold back the very next query."""
+        """Schedule an indexing slice, and publish which indexes are being built.
+
+        Publishing at once makes workers hold back the very next query.
+        """
         assert self._catalog is not None
         self._page.set_index_builds(self._shard, self._catalog.build_mask())
         if not self._is_due:

@@ -159,7 +159,7 @@ class ShardLinks:
         return None
 
     def _rebind(self) -> None:
-        """The socket directory was recreated: listen again for peers that have not connected."""
+        """Listen again for unconnected peers, after the socket directory is recreated."""
         for number, (main, bulk) in list(self._bound.items()):
             main.rebind()
             bulk.rebind()

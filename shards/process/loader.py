@@ -100,7 +100,7 @@ class Loader:
                 self.saving.expired += count
 
     async def join(self) -> bool:
-        """Prepare a new shard before it is announced to the others. False: that has failed."""
+        """Prepare a new shard before it is announced to the others. Return False on failure."""
         await self._fetch_libraries()
         if self.values["appendonly"]:
             try:

@@ -476,7 +476,10 @@ class ShardProcess:
         return self.port.cluster.moved(slot, owner, session)
 
     def _load_scripts(self, texts: list[bytes], *, flush: bool) -> list[tuple[bytes, bytes]]:
-        """SCRIPT FLUSH and SCRIPT LOAD in a group. Returns each script's digest, or its error."""
+        """Apply a group's SCRIPT FLUSH (if `flush`) and SCRIPT LOAD to this shard.
+
+        Return a (digest, error) pair for each script, of which one is empty.
+        """
         host, results = self.runner.context.scripts, []
         if flush:
             host.scripts.flush()

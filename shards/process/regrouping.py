@@ -19,7 +19,10 @@ DOCUMENTS_PER_STEP: Final = 5000
 
 
 class Regrouping:
-    """A shard that is forked during a change has no work: it loads keys under the new rules."""
+    """Moves a shard's keys to their new slots when the key groups change.
+
+    A shard that is forked during a change has no work: it loads keys under the new rules.
+    """
 
     def __init__(
         self, executor: Executor, record_groups: Callable[[KeyGroups], Awaitable[None]]
@@ -45,7 +48,10 @@ class Regrouping:
         return ""
 
     def _relink(self) -> Iterator[int | None]:
-        """The first step follows all commands that were routed under the old rules."""
+        """Move keys and indexed documents to their new slots, in steps. The last yields the count.
+
+        The first step follows all commands that were routed under the old rules.
+        """
         replica = self._context.replica
         # Locks and the staged keys of a full sync may have the old slots.
         while self._locks.tickets or (replica is not None and replica.is_staging):

@@ -40,7 +40,7 @@ class Shape(NamedTuple):
         return header + b"".join(LAYER.pack(*layer) for layer in self.layers)
 
     def locate(self, offset: int) -> tuple[int, int] | None:
-        """The layer, and the offset in it, of a byte of all bitmaps laid end to end."""
+        """Map an offset in the concatenated bitmaps to a layer and an offset within that layer."""
         for index, layer in enumerate(self.layers):
             if 0 <= offset < layer.size:
                 return index, offset
@@ -49,7 +49,10 @@ class Shape(NamedTuple):
 
 
 def unpack(data: bytes) -> Shape | None:
-    """The shape in a first chunk, with its values unchecked; None if its length is wrong."""
+    """Decode a filter's shape from the first BF.SCANDUMP chunk, without checking its values.
+
+    Return None if the chunk has the wrong length.
+    """
     if len(data) < HEADER.size:
         return None
     items, count, options, growth = HEADER.unpack_from(data)

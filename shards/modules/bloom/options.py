@@ -60,7 +60,10 @@ def _error_rate(text: bytes, invalid: bytes, out_of_range: bytes) -> float:
 
 
 def parse_reserve(settings: Settings, args: list[bytes]) -> Options:
-    """RedisBloom skips words that it does not know, and may replicate them."""
+    """Parse the arguments of BF.RESERVE.
+
+    Unknown words are ignored, because RedisBloom skips them and may replicate them.
+    """
     if len(args) > 7:
         raise wrong_count(b"bf.reserve")
     out_of_range = b"ERR error rate must be in the range (0.000000, 1.000000)"
@@ -80,7 +83,10 @@ def parse_reserve(settings: Settings, args: list[bytes]) -> Options:
 
 
 def parse_insert(settings: Settings, args: list[bytes]) -> tuple[Options, list[bytes]]:
-    """The options and the items. As in RedisBloom, an option's first letters identify it."""
+    """Parse BF.INSERT's arguments into the options and the items.
+
+    As in RedisBloom, an option's first letters identify it.
+    """
     options = defaults(settings)
     rest = iter(args[2:])
 

@@ -15,7 +15,7 @@ RANGES: Final = {b"MAXITERATIONS": (1, 65535), b"BUCKETSIZE": (1, 255), b"EXPANS
 
 
 class Options(NamedTuple):
-    """The capacity, then the options of RANGES."""
+    """The parameters of a new cuckoo filter: the capacity, then the options in RANGES order."""
 
     capacity: int
     kicks_max: int
@@ -31,7 +31,7 @@ class Options(NamedTuple):
         return self.expansion and _power_of_two(self.expansion)
 
     def as_command(self, key: bytes) -> list[bytes]:
-        """A CF.RESERVE that does not depend on the configuration."""
+        """Build a CF.RESERVE with explicit options, which does not depend on the configuration."""
         words = [b"CF.RESERVE", key, b"%d" % self.capacity]
         for name, value in zip(RANGES, self[1:], strict=True):
             words += name, b"%d" % value
@@ -52,7 +52,10 @@ def defaults(settings: Settings, capacity: int = 0) -> Options:
 
 
 def parse_reserve(settings: Settings, args: list[bytes]) -> Options:
-    """RedisBloom skips words that it does not know, and replicates them."""
+    """Parse the arguments of CF.RESERVE.
+
+    Unknown words are ignored, because RedisBloom skips them and replicates them.
+    """
     if len(args) % 2 == 0:
         raise wrong_count(b"cf.reserve")
     capacity = int64(args[2], b"Bad capacity")

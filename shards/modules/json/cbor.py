@@ -18,7 +18,10 @@ TYPED_ARRAYS: Final = {  # the little-endian tags of RFC 8746, and their struct 
 
 
 class _TagDecoders(dict[int, Callable[[Any, bool], Any]]):
-    """Overrides all of the library's tags: shared references could expand without bound."""
+    """Decodes every CBOR tag as a typed array, in place of the library's own decoders.
+
+    With the library's decoders, shared references could expand without bound.
+    """
 
     def __missing__(self, tag: int) -> Callable[[Any, bool], Any]:
         return lambda content, _is_immutable: _typed_array(tag, content)
@@ -39,7 +42,7 @@ def _typed_array(tag: int, content: object) -> list[int] | list[float]:
 
 
 def load_cbor(data: bytes) -> Any:
-    """The decoded value, which may not be valid JSON. Raises ValueError."""
+    """Decode CBOR into a value, which may not be valid JSON. Raises ValueError."""
     import cbor2
 
     stream = BytesIO(data)

@@ -155,7 +155,7 @@ def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def parse_get(args: list[bytes]) -> tuple[dict[bytes, Path], Layout | None]:
-    """JSON.GET's paths, by their text, and its whitespace."""
+    """Parse JSON.GET's arguments into its paths, keyed by their text, and its whitespace layout."""
     whitespace = {b"INDENT": b"", b"NEWLINE": b"", b"SPACE": b""}
     paths: dict[bytes, Path] = {}
     rest = iter(args[2:])

@@ -45,9 +45,10 @@ AS_IN_REDIS: Final = (
 
 
 def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
-    """The path to follow. It has `old_steps` if the write must be logged as its result.
+    """Return the path that a write must follow under the JSON rules that apply to it.
 
-    With `may_miss`, Redis logs the command even if this path matches nothing.
+    The result has `old_steps` if the write must be logged as its result. With `may_miss`, Redis
+    logs the command even if this path matches nothing.
     """
     if not path.source:
         return path
@@ -70,7 +71,7 @@ def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = Fal
 
 
 def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, ...]) -> bool:
-    """Whether another writer, who read the path as `steps`, would have changed other places."""
+    """Whether the path would match other places if its writer had parsed it as `steps`."""
     if steps == path.steps:
         return False
     try:
@@ -89,7 +90,10 @@ def keeps_empty_root(ctx: Context) -> bool:
 
 
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
-    """Rules that give the result that a logged write had. Raises CommandError if it has several."""
+    """Deduce from the document which rule flags reproduce a logged write.
+
+    Raises CommandError if the possible rules give different results.
+    """
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
     variants = [(one, steps_under(path, one)) for one in possible]
@@ -108,7 +112,7 @@ def _unknown(reason: str) -> CommandError:
 
 
 def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
-    """None if the rules make no difference."""
+    """Return the path as Redis reads it under `rules`, or None if they make no difference."""
     steps = steps_under(path, rules)
     theirs = path._replace(steps=steps, old_steps=steps)
     if steps == path.steps or (places := _places(ctx, key, theirs)) == _places(ctx, key, path):
@@ -150,7 +154,10 @@ def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
 
 
 def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
-    """Stop at a JSON.DEL of Redis that matches an element twice. Redis may remove others too."""
+    """Raise CommandError if a JSON.DEL replayed from Redis matches an array element twice.
+
+    Redis may remove other elements too in that case.
+    """
     if not ctx.settings.old_json_rules & REDIS_RULES:
         return
     elements = [address for address in addresses if address and isinstance(address[-1], int)]
@@ -164,7 +171,7 @@ def warn_once(message: str) -> None:
 
 
 def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
-    """A command that has the same effect as the write just made. O(the path's scope)"""
+    """Build a command that has the same effect as the write just made. O(the path's scope)"""
     document = find_document(ctx.keyspace, ctx.database, key)
     if document is None:
         return [b"JSON.DEL", key]
@@ -172,6 +179,9 @@ def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
 
 
 def log_write(ctx: Context, key: bytes, path: Path, has_repeats: bool = False) -> None:
-    """Call after a change through the result of `path_for_write`."""
+    """Propagate a write as its result, if other versions could replay the command differently.
+
+    Call this after a change through the result of `path_for_write`.
+    """
     if (path.old_steps or has_repeats) and ctx.logs:
         ctx.propagate(result_of(ctx, key, path))

@@ -40,19 +40,25 @@ GROWS: Final[dict[str, Any]] = {**SHRINKS, "flags": F.WRITE | F.DENYOOM}
 
 
 def optional_path(args: list[bytes], at: int = 2, extra: int = 0) -> Path:
-    """The path argument, which up to `extra` more may follow. The default is the legacy root."""
+    """Compile the path at `args[at]`, which defaults to the legacy root.
+
+    Raises CommandError if more than `extra` arguments follow the path.
+    """
     if len(args) > at + 1 + extra:
         raise wrong_count(args[0])
     return compile_path(args[at] if len(args) > at else b".")
 
 
 def without_surplus(ctx: Context, args: list[bytes], count: int) -> list[bytes]:
-    """Redis ignores surplus arguments and propagates them. Only a client's are an error here."""
+    """Return the arguments, cut to `count` if the command is being replayed.
+
+    Redis ignores surplus arguments and propagates them. Here they are an error only from a client.
+    """
     return args[:count] if ctx.replaying else args
 
 
 def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
-    """Stand-ins with which a command checks its limits before it parses these; none if small.
+    """Return outlines of JSON texts, for checking limits before parsing; [] if they are small.
 
     Raises CommandError if one of them would fit no document.
     """
@@ -65,14 +71,20 @@ def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
 
 
 def parse_scalar(ctx: Context, text: bytes) -> Any:
-    """An argument that must be a number or a string. A large array or object gives None."""
+    """Parse a JSON argument that must be a number or a string.
+
+    Return None for a large array or object.
+    """
     if any(outline.depth for outline in outlines_if_large(ctx, [text])):
         return None
     return parse(text, b"ERR ")
 
 
 class Update:
-    """A write to every match of certain types. A place that matches twice is changed twice."""
+    """A write to each match of a path that has one of the given JSON types.
+
+    A place that matches twice is changed twice.
+    """
 
     def __init__(
         self, ctx: Context, key: bytes, path: Path, types: Container[bytes], error: bytes
@@ -108,7 +120,10 @@ class Update:
     def fold(
         self, read: Callable[[Match], Result], step: Callable[[Result], Result]
     ) -> tuple[dict[Address, Result], list[Result]]:
-        """Take a step for each target. Returns the final states, and the state after each step."""
+        """Apply `step` to the state of each target, starting from the state that `read` returns.
+
+        Return the final states by address, and the state after each step.
+        """
         states = {address: read(match) for address, match in self.matches.items()}
         history = []
         for address in self.targets:
@@ -122,10 +137,10 @@ class Update:
             log_write(self._ctx, self._key, self.path, len(self.targets) > len(self.matches))
 
     def per_match(self, results: Sequence[Result]) -> list[Result | None]:
-        """The targets' results, with None for each match of another type."""
+        """Return one result per match: the target's result, or None for a match of another type."""
         rest = iter(results)
         return [next(rest) if is_target else None for is_target in self._is_target]
 
     def answer(self, reply: Reply, results: Sequence[Answer]) -> None:
-        """A legacy path gets the result of its last target."""
+        """Reply with one result per match or, for a legacy path, with the last target's result."""
         write(reply, results[-1] if self.path.is_legacy else self.per_match(results))

@@ -140,7 +140,7 @@ def _compile(raw: bytes) -> Path:
 
 
 def steps_under(path: Path, rules: int) -> tuple[Step, ...]:
-    """The steps of a path that has a `source`, under the flags of protocol/json_rules."""
+    """Compile a path's `source` into steps, under the given flags of protocol/json_rules."""
     is_short = len(path.source) <= CACHED_PATH_BYTES_MAX
     return (_steps_cached if is_short else _steps_under)(path.source, rules)
 

@@ -12,7 +12,10 @@ CACHED_PATTERNS: Final = 16
 
 @lru_cache(CACHED_PATTERNS)
 def compile_pattern(pattern: str) -> Any:
-    """The RE2 object; None if the pattern is invalid or too large, and so matches nothing."""
+    """Compile a pattern with RE2.
+
+    Return None if it is invalid or too large; such a pattern matches nothing.
+    """
     import re2
 
     options = re2.Options()

@@ -27,7 +27,10 @@ DEBUG_HELP: Final = [
 
 
 def select(document: Document, path: Path, no_match: bytes = errors.NO_PATH) -> list[Match]:
-    """The matches that are answered for. A legacy path without one raises `no_match`, if given."""
+    """Return a path's matches, or only the first for a legacy path.
+
+    A legacy path without a match raises the error `no_match`, if given.
+    """
     matches = document.select(path)
     if path.is_legacy and no_match and not matches:
         raise CommandError(no_match)
@@ -37,7 +40,10 @@ def select(document: Document, path: Path, no_match: bytes = errors.NO_PATH) -> 
 def select_typed(
     document: Document, path: Path, wanted: bytes, no_match: bytes, wrong_type: bytes
 ) -> list[Match | None]:
-    """Matches of another type are None, or for a legacy path an error."""
+    """Like `select`, with None for each match that is not of the `wanted` type.
+
+    For a legacy path, such a match raises the error `wrong_type`.
+    """
     found = [match if match.type == wanted else None for match in select(document, path, no_match)]
     if path.is_legacy and found == [None]:
         raise CommandError(wrong_type)

@@ -40,12 +40,12 @@ def _write_double(reply: Reply, number: float) -> None:
 
 
 def write_answers(reply: Reply, path: Path, answers: Sequence[Answer]) -> None:
-    """A legacy path gets the first answer, or null."""
+    """Reply with all answers or, for a legacy path, with the first answer or null."""
     write(reply, next(iter(answers), None) if path.is_legacy else answers)
 
 
 def write_structure(reply: Reply, value: Any) -> None:
-    """A value as JSON.RESP shows it."""
+    """Write a JSON value as nested RESP arrays, for JSON.RESP."""
     if isinstance(value, dict):
         reply.array(1 + 2 * len(value))
         reply.status(b"{")

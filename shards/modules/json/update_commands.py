@@ -169,7 +169,10 @@ def arrinsert(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def replicated_pop(args: list[bytes]) -> list[bytes]:
-    """Drop what does not affect Redis's write: the reply's FORMAT, and an invalid index."""
+    """Return JSON.ARRPOP's arguments without FORMAT and without an invalid index.
+
+    Neither affects the write in Redis.
+    """
     if len(args) > 3 and args[2].upper() == b"FORMAT" and parse_int64(args[3]) is None:
         args = args[:2] + args[4:]
     return args[: 4 if len(args) > 3 and parse_int64(args[3]) is not None else 3]

@@ -45,7 +45,10 @@ DROPS: Final[dict[str, Any]] = {**REMOVES, "acl": ("dangerous",)}
 
 
 def definition_change(change: Change) -> Handler:
-    """Make a handler of a function that returns the command to propagate, if any."""
+    """Wrap a function that changes an index definition as a command handler.
+
+    The function returns the command to propagate, if any.
+    """
 
     @wraps(change)
     def handler(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -78,7 +81,10 @@ def apply_change(ctx: Context, args: list[bytes]) -> None:
 
 
 def note_failure(ctx: Context, args: list[bytes], error: CommandError) -> list[bytes] | None:
-    """Note a replayed command that leaves an index missing or incomplete, and return the effect."""
+    """Record a failed replayed command that leaves an index missing or incomplete.
+
+    Return the command to propagate, if any.
+    """
     command, name, reason = args[0].upper(), args[1], error.message
     if command == RESTORE:
         return note(ctx, b"", reason)  # its name is unknown
@@ -112,7 +118,7 @@ def change_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def is_conditional(args: list[bytes]) -> bool:
-    """Whether it is one of the idempotent variants, which Redis propagates."""
+    """Whether a command is an idempotent IFNX or IFX variant, which Redis propagates."""
     return args[0].upper().endswith((b"IFNX", b"IFX"))
 
 

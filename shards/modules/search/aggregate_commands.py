@@ -68,7 +68,7 @@ def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
 
 
 def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
-    """This shard's rows or groups, for an aggregation in one round."""
+    """Return this shard's packed rows or groups, for an aggregation that takes one round."""
     return operate(ctx, "part", args, resp)
 
 
@@ -120,7 +120,7 @@ def aggregate_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def cursor_arguments(args: list[bytes]) -> tuple[bytes, int, int]:
-    """The index, the cursor and the COUNT or 0 of an FT.CURSOR."""
+    """Parse FT.CURSOR's arguments into the index, the cursor ID and the COUNT (0 if absent)."""
     from shards.modules.search.query.options import Arguments
 
     arguments = Arguments(args, 1)

@@ -60,7 +60,10 @@ def authorize(ctx: Context, args: list[bytes]) -> None:
 
 
 def _authorize_creation(ctx: Context, args: list[bytes]) -> None:
-    """Anyone may create an index, since its queries show only what their user may read."""
+    """Check that the user may create this index. Raises CommandError.
+
+    Anyone may create an ordinary index, since its queries show only what their user may read.
+    """
     from shards.modules.search.schema.serialized import restore_commands
 
     command = args[0].upper()

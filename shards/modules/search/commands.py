@@ -55,12 +55,12 @@ def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
 
 
 def needs_survey(args: list[bytes]) -> bool:
-    """Whether to take two rounds."""
+    """Whether an FT.SEARCH should survey the shards in a first round, before it ranks."""
     return _round_tests()[0](args)
 
 
 def loads_late(args: list[bytes]) -> bool:
-    """Whether to run `page_rounds`."""
+    """Whether an FT.SEARCH should rank first and load its page afterwards (`page_rounds`)."""
     return _round_tests()[1](args)
 
 
@@ -80,7 +80,10 @@ def page_rounds(args: list[bytes], resp: int) -> Exchange:
 
 
 def load_page(ctx: Context, args: list[bytes], resp: int, keys: list[bytes]) -> dict[bytes, bytes]:
-    """The fields of this shard's documents on a page. Partial results lift its timeout."""
+    """Load the fields of this shard's documents among a page's `keys`.
+
+    The timeout does not apply if partial results are allowed.
+    """
     from shards.modules.search.query.search import contents
 
     unlimited = [] if SEARCH.on_timeout == "FAIL" else [b"TIMEOUT", b"0"]
@@ -95,7 +98,10 @@ def shard_part(
     *,
     is_only: bool = False,
 ) -> bytes:
-    """This shard's input to the merge. The only shard of a server is its own survey."""
+    """Run an FT.SEARCH on this shard, and return its input to the merge.
+
+    With `is_only`, the server has no other shard, so this one's survey is used.
+    """
     view = open_query(ctx, args)
     try:
         started = _search_type()(view, args, resp)

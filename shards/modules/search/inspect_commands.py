@@ -29,7 +29,7 @@ def payload(bulk: bytes) -> bytes:
 
 
 def merge_tags(args: list[bytes], replies: list[bytes]) -> bytes:
-    """The union of the shards' sorted sets."""
+    """Merge the shards' FT.TAGVALS replies into one sorted set of tags."""
     tags = dict.fromkeys(tag for reply in replies for tag in elements(reply) or ())
     return b"%b%d\r\n%b" % (replies[0][:1], len(tags), b"".join(sorted(tags, key=payload)))
 
@@ -101,7 +101,7 @@ def explain_in_lines(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def profiled_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
-    """This shard's part of a query in one round, with its profile."""
+    """Run this shard's part of a query in one round, and return it with its profile."""
     query = as_query([b"FT.PROFILE", *args[1:]])
     view = open_query(ctx, query)
 
@@ -122,7 +122,7 @@ def profiled_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
 
 
 def finish_profile(args: list[bytes], packed: list[bytes]) -> bytes:
-    """The query's reply and the profiles, in the layout of Redis 8."""
+    """Merge the shards' parts into the FT.PROFILE reply, in the layout of Redis 8."""
     query, started = as_query([b"FT.PROFILE", *args[1:]]), perf_counter()
     resps, parts, profiles = zip(*map(marshal.loads, packed), strict=True)
     merge = commands.merge_search if query[0] == b"FT.SEARCH" else aggregate_commands.merge_parts

@@ -23,12 +23,15 @@ READ_ALL_TEXT: Final = frozenset({b"WITHSCORES", b"ADDSCORES", b"HIGHLIGHT", b"S
 
 
 def open_query(ctx: Context, args: list[bytes]) -> View:
-    """The index of a query, complete in all the fields that it reads. Raises CommandError."""
+    """Open a query's index, built for all the fields that the query reads. Raises CommandError."""
     return open_index(ctx, args[1], lambda: timeout_seconds(args), lambda: fields_read(args))
 
 
 def as_query(args: list[bytes]) -> list[bytes]:
-    """The query that a command runs, or one that reads the same fields. Raises CommandError."""
+    """Return the query that a command runs, or one that reads the same fields.
+
+    Raises CommandError.
+    """
     if args[0] == b"FT.TAGVALS":
         return [b"FT.SEARCH", args[1], b"*", b"SORTBY", args[2]]
     if args[0] == b"FT.CURSOR" and args[1].upper() == b"READ":
@@ -44,7 +47,10 @@ def as_query(args: list[bytes]) -> list[bytes]:
 
 
 def fields_read(args: list[bytes]) -> set[bytes]:
-    """A superset of a query's attributes, with wildcards. Raises CommandError."""
+    """Return a superset of the attributes that a query reads, possibly with wildcards.
+
+    Raises CommandError.
+    """
     from shards.modules.search.query.parser import parse
 
     if args[0].upper().endswith(b"HYBRID"):

@@ -18,7 +18,10 @@ INSTRUCTION: Final = Struct("=BId")
 
 
 class Op(IntEnum):
-    """The same numbers are in matching.pyx. Those from POWER on take two operands."""
+    """The opcodes of a filter program, numbered as in matching.pyx.
+
+    POWER and all later opcodes take two operands.
+    """
 
     NULL = 0
     NUMBER = 1
@@ -98,7 +101,7 @@ class Scanner:
         return self.text[self.at : self.at + 1]
 
     def tokens(self) -> Iterator[tuple[bool, bytes]]:
-        """(True, its instruction) for an operand, and (False, its word) for anything else."""
+        """Yield (True, instruction) for each operand, and (False, word) for any other token."""
         follows_operand = False
         while first := self.peek():
             is_negative = not follows_operand and NEGATIVE.match(self.text, self.at)
@@ -140,7 +143,10 @@ class Scanner:
 
 
 def _postfix(scanner: Scanner) -> Iterator[tuple[int, bytes]]:
-    """The shunting-yard algorithm. It yields each instruction with the operands that it takes."""
+    """Convert the tokens to postfix order with the shunting-yard algorithm.
+
+    Yields (number of operands, instruction) pairs.
+    """
     waiting: list[tuple[int, Op] | None] = []  # None is an opening parenthesis
 
     def flush(rank: int) -> Iterator[tuple[int, bytes]]:

@@ -76,7 +76,10 @@ class Batch:
         return resp == self.resp and (self.end is None or self.taken + count <= len(self.marks))
 
     def take(self, count: int, cursor_id: int) -> tuple[bytes, Mark | None]:
-        """The reply with the next page, and the mark after it. O(its size)"""
+        """Take the next page of rows.
+
+        Return its reply, and the cursor position after it. O(its size)
+        """
         start = self.taken
         stop = self.taken = min(start + count, len(self.marks))
         mark = self.end if stop == len(self.marks) else self.marks[stop - 1]
@@ -85,7 +88,10 @@ class Batch:
         return b"*2\r\n%b%b%b:%d\r\n" % (head, self._text(start, stop), tail, cursor_id), mark
 
     def rest(self) -> tuple[Any, ...] | None:
-        """The fields of a batch with as many of the remaining rows as a cursor may keep."""
+        """Return the fields of a new Batch with the unread rows, up to the read-ahead limit.
+
+        Return None if no row is left or fits.
+        """
         start, offsets = self.taken, self.offsets
         stop = bisect_right(offsets, offsets[start] + AHEAD_BYTES_MAX) - 1
         while size(self.marks[start:stop]) > AHEAD_BYTES_MAX:  # long keys
@@ -127,11 +133,11 @@ class Cursor:
         self.used_ms = _now_ms()
 
     def begin_read(self, count: int) -> None:
-        """A `count` of 0 keeps the cursor's."""
+        """Mark the cursor as used, and set its page size to `count` unless that is 0."""
         self.count, self.used_ms = min(count or self.count, limits.RESULTS_MAX), _now_ms()
 
     def page(self, resp: int) -> Page:
-        """The next page. O(its window)"""
+        """Return the input for the next page, without advancing. O(rows in the page's window)"""
         count, mark, blocks = self.count, self.mark, []
         is_ready = self.ahead is not None and self.ahead.has_page(count, resp)
         rows = min(AHEAD_FACTOR * self.streak, AHEAD_ROWS_MAX, AHEAD_BYTES_MAX // self.row_bytes)
@@ -193,9 +199,10 @@ class Cursors:
             cursor.keep_ahead(None)
 
     def find(self, cursor_id: int, reader: Reader, *, is_reading: bool = False) -> Cursor | None:
-        """A cursor that a reader may use. The rounds of one read do not count as idle time. O(1)
+        """Return the cursor with this ID, or None if it is gone or the reader may not use it. O(1)
 
-        Its owner keeps it when their permissions change, unless its rows cannot be checked again.
+        The rounds of one read do not count as idle time. The owner keeps a cursor when their
+        permissions change, unless its rows cannot be checked again.
         """
         cursor = self._open.get(cursor_id)
         if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):

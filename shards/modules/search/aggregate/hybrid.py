@@ -14,12 +14,12 @@ from shards.modules.search.arrays.columns import MISSING, narrowed, row_range, t
 
 
 def similarity(distance: float, metric: str) -> float:
-    """A vector score, which is from 0 to 1 unless an inner product exceeds 1."""
+    """Convert a vector distance to a score, from 0 to 1 unless an inner product exceeds 1."""
     return 1 / (1 + distance) if metric == "L2" else (1 + (1 - distance)) / 2
 
 
 def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
-    """FT.HYBRID"""
+    """Run FT.HYBRID in rounds over the shards, and return its reply."""
     started, plan, reply = monotonic(), HybridPlan(args), Reply(resp)
     plan.validate_queries()
     text_plan, vector_plan = plan.text_plan(), plan.vector_plan()
@@ -52,7 +52,7 @@ def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
 
 
 def _fuse(plan: HybridPlan, text: Table, vector: Table) -> Table:
-    """The documents of both rankings, by their combined score and then by key."""
+    """Merge the text and vector rankings into one table, ordered by combined score and then key."""
     rankings = [dict(zip(to_list(t[KEYS]), to_list(t[SCORE]), strict=True)) for t in (text, vector)]
     combined: dict[bytes, float] = {}
     for side, ranking in enumerate(rankings):

@@ -203,7 +203,7 @@ class HybridPlan(Plan):
 
 
 def _pairs(words: Arguments, *known: bytes) -> dict[bytes, bytes]:
-    """A clause's named values, of which the numeric ones are validated."""
+    """Parse a clause's name-value pairs, and validate the numeric values."""
     clause, given = words.option, dict[bytes, bytes]()
     while words:
         if (name := words.next_option()) not in known:
@@ -224,7 +224,7 @@ def _pairs(words: Arguments, *known: bytes) -> dict[bytes, bytes]:
 
 
 def _alias(given: dict[bytes, bytes], arguments: Arguments) -> bytes | None:
-    """YIELD_SCORE_AS may be inside a clause's count or after it."""
+    """Return a clause's YIELD_SCORE_AS name, which may be among its counted arguments or follow."""
     if not arguments.take(YIELD):
         return given.pop(YIELD, None)
     if YIELD in given:

@@ -34,7 +34,7 @@ class Loader:
     budget: Budget
 
     def table(self, ids: Rows) -> Table:
-        """A row for each document, of which nothing is loaded yet."""
+        """Return a table with a row for each document. Its columns are loaded on demand."""
         keys = Coded(ids, self.view.index.keys, is_borrowed=True)
         return Table(len(ids), {KEYS: keys}, self.budget, self._column)
 
@@ -133,7 +133,10 @@ def _either(preferred: list[Any], others: list[Any]) -> Column:
 def load_keys(
     view: View, plan: Plan, keys: Iterable[bytes], names: Iterable[Name]
 ) -> tuple[Rows, dict[Name, Any]]:
-    """The positions of the keys that are visible on this shard, and some columns for those."""
+    """Load columns for the keys that are visible on this shard.
+
+    Return the positions of these keys in `keys`, and the columns by name.
+    """
     found = {
         at: doc_id
         for at, doc_id in enumerate(map(view.index.ids.get, keys))

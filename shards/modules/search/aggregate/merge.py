@@ -45,7 +45,10 @@ class Request(NamedTuple):
 
 
 class Part(NamedTuple):
-    """One shard's share. It has run the first `steps_done` steps, and may have begun the next."""
+    """One shard's partial result of an aggregation.
+
+    The shard has run the first `steps_done` steps, and may have begun the next.
+    """
 
     resp: int
     deadline: float

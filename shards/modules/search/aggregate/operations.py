@@ -39,7 +39,10 @@ AHEAD_LOAD_BYTES_MAX = 4 << 20
 
 
 def survey_in_time(view: View, plan: Plan) -> Any:
-    """This shard's statistics, or None if search-on-timeout permits that."""
+    """Return this shard's scoring statistics, or None after a timeout that is only a warning.
+
+    search-on-timeout decides whether a timeout is a warning or an error.
+    """
     try:
         return survey(view, plan)
     except QueryTimeoutError:
@@ -49,7 +52,10 @@ def survey_in_time(view: View, plan: Plan) -> Any:
 
 
 def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
-    """This shard's rows or groups, or none if search-on-timeout permits that."""
+    """Return this shard's rows or groups, or an empty part after a timeout that is only a warning.
+
+    search-on-timeout decides whether a timeout is a warning or an error.
+    """
     try:
         return shard_part(view, plan, *arguments)
     except QueryTimeoutError:
@@ -60,7 +66,10 @@ def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
 
 
 def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ...]:
-    """The parts of both queries of an FT.HYBRID, the vectors' metric and the pipeline's layout."""
+    """Run the text and vector queries of an FT.HYBRID on this shard.
+
+    Return both parts, the vector field's metric and the pipeline's layout.
+    """
     definition = view.index.definition
     for name in plan.aliases():
         if definition.field(name) is not None:
@@ -95,7 +104,10 @@ def _find(
 
 
 def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
-    """It changes whenever this shard's rows may. Expiry has no event, but hides documents."""
+    """Return a version stamp that changes whenever this shard's rows may have changed.
+
+    It includes the number of visible documents, because expiry hides them without an event.
+    """
     if not ctx.search.follower.catch_up(index, 0):
         index.version += 1
     now_ms = ctx.keyspace.now_ms
@@ -105,7 +117,10 @@ def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
 
 
 def _fits(ctx: Context, size: int) -> bool:
-    """Cursors do not count towards maxmemory, so they evict nothing, but they must fit."""
+    """Whether there is memory for `size` more bytes of cursor state.
+
+    Cursors do not count towards maxmemory, so they evict nothing, but they must fit.
+    """
     limit = ctx.runner.memory_limit
     if not limit.maximum or size <= SMALL_CURSOR_BYTES:
         return True
@@ -132,7 +147,10 @@ def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
 def fetch(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int
 ) -> tuple[Any, Page | None]:
-    """This shard's stamp and, if it has the cursor, the next page. The cursor does not advance."""
+    """Return this shard's version stamp and, if the shard has the cursor, the next page.
+
+    The cursor does not advance.
+    """
     index, reader, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:
         cursor.begin_read(count)
@@ -142,7 +160,10 @@ def fetch(
 def take(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int, stamps: Stamps = ()
 ) -> bytes | None:
-    """Reply with a page that was read ahead, if there is one. The only shard needs no `stamps`."""
+    """Advance a cursor past a page that was read ahead, and return its reply; None if no page.
+
+    On a server with one shard, `stamps` may be omitted.
+    """
     index, reader, cursor = _find(ctx, name, cursor_id, is_reading=bool(stamps))
     if cursor is None or cursor.ahead is None:
         return None

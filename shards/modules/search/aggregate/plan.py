@@ -50,7 +50,7 @@ class Layout(NamedTuple):
 
 
 class Plan:
-    """A parsed command. Raises CommandError."""
+    """A parsed FT.AGGREGATE command. The constructor raises CommandError."""
 
     COMMAND: ClassVar[bytes] = b"FT.AGGREGATE"
     IMPLICIT: ClassVar[tuple[bytes, ...]] = (KEY,)
@@ -121,7 +121,7 @@ class Plan:
         return layout
 
     def needed(self, steps_done: int, outputs: Iterable[Name]) -> set[Name]:
-        """The documents' columns that the remaining steps and some outputs use."""
+        """Return the document columns that the steps after `steps_done` and the `outputs` need."""
         names: set[Name] = set()
         for step in self.steps[steps_done:]:
             names.update(step.inputs())
@@ -130,7 +130,10 @@ class Plan:
         return names.union(outputs)
 
     def may_be_partial(self) -> bool:
-        """Whether a timeout is only a warning. Not for a cursor, which would skip rows."""
+        """Whether a timeout gives partial results and a warning instead of an error.
+
+        This is never so for a cursor, which would skip rows.
+        """
         return SEARCH.on_timeout != "FAIL" and self.cursor is None and self.COMMAND == Plan.COMMAND
 
     def best_scores(self) -> int | None:

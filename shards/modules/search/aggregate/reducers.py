@@ -175,7 +175,7 @@ def _totals(
 
 
 def _exact_quotient(terms: list[float], divisor: int) -> float:
-    """The sum of some terms over a divisor, rounded only once."""
+    """Return sum(terms) / divisor, rounded only once."""
     scaled, infinite = 0, 0.0
     for term in terms:
         if math.isfinite(term):
@@ -217,7 +217,10 @@ def _quantiles(fraction: float, count: int, groups: Rows, numbers: Numbers) -> C
 
 
 def _elements(source: bytes, table: Table, groups: Rows) -> State:
-    """The values that are present, with a row for each element of a list."""
+    """Return the group numbers and values of a column, with one row per list element.
+
+    Missing values are left out.
+    """
     groups, column = _select(where(presence(table[source]), True), groups, table[source])
     if not has_lists(column):
         return groups, column
@@ -243,7 +246,7 @@ def _count_values(count: int, groups: Rows, values: Column) -> Column:
 def _sample(
     size: int, count: int, groups: Rows, values: Column, priorities: Numbers | None = None
 ) -> State:
-    """The values with the lowest random priorities."""
+    """Sample up to `size` values per group, keeping the ones with the lowest random priorities."""
     if priorities is None:
         priorities = as_numbers(array("I", random.randbytes(groups.itemsize * len(groups))))
     rows = leading([(as_numbers(groups), False), (priorities, False)], len(groups))

@@ -55,14 +55,17 @@ ALTERNATIVES = re.compile(rb"[|~*%]|w'")
 
 
 def needs_survey(plan: Plan) -> bool:
-    """Whether shards would otherwise send many rows to be scored. It only affects the cost."""
+    """Whether to gather scoring statistics first, so that shards send fewer rows to be scored.
+
+    This affects only the cost, not the result.
+    """
     if not plan.adds_scores or len(plan.query) > limits.QUERY_BYTES_MAX or KNN.search(plan.query):
         return False
     return not plan.best_scores() or bool(ALTERNATIVES.search(plan.query))
 
 
 def is_deep(plan: Plan) -> bool:
-    """Whether shards would load many documents that are not on the page."""
+    """Whether the page starts so far in that shards would load many documents before it."""
     if not (plan.loads or plan.loads_all) or any(isinstance(s, Group) for s in plan.steps):
         return False
     return any(isinstance(step, Arrange) and step.start >= DEEP_PAGE_ROWS for step in plan.steps)
@@ -74,7 +77,7 @@ def needs_rounds(plan: Plan) -> bool:
 
 
 def aggregate(args: list[bytes], resp: int) -> Steps[bytes]:
-    """FT.AGGREGATE"""
+    """Run FT.AGGREGATE in rounds over the shards, and return its reply."""
     plan = parse_plan(args)
     if plan.cursor is None:
         result, _ = yield from _query(plan, Request(loads_late=is_deep(plan)))
@@ -143,7 +146,7 @@ def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
 
 
 def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
-    """A cursor's next `count` rows, without those whose documents are gone."""
+    """Fetch and encode a cursor's next `count` rows, omitting rows whose documents are gone."""
     (command, _, *rest), total, outputs, shards = unpack(page.query)
     args, start = [command, index, *rest], page.mark
     end: Mark | None
@@ -166,7 +169,10 @@ def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
 
 
 def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
-    """Read ahead. None after an error, which may be due to a row beyond the page."""
+    """Run `steps` as a read-ahead, and return their batch.
+
+    Return None after an error, which may be due to a row beyond the requested page.
+    """
     try:
         name, args, *rest = next(steps)
         while True:
@@ -182,7 +188,7 @@ def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
 
 
 def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Table]:
-    """A table that starts with the next `count` rows by key, or has all that are left.
+    """Fetch a table that starts with the next `count` rows by key, or has all that are left.
 
     Each shard first loads only its likely share. That is enough unless the keys are uneven.
     """

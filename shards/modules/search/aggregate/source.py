@@ -42,7 +42,10 @@ T = TypeVar("T")
 
 
 def survey(view: View, plan: Plan) -> Any:
-    """This shard's statistics. Only the highest score, for BM25STD.NORM, needs its matches."""
+    """Return this shard's scoring statistics.
+
+    The matches are evaluated only for BM25STD.NORM, which needs the highest score.
+    """
     options = plan.options
     if options.scorer != "BM25STD.NORM":
         options = replace(options, in_keys=[])
@@ -50,12 +53,18 @@ def survey(view: View, plan: Plan) -> Any:
 
 
 def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
-    """This shard's rows or groups, given the fields of a Request. Raises CommandError."""
+    """Run the pipeline's leading steps on this shard, and return its rows or groups.
+
+    `request` holds the fields of a Request. Raises CommandError.
+    """
     return _Source(view, plan, Request(*request)).part(resp)
 
 
 def _matches(view: View, plan: Plan, request: Request) -> Matches:
-    """A cursor's later pages evaluate the query only among the documents that have changed."""
+    """Return the query's matches on this shard.
+
+    A cursor's later pages evaluate the query only among the documents that have changed.
+    """
     if request.after is None or plan.adds_scores or _is_large(plan.args):
         return Matches(view, plan.query, plan.options)
     known = view.index.match_cache.get((SEARCH.version, *plan.args[2:]))
@@ -135,7 +144,7 @@ class _Source:
         return self._walk(self.request.page_rows)
 
     def _walk(self, count: int) -> Table:
-        """The first rows by key, without visiting the later ones."""
+        """Return the first `count` rows in key order, without visiting the later ones."""
         step, after, batch = Arrange(end=count), self.request.after, count
         tables: list[Table] = []
         while True:

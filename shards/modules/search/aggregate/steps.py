@@ -34,7 +34,7 @@ COMBINATIONS_PER_BATCH = 8192
 
 @dataclass
 class Apply:
-    """APPLY expression AS name"""
+    """The pipeline step `APPLY expression AS name`, which computes a property."""
 
     expression: Expression
     name: bytes
@@ -50,7 +50,7 @@ class Apply:
 
 @dataclass
 class Filter:
-    """FILTER expression"""
+    """The pipeline step `FILTER expression`, which drops the rows that fail it."""
 
     expression: Expression
 
@@ -64,7 +64,7 @@ class Filter:
 
 @dataclass
 class Arrange:
-    """SORTBY, LIMIT, or both."""
+    """The pipeline step that sorts and pages rows: SORTBY, LIMIT, or both."""
 
     keys: list[tuple[bytes, bool]] = field(default_factory=list)
     """Each property, and whether it descends."""
@@ -81,7 +81,7 @@ class Arrange:
         return table.take(self._rows(table, 0))
 
     def run(self, table: Table) -> Table:
-        """The page, in order. O(N + M log M) for M rows on it"""
+        """Sort the rows, and return the requested page. O(N + M log M) for M rows on the page"""
         return table.ranked(self._rows(table, self.start))
 
     def _rows(self, table: Table, start: int) -> Rows:
@@ -92,7 +92,7 @@ class Arrange:
 
 
 class Groups(NamedTuple):
-    """The groups of some of the rows: their values, and each reducer's condensed state."""
+    """A partial GROUPBY result: the values of each group, and each reducer's condensed state."""
 
     length: int
     keys: Sequence[Any]
@@ -101,7 +101,7 @@ class Groups(NamedTuple):
 
 @dataclass
 class Group:
-    """GROUPBY with its reducers, by the names of their results."""
+    """The pipeline step GROUPBY, with its reducers keyed by the names of their results."""
 
     keys: list[bytes]
     reducers: dict[bytes, Reducer] = field(default_factory=dict)
@@ -110,18 +110,18 @@ class Group:
         return [*self.keys, *(name for one in self.reducers.values() for name in one.properties)]
 
     def run(self, table: Table) -> Table:
-        """A row for each group."""
+        """Group a whole table, and return a table with one row per group."""
         return self.finish(self.partial(table), table.budget)
 
     def partial(self, table: Table) -> Groups:
-        """The groups of a table. O(rows)"""
+        """Group a table's rows into a partial result, which can be merged with others. O(rows)"""
         keys = [table[name] for name in self.keys]
         if any(map(has_lists, keys)):
             return self.accumulate(self._by_elements(table, keys), table.budget)
         return self._start(table, keys)
 
     def _by_elements(self, table: Table, keys: list[Column]) -> Iterator[Groups]:
-        """A row joins a group for each element of a list."""
+        """Yield partial groups for keys that hold lists: a row joins one group per list element."""
         choices: list[Any] = [
             [(value or (None,)) if isinstance(value, tuple) else (value,) for value in to_list(key)]
             for key in keys
@@ -164,7 +164,7 @@ class Group:
         return self.merge(pending, budget)
 
     def merge(self, parts: list[Groups], budget: Budget) -> Groups:
-        """The groups of all the parts' rows. O(their size)"""
+        """Merge partial results into one. O(their size)"""
         if len(parts) == 1:
             return parts[0]
         keys = [concatenate(key) for key in zip(*(part.keys for part in parts), strict=True)]
@@ -181,7 +181,7 @@ class Group:
         return self._condensed(keys, firsts, states, budget)
 
     def finish(self, groups: Groups, budget: Budget) -> Table:
-        """A row for each group, in the order of the groups' values."""
+        """Return a table with one row per group, ordered by the groups' values."""
         table = Table(groups.length, {}, budget)
         for name, key in zip(self.keys, groups.keys, strict=True):
             table[name] = with_nulls(key)
@@ -192,7 +192,10 @@ class Group:
 
 
 def _sorted(groups: Groups) -> Rows:
-    """Several keys are first combined into one number, which is much cheaper to sort by."""
+    """Return the row numbers of the groups, sorted by their key values.
+
+    Several keys are first combined into one number, which is much cheaper to sort by.
+    """
     if not groups.keys:
         return row_range(0, groups.length)
     combined, *others = groups.keys
@@ -210,7 +213,7 @@ def _ranks(column: Column) -> Numbers:
 
 
 def _number(keys: list[Column], length: int, budget: Budget) -> tuple[Rows, Rows]:
-    """Each row's group, and each group's first row."""
+    """Number the groups. Return each row's group number, and each group's first row."""
     budget.check()
     if not keys:
         return array("I", [0]) * length, row_range(0, min(length, 1))

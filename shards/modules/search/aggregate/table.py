@@ -73,7 +73,7 @@ class Table:
         return Frame(self.length, self.__getitem__, self.budget)
 
     def tiebreak(self) -> Column:
-        """Orders rows that are otherwise equal, in the same way for any number of shards."""
+        """Return the column that orders otherwise equal rows, alike for any number of shards."""
         return self[RANK if RANK in self.columns else KEYS]
 
     def take(self, rows: Rows) -> Table:
@@ -91,7 +91,10 @@ class Table:
     def export(
         self, names: Iterable[Name], decode: Callable[[Coded], Any] = to_list
     ) -> dict[Name, Any]:
-        """Some columns without their dictionaries, for `pack` or a reply. Raises CommandError."""
+        """Return the named columns without dictionary encoding, for `pack` or a reply.
+
+        Raises CommandError.
+        """
         exported: dict[Name, Any] = {}
         held = 0
         for name in dict.fromkeys(names):
@@ -102,7 +105,7 @@ class Table:
 
 
 def compacted(column: Any) -> Any:
-    """A column for `pack`, which keeps only the part of its dictionary that it uses."""
+    """Prepare a column for `pack`, dropping the unused entries of its dictionary."""
     if not isinstance(column, Coded):
         return column
     codes, firsts = distinct(column, is_exact=True)
@@ -112,7 +115,7 @@ def compacted(column: Any) -> Any:
 
 
 def restored(column: Any) -> Any:
-    """An exported or compacted column after `unpack`, which turns lists into tuples."""
+    """Rebuild an exported or compacted column after `unpack`, which turns lists into tuples."""
     checkpoint()
     if isinstance(column, dict):
         return Coded(column["codes"], list(column["dictionary"]))
@@ -120,12 +123,12 @@ def restored(column: Any) -> Any:
 
 
 def imported(length: int, columns: dict[Name, Any], budget: Budget) -> Table:
-    """The reverse of `Table.export`."""
+    """Build a table from the columns that `Table.export` returned."""
     return Table(length, {name: restored(column) for name, column in columns.items()}, budget)
 
 
 def joined(tables: list[Table]) -> Table:
-    """The rows of several tables, with the columns that all have. Raises CommandError."""
+    """Concatenate tables, keeping only the columns that all have. Raises CommandError."""
     first, length = tables[0], sum(table.length for table in tables)
     require_rows(length)
     if len(tables) == 1:
@@ -165,12 +168,15 @@ _PACKED_MISSING = msgpack.ExtType(0, b"")
 
 @cache
 def _packer() -> Any:
-    """Reused, because a new one allocates a large buffer."""
+    """Return the shared msgpack Packer.
+
+    It is reused, because a new one allocates a large buffer.
+    """
     return msgpack.Packer(default=_encode)
 
 
 def pack(message: object) -> bytes:
-    """MessagePack with arrays and MISSING, for another process of this server."""
+    """Serialize a message for another process, as MessagePack extended with arrays and MISSING."""
     checkpoint()
     packed: bytes = _packer().pack(message)
     if len(packed) > PACKER_BYTES_MAX:  # its buffer never shrinks
@@ -179,6 +185,6 @@ def pack(message: object) -> bytes:
 
 
 def unpack(packed: bytes | memoryview) -> Any:
-    """The reverse of `pack`, with tuples for lists."""
+    """Deserialize a message from `pack`. Lists come back as tuples."""
     checkpoint()
     return msgpack.unpackb(packed, use_list=False, strict_map_key=False, ext_hook=_decode)

@@ -17,7 +17,7 @@ def to_number(text: bytes) -> float | None:
 
 
 def shown(text: bytes) -> bytes:
-    """The start of a client's text, made safe for an error message."""
+    """Return the start of a client's text, made safe for an error message."""
     return re.sub(rb"[^ -~]", b"?", text[:SHOWN_BYTES])
 
 

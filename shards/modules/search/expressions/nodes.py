@@ -43,7 +43,7 @@ Function: TypeAlias = Callable[..., Value]
 
 
 def column_of(node: Node, frame: Frame) -> Column:
-    """A node's result, with a value for each row."""
+    """Evaluate a node, and return its result as a column with a value for each row."""
     result = node(frame) if frame.length else []
     if isinstance(result, COLUMN_TYPES):
         return result
@@ -89,12 +89,15 @@ def _extend(operands: list[Any], nodes: list[Node], frame: Frame) -> list[Any]:
 
 
 def call(name: bytes, function: Function, arguments: list[Node]) -> Node:
-    """A function or an operator."""
+    """Return the node that calls a function or an operator on its arguments."""
     return lambda frame: apply(name, function, _extend([], arguments, frame), frame.budget)
 
 
 def chain(first: Node, rest: list[tuple[bytes, Function, Node]]) -> Node:
-    """Left-associative operators, each with its right operand."""
+    """Return the node for a chain of left-associative operators.
+
+    `rest` lists each operator with its right operand.
+    """
 
     def evaluate(frame: Frame) -> Any:
         result = first(frame)
@@ -106,7 +109,7 @@ def chain(first: Node, rest: list[tuple[bytes, Function, Node]]) -> Node:
 
 
 def logical(operands: list[Node], *, is_and: bool) -> Node:
-    """`&&` or `||`."""
+    """Return the node that joins operands with `&&` (if `is_and`) or with `||`."""
 
     def evaluate(frame: Frame) -> Any:
         undecided = columns.row_range(0, frame.length)
@@ -151,7 +154,7 @@ def exists(name: bytes) -> Node:
 
 
 def read(name: bytes) -> Node:
-    """`@name`"""
+    """Return the node for `@name`, which reads a property."""
 
     def evaluate(frame: Frame) -> Any:
         found = frame.read(name)

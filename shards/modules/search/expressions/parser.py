@@ -60,7 +60,10 @@ def _arithmetic(function: Callable[[float, float], float]) -> Operator:
 
 
 def _comparison(holds: Callable[[Any, Any], bool]) -> Operator:
-    """A string is compared with a number as a number. Null is less than any other value."""
+    """Return the operator that compares two values with `holds`.
+
+    A string is compared with a number as a number. Null is less than any other value.
+    """
     convert = number if holds in (operator.eq, operator.ne) else operand
 
     def compare(a: Value, b: Value) -> float:
@@ -134,7 +137,10 @@ class Expression:
             raise exceeded("levels of nesting in an expression", DEPTH_MAX)
 
     def _binary(self, lowest: int) -> Node:
-        """Operators of one level form a flat chain, so a long sum needs no deep recursion."""
+        """Parse binary operators of precedence level `lowest` or higher.
+
+        Operators of one level form a flat chain, so a long sum needs no deep recursion.
+        """
         self._descend()
         left = self._unary()
         while (level := LEVEL_OF.get(self._tokens[-1], -1)) >= lowest:
@@ -231,7 +237,7 @@ class Expression:
 
 
 def _tokenize(source: bytes) -> list[bytes]:
-    """The tokens, followed by an empty one."""
+    """Split an expression into tokens, followed by an empty token that marks the end."""
     tokens: list[bytes] = []
     at = 0
     while not tokens or tokens[-1]:

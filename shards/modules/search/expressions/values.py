@@ -14,7 +14,10 @@ NAN_ORDER, NULL_ORDER = (3,), (4,)
 
 
 def number(value: Value) -> float | None:
-    """The value as a number, if it is or spells one. As in Redis, an empty string is 0."""
+    """Convert a value to a number, or return None if it neither is nor spells one.
+
+    As in Redis, an empty string is 0.
+    """
     if isinstance(value, bytes):
         return to_number(value.lstrip()) if value else 0.0
     return value if isinstance(value, float) else None
@@ -29,7 +32,7 @@ def operand(value: Value) -> float:
 
 
 def text(value: Value) -> bytes:
-    """The value as a string. Like RediSearch, this keeps 12 digits of a fraction."""
+    """Convert a value to a string. Like RediSearch, this keeps 12 digits of a fraction."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, float):
@@ -38,7 +41,7 @@ def text(value: Value) -> bytes:
 
 
 def order(value: Value) -> tuple[Any, ...]:
-    """A hashable sort key: numbers, then strings, lists, NaN and null."""
+    """Return a hashable sort key that orders numbers first, then strings, lists, NaN and null."""
     if isinstance(value, bytes):
         return 1, value
     if isinstance(value, float):

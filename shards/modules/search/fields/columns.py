@@ -22,7 +22,7 @@ BYTES_OVERHEAD = 40
 
 
 def to_array(ids: BitMap) -> Ids:
-    """The ids in ascending order. O(N)"""
+    """Convert a bitmap of document IDs to an array, in ascending order. O(N)"""
     return np.frombuffer(ids.to_array(), np.uint32)
 
 
@@ -32,7 +32,7 @@ def to_bitmap(ids: Ids) -> BitMap:
 
 
 def grown(column: NDArray[Any], doc_id: int, padding: float = 0) -> NDArray[Any]:
-    """A column that is long enough for an id: the same one, or a padded copy. Amortized O(1)"""
+    """Return the column, or a padded copy if it is too short for `doc_id`. Amortized O(1)"""
     if doc_id < len(column):
         return column
     added = np.full(doc_id + doc_id // 4 + 64 - len(column), padding, column.dtype)

@@ -41,7 +41,7 @@ class GeoIndex(PointIndex):
         super().__init__()
 
     def prepare(self, values: list[Any]) -> Points:
-        """The distinct positions. Raises ValueError for anything else."""
+        """Parse a field's values into distinct geohashes. Raises ValueError for an invalid one."""
         if len(values) == 1 and not isinstance(values[0], list):
             return (position(values[0]),)
         return tuple(dict.fromkeys(map(position, scalars(values))))
@@ -49,7 +49,10 @@ class GeoIndex(PointIndex):
     def near(
         self, centre: tuple[float, float], metres: float, among: BitMap, check: Callable[[], None]
     ) -> BitMap:
-        """The documents of `among` within a radius. O(log N + M) for M in the surrounding cells"""
+        """Return the documents in `among` that have a position within `metres` of `centre`.
+
+        O(log N + M) for M positions in the surrounding cells
+        """
         shape = geohash.Shape(*centre, metres, 0, 1, False)
         areas = shape.areas()
         if sum(self.pairs.estimate(start, end - 1) for start, end in areas) <= len(among) * 16:

@@ -13,7 +13,7 @@ from shards.modules.search.schema.definition import Definition, Field
 
 
 def number(value: object) -> float:
-    """A hash value or a JSON number as a double."""
+    """Convert a hash field's value or a JSON number to a double."""
     if isinstance(value, bytes):
         if (parsed := parse_double(value)) is None:
             raise ValueError(f"Invalid numeric value: {value[:32].decode(errors='replace')!r}")
@@ -30,7 +30,7 @@ class NumericIndex(PointIndex):
         super().__init__()
 
     def prepare(self, values: list[Any]) -> Points:
-        """The distinct numbers. Raises ValueError for anything else."""
+        """Parse a field's values into distinct numbers. Raises ValueError for an invalid one."""
         if len(values) == 1 and not isinstance(values[0], list):
             return (number(values[0]),)
         return tuple(dict.fromkeys(map(number, scalars(values))))

@@ -34,7 +34,7 @@ def _first(values: Column, keys: list[bytes], ids: Rows, count: int, descending:
 def first_by_field(
     field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """The first ids by a field's `sort_column`. O(ids + count log count)"""
+    """Return the first `count` IDs, sorted by a field's `sort_column`. O(ids + count log count)"""
     listed = ids.to_array()
     return _first(sort_column(field, listed), keys, listed, count, descending)
 
@@ -42,12 +42,15 @@ def first_by_field(
 def first_by_values(
     values: list[Any], keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """The first ids, given a value or None for each. O(ids + count log count)"""
+    """Return the first `count` IDs, sorted by `values`, which has a value or None for each.
+
+    O(ids + count log count)
+    """
     return _first(values, keys, ids.to_array(), count, descending)
 
 
 def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool) -> bytes:
-    """A shard's input to `page_keys`: the values and keys of its first documents."""
+    """Pack the sort values and keys of this shard's first `count` documents, for `page_keys`."""
     first = first_by_field(field, keys, ids, count, descending)
     column = sort_column(field, first)
     values = (
@@ -62,7 +65,7 @@ def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: 
 def page_keys(
     shards: Iterable[bytes | memoryview], start: int, end: int, descending: bool
 ) -> list[bytes]:
-    """The keys of one page, in order, from every shard's `leaders`."""
+    """Merge every shard's `leaders`, and return the keys of one page in order."""
     parts = [msgpack.unpackb(packed) for packed in shards]
     values = concatenate([array("d", one) if type(one) is bytes else one for one, _ in parts])
     keys: list[bytes] = concatenate([names for _, names in parts])

@@ -17,7 +17,7 @@ Prepared = tuple[list[bytes], bytes | None]
 
 
 def as_text(value: object) -> bytes:
-    """A hash value, or a JSON string or boolean."""
+    """Convert a hash field's value, or a JSON string or boolean, to bytes. Raises ValueError."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):
@@ -36,7 +36,7 @@ class TagIndex:
         self.sort_keys = SortKeys()
 
     def normalize(self, text: bytes) -> bytes:
-        """A tag as it is indexed."""
+        """Return a tag in the form in which it is indexed."""
         return text if self.field.case_sensitive else fold(text)
 
     def prepare(self, values: list[Any]) -> Prepared:

@@ -15,7 +15,7 @@ Prepared = tuple[list[list[bytes]], str, bytes | None]
 
 
 def as_text(value: object) -> bytes:
-    """A hash value or a JSON string."""
+    """Convert a hash field's value or a JSON string to bytes. Raises ValueError."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):
@@ -25,12 +25,15 @@ def as_text(value: object) -> bytes:
 
 @lru_cache(maxsize=1)
 def encoded(words: frozenset[str]) -> frozenset[bytes]:
-    """Cached, so that fields share their stop words."""
+    """Encode stop words as bytes. The result is cached, so that fields share one set."""
     return frozenset(word.encode(errors="surrogateescape") for word in words)
 
 
 class TextIndex:
-    """Words, their frequencies and their order. An indexed empty value is the word b""."""
+    """Indexes the words of a TEXT field, with their frequencies and their order.
+
+    An indexed empty value is the word b"".
+    """
 
     def __init__(self, field: Field, definition: Definition) -> None:
         self.field = field

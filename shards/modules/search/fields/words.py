@@ -18,21 +18,21 @@ INDEXED_BYTES_MAX = 16 << 20
 
 
 def within_limit(texts: list[bytes]) -> list[bytes]:
-    """The values of one field. Raises ValueError if they are too large to index."""
+    """Return one field's values unchanged, or raise ValueError if they are too large to index."""
     if sum(map(len, texts)) > INDEXED_BYTES_MAX:
         raise ValueError(f"A TEXT or TAG field is limited to {INDEXED_BYTES_MAX} bytes")
     return texts
 
 
 def fold(text: bytes) -> bytes:
-    """UTF-8 text in lower case. Invalid bytes stay as they are."""
+    """Convert UTF-8 text to lower case. Invalid bytes stay as they are."""
     if text.isascii():
         return text.lower()
     return text.decode(errors="surrogateescape").lower().encode(errors="surrogateescape")
 
 
 def tokenize(text: bytes) -> list[bytes]:
-    """The words in lower case. Unescaped ASCII punctuation separates them, except `_`."""
+    """Split text into lower-case words at unescaped ASCII punctuation other than `_`."""
     if BACKSLASH in text:
         return [unescape(word) for word in WORD.findall(fold(text))]
     return fold(text).translate(BLANKS).split()

@@ -52,7 +52,10 @@ class View:
         return (found or {}).get(identifier, [])
 
     def text(self, doc_id: int, path: bytes, as_array: bool) -> bytes | None:
-        """A JSON path's first match, or an array of all, as JSON text. Raises CommandError."""
+        """Return a JSON path's first match, or an array of all its matches, as JSON text.
+
+        Raises CommandError.
+        """
         from shards.modules.search.index.documents import read_text
 
         return read_text(self.ctx.keyspace, self.index.keys[doc_id], path, as_array)
@@ -84,7 +87,7 @@ def open_index(
     timeout: Callable[[], float] = lambda: math.inf,
     fields: Callable[[], set[bytes]] | None = None,
 ) -> View:
-    """An index that reflects every write so far. Raises CommandError.
+    """Return a view of an index that reflects every write so far. Raises CommandError.
 
     It continues a build for up to `timeout()` seconds. Workers avoid that by holding queries back.
     If the caller names the `fields()` that it reads, other new fields may remain incomplete.

@@ -26,7 +26,7 @@ OPEN_ENDED: Final = re.compile(rb"(?:[^\[\\]|\\.|\[[^\]\\]*[^\]\\-]\])*\*", re.D
 
 @dataclass(frozen=True, slots=True)
 class KeyPatterns:
-    """A test of key names. Users with the same patterns have equal ones."""
+    """A predicate on key names, from a user's ACL key patterns. Equal patterns compare equal."""
 
     patterns: tuple[bytes, ...] | None
     """A user's key patterns as a predicate. None permits all keys."""
@@ -61,7 +61,7 @@ ALL_KEYS: Final = KeyPatterns(None)
 def permitted_keys(
     ctx: Context, access: int, commands: Collection[str] = (), index: bytes = b""
 ) -> KeyPatterns:
-    """The user's key patterns with any of this access.
+    """Return the user's ACL key patterns that grant any of the permissions in `access`.
 
     With `commands`, only the selectors that permit one of them on `index` count. That is for
     commands that read or delete documents. For the others all selectors count, as in Redis.

@@ -41,7 +41,10 @@ ALIAS_EXISTS: Final = b"Alias already exists"
 
 
 class Catalog:
-    """A shard creates it as `ctx.search` with its first index."""
+    """Holds a shard's search indexes and aliases.
+
+    The shard creates the catalog as `ctx.search` with its first index.
+    """
 
     def __init__(self, ctx: Context) -> None:
         self._ctx = ctx
@@ -114,7 +117,7 @@ class Catalog:
         self._changed([])
 
     def note_skipped(self, name: bytes, reason: bytes) -> None:
-        """Keep a note for INFO, until an index of this name is created or dropped."""
+        """Record for INFO why an index was skipped, until one so named is created or dropped."""
         if len(self.skipped) < INDEXES_MAX:
             self.skipped[name[:NAME_BYTES_MAX]] = reason[:NAME_BYTES_MAX].removeprefix(b"ERR ")
 
@@ -141,9 +144,9 @@ class Catalog:
         self._mask_version = None
 
     def flushed(self) -> None:
-        """Database 0 was flushed, which drops all indexes.
+        """Drop all indexes after a flush of database 0.
 
-        A shard's own port flushes only that shard, so they stay, also when the AOF is replayed.
+        A shard's own port flushes only that shard, so the indexes stay, even on AOF replay.
         """
         if not is_at_shard_port(self._ctx):
             self._save_for_rollback()
@@ -294,13 +297,19 @@ class Catalog:
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
 
     def shared_memory(self, index: Index) -> int:
-        """The definition and synonyms. Every shard has a copy, and only the first counts it."""
+        """Return the bytes of an index's definition and synonyms, or 0 except on the first shard.
+
+        Every shard has a copy, and only the first counts it.
+        """
         if not self._ctx.runner.memory_limit.is_first:
             return 0
         return index.definition.memory + index.synonyms.memory()
 
     def idle_indexes(self) -> list[bytes]:
-        """The TEMPORARY indexes that are due here. A replica leaves that to its primary."""
+        """Return the names of the TEMPORARY indexes whose idle time has run out on this shard.
+
+        A replica leaves their expiry to its primary.
+        """
         for index in self.follower.building():  # workers may be holding back its queries
             index.was_used = True
         return self.idle_times.expired(is_suspended=self._ctx.keyspace.replica)
@@ -352,7 +361,7 @@ class Catalog:
 
 
 class SavedCatalog:
-    """The definitions before a transaction that may be rolled back changed them."""
+    """The index definitions as they were before a transaction, kept for its rollback."""
 
     def __init__(self) -> None:
         self.catalog: Catalog | None = None

@@ -13,7 +13,10 @@ OWNERS: Final = ("shards.modules.search.fields.", "shards.modules.search.vectors
 
 
 class Disposal:
-    """Takes objects apart, so nothing else may use them or the containers in them."""
+    """Frees objects in steps, by taking them apart.
+
+    Nothing else may use these objects or the containers in them.
+    """
 
     def __init__(self) -> None:
         self._pending: list[Any] = []
@@ -22,7 +25,7 @@ class Disposal:
         return bool(self._pending)
 
     def add(self, objects: Iterable[object]) -> None:
-        """Take over some objects. O(their number)"""
+        """Queue objects to be freed. O(their number)"""
         self._pending += objects
 
     def step(self) -> None:

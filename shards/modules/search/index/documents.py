@@ -24,7 +24,7 @@ def find_json(keyspace: Keyspace, key: bytes) -> Document | None:
 def read_values(
     keyspace: Keyspace, definition: Definition, key: bytes, identifiers: Iterable[bytes]
 ) -> dict[bytes, list[Any]] | None:
-    """The values of some hash fields or JSON paths; None if the key holds no such document.
+    """Read the values of hash fields or JSON paths; None if the key holds no such document.
 
     Raises CommandError for a path that is invalid, or too costly for this document.
     """
@@ -36,7 +36,10 @@ def read_values(
 
 
 def read_text(keyspace: Keyspace, key: bytes, path: bytes, as_array: bool = False) -> bytes | None:
-    """A JSON path's first match, or an array of all, as JSON text. Raises CommandError."""
+    """Return a JSON path's first match, or an array of all its matches, as JSON text.
+
+    Raises CommandError.
+    """
     document = find_json(keyspace, key)
     return None if document is None else document.text(compile_path(path), as_array)
 

@@ -171,7 +171,7 @@ class Follower:
         return bool(self._scans)
 
     def rebuild(self) -> None:
-        """Start over, because keys were loaded without effects."""
+        """Schedule a rebuild of all indexes, after keys were loaded without change events."""
         if self._indexes:
             self._changed.invalidate()
 
@@ -186,14 +186,17 @@ class Follower:
         self.imported.clear()
 
     def add_imported(self, keys: Iterable[bytes]) -> None:
-        """A migration has written or deleted these keys, in slots that are not served yet."""
+        """Queue for indexing the keys that a migration has changed in slots not yet served."""
         if self._indexes:
             prefixes, lengths = self._by_prefix, self._prefix_lengths
             self.imported.update(key for key in keys for n in lengths if key[:n] in prefixes)
             self._on_work()
 
     def slots_changed(self, before: bytes | None, after: bytes | None) -> None:
-        """The shard serves other slots from now on. O(documents), vectorized"""
+        """Update the indexes after a change of the slots that the shard serves.
+
+        O(documents), vectorized
+        """
         if not self._indexes or (old := slot_bits(before)) == (new := slot_bits(after)):
             return
         if old & ~new:
@@ -269,7 +272,7 @@ class Follower:
     # Work
 
     def apply_writes(self) -> None:
-        """Apply every write so far."""
+        """Bring the indexes up to date with every write so far."""
         if self.is_replaced:
             self._restart()
         while self._changed.keys:

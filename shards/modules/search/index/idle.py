@@ -10,7 +10,11 @@ if TYPE_CHECKING:
 
 
 class IdleTimes:
-    """A use only sets `Index.was_used`, and is dated by the next `expired`: late, never early."""
+    """Tracks how long each TEMPORARY index has been unused.
+
+    A use only sets `Index.was_used`. The next `expired` restarts the timer, so an index may expire
+    late, but never early.
+    """
 
     def __init__(self) -> None:
         self._deadlines: dict[Index, float] = {}
@@ -28,7 +32,10 @@ class IdleTimes:
         self._deadlines.pop(index, None)
 
     def expired(self, *, is_suspended: bool) -> list[bytes]:
-        """The names of those whose time is up. Suspension restarts all timers. O(indexes)"""
+        """Return the names of the indexes whose idle time has run out. O(indexes)
+
+        `is_suspended` restarts all timers.
+        """
         now = monotonic()
         for index in self._deadlines:
             if index.was_used or is_suspended:

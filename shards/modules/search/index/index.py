@@ -34,12 +34,18 @@ SCORE_BYTES: Final = 64
 
 
 def fingerprint(values: list[Any]) -> int:
-    """A keyed 64-bit hash. Version 2 of marshal does not depend on object identity."""
+    """Return a keyed 64-bit hash of a field's values.
+
+    It uses version 2 of marshal, whose output does not depend on object identity.
+    """
     return hash(marshal.dumps(values, 2)) or 1
 
 
 class Index:
-    """Knows nothing of the keyspace: its owner calls `put` and `delete`."""
+    """One search index on one shard: its documents and the indexes of their fields.
+
+    It knows nothing of the keyspace: its owner calls `put` and `delete`.
+    """
 
     def __init__(self, definition: Definition) -> None:
         self.definition = definition
@@ -98,7 +104,10 @@ class Index:
             self._columns.append((field, created, present, fingerprints))
 
     def creation(self) -> list[bytes]:
-        """Return its FT.CREATE. Cached, as a transaction that changes any definition saves all."""
+        """Return the FT.CREATE command that recreates this index.
+
+        It is cached, because a transaction that changes any definition saves them all.
+        """
         self._creation = self._creation or tuple(create_command(self.definition))
         return list(self._creation)
 
@@ -185,12 +194,12 @@ class Index:
             self.failed[name] = self.failed.get(name, (0,))[0] + 1, reason, key
 
     def unready(self) -> set[bytes]:
-        """The pending attributes, and the wildcards that match them."""
+        """Return the attributes that are still being built, and the wildcards that match them."""
         types = {field.type for field in self.definition.fields if field.name in self.pending}
         return {*self.pending, ANY_FIELD, *([ANY_TEXT_FIELD] if "TEXT" in types else [])}
 
     def complete_fields(self) -> None:
-        """The pending fields have seen every document, so their rejections take effect."""
+        """Mark the pending fields as built, and hide the documents that they rejected."""
         self.pending.clear()
         self.masked |= self._doomed
         self._doomed.clear()
@@ -211,13 +220,16 @@ class Index:
         self.delete(self.keys[self.masked.max()])
 
     def outside(self, slots: bytes) -> BitMap:
-        """The live ids whose byte in `slots` is 0. O(ids), vectorized"""
+        """Return the IDs of the live documents whose slot is 0 in the mask `slots`.
+
+        O(ids), vectorized
+        """
         flags = np.frombuffer(slots, np.uint8).take(np.frombuffer(self._slots, np.uint16))
         ids = (flags == 0).nonzero()[0].astype(np.uint32)
         return self.live & BitMap(array("I", ids.tobytes()))
 
     def update_slots(self, first: int, count: int) -> bool:
-        """Compute the slots of some ids again; returns whether more ids follow."""
+        """Recompute the slots of `count` document IDs from `first`. Return whether more follow."""
         end = first + count
         self._slots[first:end] = array("H", map(key_slot, self.keys[first:end]))
         return end < len(self.keys)

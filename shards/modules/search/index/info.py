@@ -69,7 +69,7 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
 
 
 def merge(descriptions: list[bytes]) -> bytes:
-    """The reply, in RediSearch's order."""
+    """Merge the shards' descriptions into the FT.INFO reply, in RediSearch's order."""
     parts = [marshal.loads(description) for description in descriptions]
     reply = Reply(parts[0]["resp"])
     definition = parse_create(parts[0]["definition"])
@@ -158,7 +158,10 @@ def describe_definition(definition: Definition) -> dict[str, Any]:
 
 
 def describe_field(field: Field, resp: int) -> list[Any] | dict[Any, Any]:
-    """RESP2 appends the flags to the pairs, and RESP3 has them in a list of their own."""
+    """Return a field's entry in FT.INFO.
+
+    RESP2 appends the flags to the name-value pairs, and RESP3 has them in a list of their own.
+    """
     pairs: list[Any] = ["identifier", field.identifier, "attribute", field.name, "type", field.type]
     if field.type == "TEXT":
         pairs += ["WEIGHT", field.weight]

@@ -28,14 +28,14 @@ class Known:
 
 
 class MatchCache:
-    """It holds two bitmaps for each query."""
+    """An LRU cache that holds, for each query, bitmaps of the tested and the matching documents."""
 
     def __init__(self) -> None:
         self.queries: dict[Hashable, Known] = {}
         self._writes = 0
 
     def get(self, query: Hashable) -> Known:
-        """The entry of a query, which may displace the least recently used one. O(1)"""
+        """Return a query's entry. A new entry may evict the least recently used one. O(1)"""
         known = self.queries[query] = self.queries.pop(query, Known())
         if len(self.queries) > QUERIES_MAX:
             del self.queries[next(iter(self.queries))]
@@ -43,7 +43,7 @@ class MatchCache:
         return known
 
     def changed(self, doc_id: int) -> None:
-        """A document has been added or has changed. O(queries)"""
+        """Mark a new or changed document as untested for every cached query. O(queries)"""
         for known in self.queries.values():
             known.tested.discard(doc_id)
         self._writes += 1

@@ -22,7 +22,7 @@ UNFINISHED: Final = 0.99
 def matching_keys(
     keyspace: Keyspace, prefixes: tuple[bytes, ...], slots: bytes | None
 ) -> Iterator[tuple[int, list[bytes]]]:
-    """Pages of the keys with these prefixes, each with the number of keys that it has passed."""
+    """Yield pages of the keys with these prefixes, each with the number of keys scanned for it."""
     known, lengths = set(prefixes), set(map(len, prefixes))
     for first, last in ranges_in(slots):
         cursor = first
@@ -40,9 +40,9 @@ def matching_keys(
 
 
 class Scan:
-    """Survives any change of the keyspace between its steps.
+    """An incremental scan of the keys for some indexes. The keyspace may change between steps.
 
-    `gained` has a byte for each slot. Without it, all keys are scanned.
+    `gained` selects the slots to scan, with one byte per slot. Without it, all keys are scanned.
     """
 
     def __init__(
@@ -70,5 +70,5 @@ class Scan:
 
     @property
     def progress(self) -> float:
-        """An estimate from 0 to 1."""
+        """Return an estimate of the scan's progress, from 0 to 1."""
         return min(self._passed / self._expected, UNFINISHED)

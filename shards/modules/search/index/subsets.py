@@ -38,7 +38,10 @@ class Subsets:
                 del self._log[:-kept]
 
     def get(self, includes: Callable[[bytes], bool]) -> BitMap:
-        """The documents whose keys pass a test. It tests only those added since the last call."""
+        """Return the documents whose keys pass `includes`.
+
+        Only the documents added since the last call are tested.
+        """
         found = self._current(includes)
         if includes in self._cached:
             self._bytes -= self._cached.pop(includes)[2]

@@ -18,7 +18,7 @@ EXACT_INTEGER_MAX = 2**53
 
 
 def field_value(view: View, doc_id: int, name: bytes) -> list[bytes | float | None]:
-    """An attribute, a hash field or a JSON path's first match, in a list that is empty without it.
+    """Load an attribute, a hash field or a JSON path's first match, as [value]; [] if missing.
 
     NUMERIC attributes, JSON numbers and JSON booleans are floats, and a JSON null is None.
     """
@@ -39,7 +39,7 @@ def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes
 def _load(
     view: View, doc_id: int, name: bytes, *, as_array: bool
 ) -> list[tuple[bytes | None, float | None]]:
-    """The value's text and, if it is a number, that number."""
+    """Load a field as [(text, number)], or [] if missing. `number` is None for a non-number."""
     definition = view.index.definition
     declared = definition.field(name)
     if name == KEY and not declared:
@@ -57,7 +57,7 @@ def _load(
 
 
 def decode_json(encoded: bytes) -> tuple[bytes | None, float | None]:
-    """A JSON value's text as replies show it and, if it is a number or a boolean, that number."""
+    """Return a JSON value's text for a reply, and its number if it is a number or boolean."""
     if (text := JSON_WORDS.get(encoded, encoded)) is None:
         return None, None
     if text.startswith(b'"'):
@@ -74,5 +74,5 @@ def all_fields(view: View, doc_id: int, dialect: int) -> dict[bytes, bytes]:
 
 
 def distance_text(distance: float) -> bytes:
-    """A yielded distance as replies show it."""
+    """Format a vector distance for a reply."""
     return b"%.12g" % distance

@@ -38,7 +38,10 @@ class Fragment:
 def with_context(
     bounds: Sequence[int], fragment: Fragment, length: int, lowest: int, highest: int
 ) -> range:
-    """The bytes of a fragment, and of the words around it that do not touch the two offsets."""
+    """Return the byte range of a fragment, widened by the words around it.
+
+    The added words lie strictly between the offsets `lowest` and `highest`.
+    """
     first, last = 2 * fragment.hits[0], 2 * fragment.hits[-1] + 1
     start, end = bounds[first], bounds[last]
     if length <= fragment.others:
@@ -75,7 +78,7 @@ class Excerpts:
             self.fields[text_field.field.identifier] = self.fields[name] = name, words
 
     def rewrite(self, source: bytes, text: bytes) -> bytes:
-        """The value of an attribute, a hash field or a JSON path. O(length)"""
+        """Highlight or summarize the value of an attribute, hash field or JSON path. O(length)"""
         if source not in self.fields:
             return text
         name, words = self.fields[source]
@@ -120,7 +123,10 @@ class Excerpts:
         return found
 
     def _gap(self, text: bytes, bounds: Sequence[int], start: int, stop: int) -> int | None:
-        """How many of these words are not stop words. None if they are too many."""
+        """Count the words from `start` to `stop` that are not stop words.
+
+        Return None if there are more than GAP_WORDS_MAX.
+        """
         count = 0
         for word in range(start, stop):
             if word % ITEMS_PER_CHECK == 0:

@@ -22,7 +22,7 @@ def block(opening: bytes, lines: Lines, closing: bytes = b"}") -> Lines:
 
 
 def term_text(text: bytes | nodes.Pattern | nodes.Fuzzy) -> bytes:
-    """A word, a tag or a pattern."""
+    """Format a word, a tag or a pattern for FT.EXPLAIN."""
     if isinstance(text, bytes):
         return text or b'""'
     if isinstance(text, nodes.Fuzzy):
@@ -34,7 +34,10 @@ def term_text(text: bytes | nodes.Pattern | nodes.Fuzzy) -> bytes:
 
 
 def range_text(node: nodes.Range) -> bytes:
-    """The parser moves an exclusive bound to the next double. Either form means the same."""
+    """Format a numeric range for FT.EXPLAIN, with each bound in its shorter form.
+
+    The parser moves an exclusive bound to the next double, so `<` and `<=` can express the same.
+    """
 
     def shorter(bound: float, outwards: float) -> tuple[float, bytes]:
         excluded = math.nextafter(bound, outwards)
@@ -52,7 +55,7 @@ def vector_text(node: nodes.Similarity, distance_name: bytes | None) -> bytes:
 
 
 def scope(node: nodes.Node) -> bytes:
-    """The prefix that names the TEXT fields of all terms in a clause, if they have the same."""
+    """Return the `@field:` prefix that all terms of a clause share, or b"" if there is none."""
     if isinstance(node, nodes.Term | nodes.Everything):
         return b"" if node.fields is None else b"@%b:" % (b"|".join(node.fields) or b"NULL")
     if isinstance(node, nodes.Negation | nodes.Optional):
@@ -77,7 +80,10 @@ def attributes(node: nodes.Node) -> bytes:
 
 
 class Explanation:
-    """Shows stems and synonym groups, but nothing that depends on the documents."""
+    """Formats a query's clauses for FT.EXPLAIN.
+
+    It shows stems and synonym groups, but nothing that depends on the documents.
+    """
 
     def __init__(self, index: Index, options: QueryOptions, shows_synonyms: bool) -> None:
         self._shows_synonyms = shows_synonyms and options.with_synonyms

@@ -53,7 +53,10 @@ def closing_entries(total: int, warnings: Iterable[bytes]) -> bytes:
 
 
 class Deadline:
-    """Long loops call `check` between bounded steps. A timeout of 0 never expires."""
+    """A query's time limit, which long loops `check` between steps.
+
+    A timeout of 0 never expires.
+    """
 
     warning = b""
     """Names the limit that has made the query's results incomplete."""

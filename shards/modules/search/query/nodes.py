@@ -15,7 +15,7 @@ class Node:
 
 @dataclass(slots=True)
 class Everything(Node):
-    """`*`, or `@field:*` for the documents that have one of some fields."""
+    """Matches all documents (`*`), or the documents that have one of some fields (`@field:*`)."""
 
     fields: tuple[bytes, ...] | None
 
@@ -76,7 +76,7 @@ class Union(Node):
 
 @dataclass(slots=True)
 class Negation(Node):
-    """`-child`"""
+    """`-child`: matches the documents that the child does not match."""
 
     child: Node
 
@@ -90,7 +90,7 @@ class Optional(Node):
 
 @dataclass(slots=True)
 class Tags(Node):
-    """`@field:{a | b}`"""
+    """`@field:{a | b}`: matches the documents that have one of the tags."""
 
     field: bytes
     tags: list[bytes | Pattern]
@@ -107,7 +107,7 @@ class Range(Node):
 
 @dataclass(slots=True)
 class Radius(Node):
-    """`@field:[longitude latitude radius unit]`"""
+    """`@field:[longitude latitude radius unit]`: matches the positions within a circle."""
 
     field: bytes
     longitude: float
@@ -117,7 +117,7 @@ class Radius(Node):
 
 @dataclass(slots=True)
 class Missing(Node):
-    """`ismissing(@field)`"""
+    """`ismissing(@field)`: matches the documents that lack the field."""
 
     field: bytes
 
@@ -135,7 +135,7 @@ class Similarity(Node):
 
 @dataclass(slots=True, kw_only=True)
 class VectorRange(Similarity):
-    """`@field:[VECTOR_RANGE radius $vector]`"""
+    """`@field:[VECTOR_RANGE radius $vector]`: matches the vectors within a distance."""
 
     radius: float
 

@@ -30,7 +30,7 @@ class Arguments:
         return self.at < len(self.args)
 
     def error(self, reason: str) -> CommandError:
-        """An error in the current option."""
+        """Build an error about the option that was read last."""
         return CommandError(b"ERR Bad arguments for %b: %b" % (self.option, reason.encode()))
 
     def next_option(self) -> bytes:
@@ -181,7 +181,7 @@ class SearchOptions(QueryOptions):
 
     @classmethod
     def parse(cls, args: list[bytes]) -> SearchOptions:
-        """The options of a whole command. Raises CommandError."""
+        """Parse the options of a whole FT.SEARCH command. Raises CommandError."""
         options, cursor = cls(), Arguments(args, 3)
         while cursor:
             word = cursor.next_option()

@@ -44,12 +44,12 @@ def parse(text: bytes, params: dict[bytes, bytes], dialect: int) -> nodes.Node:
 
 
 def intersection(children: list[nodes.Node]) -> nodes.Node:
-    """An intersection, unless there is only one child."""
+    """Return the intersection of the children, or the child itself if there is only one."""
     return children[0] if len(children) == 1 else nodes.Intersection(children)
 
 
 def union(children: list[nodes.Node]) -> nodes.Node:
-    """A union, unless there is only one child."""
+    """Return the union of the children, or the child itself if there is only one."""
     return children[0] if len(children) == 1 else nodes.Union(children)
 
 
@@ -61,7 +61,7 @@ class Parser(Scanner):
     text_terms = 0
 
     def query(self) -> nodes.Node:
-        """The whole text."""
+        """Parse the whole query text into a syntax tree."""
         if len(self.text) > limits.QUERY_BYTES_MAX:
             raise exceeded("bytes", limits.QUERY_BYTES_MAX)
         if not self.skip_separators():
@@ -81,7 +81,7 @@ class Parser(Scanner):
             raise exceeded("terms", limits.QUERY_TERMS_MAX)
 
     def expression(self, fields: Fields) -> nodes.Node:
-        """Operands, up to a closing parenthesis or the end."""
+        """Parse unions and intersections of operands, up to a closing parenthesis or the end."""
         alternatives = [[self.operand(fields)]]
         while True:
             if self.skip_separators() not in OPERAND_ENDS:
@@ -92,7 +92,7 @@ class Parser(Scanner):
                 return union([intersection(operands) for operands in alternatives])
 
     def operand(self, fields: Fields) -> nodes.Node:
-        """One operand of an intersection."""
+        """Parse one operand of an intersection."""
         choices = [self.with_attributes(self.clause(fields))]
         while self.dialect == 1 and self.skip_separators() == b"|":
             self.at += 1
@@ -100,7 +100,7 @@ class Parser(Scanner):
         return union(choices)
 
     def scope(self, operator: bytes, fields: Fields) -> nodes.Node:
-        """The operands that `-` or `~` applies to in dialect 1."""
+        """Parse the operands that `-` or `~` applies to in dialect 1."""
         operands = [self.operand(fields)]
         while self.skip_separators() not in SCOPE_ENDS[operator] or NEGATIVE_NUMBER.match(
             self.text, self.at
@@ -117,7 +117,7 @@ class Parser(Scanner):
         return node
 
     def clause(self, fields: Fields) -> nodes.Node:
-        """Anything that binds tighter than intersection and union."""
+        """Parse one clause: anything that binds tighter than intersection and union."""
         self.count_term()
         self.depth += 1
         if self.depth > limits.QUERY_DEPTH_MAX:
@@ -153,7 +153,7 @@ class Parser(Scanner):
         return node
 
     def field_clause(self, outer: Fields) -> nodes.Node:
-        """A clause that starts with `@`."""
+        """Parse a clause that starts with `@`."""
         if outer is not None and self.dialect > 1:
             raise self.error("field modifiers cannot be nested")
         self.at += 1
@@ -187,7 +187,7 @@ class Parser(Scanner):
         return nodes.Tags(names[0], tags)
 
     def text_clause(self, fields: Fields) -> nodes.Node:
-        """A word, a pattern, a phrase or `*`."""
+        """Parse a word, a pattern, a phrase or `*`."""
         if found := self.match(WILDCARD, b'w"' if fields is None else b"w"):
             text = predicates.wildcard(self, found[2])
             return self.term(text, fields, verbatim=True, is_kept=True)
@@ -227,7 +227,7 @@ class Parser(Scanner):
         )
 
     def phrase(self, text: bytes, fields: Fields) -> nodes.Node:
-        """The text between quotes."""
+        """Parse the text between quotes as an exact phrase."""
         self.has_values |= text.startswith(b"$")
         if self.dialect > 1 and text.startswith(b"$") and text[1:] in self.params:
             return self.term(unescape(self.lookup(text[1:])), fields, verbatim=True, is_kept=True)
@@ -248,7 +248,7 @@ class Parser(Scanner):
         verbatim: bool = False,
         is_kept: bool = False,
     ) -> nodes.Node:
-        """A full-text term, counted against the limit."""
+        """Build the node of a full-text term, and count it against the limit."""
         self.text_terms += 1
         if self.text_terms > limits.TEXT_TERMS_MAX:
             raise exceeded("full-text terms", limits.TEXT_TERMS_MAX)

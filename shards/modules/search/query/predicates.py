@@ -40,13 +40,13 @@ ATTRIBUTES_MAX = 16
 
 
 def wildcard(scanner: Scanner, quoted: bytes) -> bytes | nodes.Pattern:
-    """The text between the quotes of `w'...'`."""
+    """Parse the text between the quotes of `w'...'` as a wildcard pattern."""
     scanner.needs_dialect_2("a wildcard pattern")
     return pattern(scanner.lookup(quoted[1:]) if quoted.startswith(b"$") else quoted)
 
 
 def tag(scanner: Scanner) -> bytes | nodes.Pattern:
-    """One alternative between braces. A stray `*` is an error, so that it never widens a filter."""
+    """Parse one tag of `{a | b}`. A stray `*` is an error, so that it never widens a filter."""
     if found := scanner.match(QUOTED_TAG, b"w*'\""):
         before, text, after = found[1], found[2][1:-1], found[3]
         if before == b"w" and not after:
@@ -68,7 +68,7 @@ def tag(scanner: Scanner) -> bytes | nodes.Pattern:
 
 
 def comparison(scanner: Scanner, field: bytes, operator: bytes) -> nodes.Node:
-    """The rest of `@field>=number`."""
+    """Parse the number after the operator of a comparison such as `@field>=number`."""
     scanner.needs_dialect_2("a comparison")
     number = scanner.number()
     low, high = {
@@ -106,7 +106,7 @@ def bracketed(scanner: Scanner, field: bytes) -> nodes.Node:
 
 
 def radius(field: bytes, longitude: float, latitude: float, size: float, unit: bytes) -> nodes.Node:
-    """A checked geo filter."""
+    """Validate a geo filter, and return its node. Raises CommandError."""
     if unit.lower() not in METRES:
         raise CommandError(b"Invalid GeoFilter unit '%b': use m, km, mi or ft" % shown(unit))
     if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX:
@@ -137,7 +137,7 @@ def nearest(scanner: Scanner, condition: nodes.Node) -> nodes.Nearest:
 
 
 def attributes(scanner: Scanner) -> Iterator[tuple[bytes, bytes]]:
-    """The upper-case names and the values that follow `=>{`."""
+    """Parse the attributes after `=>{`, and yield each upper-case name with its value."""
     for _ in range(ATTRIBUTES_MAX + 1):
         if scanner.take(b"}"):
             return

@@ -120,7 +120,10 @@ class Definition:
 
     @cached_property
     def filter_inputs(self) -> dict[bytes, bytes]:
-        """The hash field or JSON path of each property. A hash's need not be in the schema."""
+        """Map each property in the index's FILTER to its hash field or JSON path.
+
+        A hash field need not be in the schema.
+        """
         inputs = {}
         for name in self.condition.properties if self.condition else ():
             if (field := self.field(name)) is not None:
@@ -137,5 +140,5 @@ class Definition:
 
     @cached_property
     def score_identifier(self) -> bytes | None:
-        """Where a document may hold its own score."""
+        """The hash field or JSON path in which a document may hold its own score."""
         return self.score_field or (None if self.on_json else DEFAULT_SCORE_FIELD)

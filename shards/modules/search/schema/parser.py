@@ -247,7 +247,7 @@ def parse_field_option(words: Words, options: dict[str, Any]) -> None:
 
 
 def check_path(identifier: bytes) -> None:
-    """Raise CommandError unless it is a JSON path."""
+    """Raise CommandError unless `identifier` is a valid JSON path."""
     try:
         compile_path(identifier)
     except CommandError:

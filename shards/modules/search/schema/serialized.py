@@ -68,7 +68,7 @@ def restore_commands(args: list[bytes]) -> list[list[bytes]]:
 
 
 def expanded(commands: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
-    """Stored commands, with those that stand for a snapshot of Redis translated."""
+    """Yield stored commands, translating each Redis snapshot record into the commands it holds."""
     for command in commands:
         if len(command) == 4 and command[:2] == [RESTORE, SNAPSHOT]:
             yield from _snapshot_commands(parse_int64(command[2]) or 0, command[3])
@@ -77,7 +77,10 @@ def expanded(commands: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
 
 
 def _snapshot_commands(version: int, payload: bytes) -> Iterator[list[bytes]]:
-    """Each index's commands, or else a note. An unknown encoding is read only for the names."""
+    """Yield the commands that recreate a snapshot's indexes, or a SKIPPED note for an index.
+
+    An unknown encoding is read only for the index names.
+    """
     unknown = (
         b"" if version in VERSIONS else unsupported(b"Index encoding version %d" % version).message
     )
@@ -212,6 +215,9 @@ class Decoder:
             self._next(int)
 
     def _numbers(self, *attributes: bytes) -> list[bytes]:
-        """Each with its value, unless that is 0, which stands for the default."""
+        """Read a number for each attribute, and return the names and values as arguments.
+
+        An attribute is left out if its value is 0, which stands for the default.
+        """
         values = [(attribute, self._next(int)) for attribute in attributes]
         return [word for attribute, n in values if n for word in (attribute, b"%d" % n)]

@@ -44,7 +44,7 @@ class Probe:
 
 
 class Flat:
-    """Dense rows, all of which a query reads."""
+    """The FLAT vector index: densely stored rows, all of which a query reads."""
 
     backlog = 0
 
@@ -52,7 +52,7 @@ class Flat:
         self._rows = Rows(space)
 
     def add(self, document: int, blobs: list[bytes]) -> None:
-        """Amortized O(the vectors' size)."""
+        """Store a document's vectors. Amortized O(their size)."""
         self._rows.add(document, blobs)
 
     def remove(self, document: int) -> None:

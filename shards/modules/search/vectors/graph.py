@@ -34,7 +34,7 @@ SCALARS = {
 
 
 class Graph:
-    """A search traverses the linked rows, and scans the `unlinked` ones.
+    """An HNSW graph of vector rows. A search traverses the linked rows, and scans the rest.
 
     The nodes point into the rows' pages, so rows must not move or be freed before `unlink`.
     A removed node remains as a waypoint until it is reused. The graph only proposes rows: their
@@ -82,7 +82,10 @@ class Graph:
                 self.lookups_due = min(self.lookups_due + LOOKUPS_PER_REUSE, 2 * count)
 
     def remove(self, document: int) -> None:
-        """Amortized O(its rows)."""
+        """Remove a document's vectors from the graph, and mark their rows dead.
+
+        Amortized O(the document's rows).
+        """
         for row in self.rows.documents[document]:
             if row in self.unlinked:
                 self.unlinked.remove(row)
@@ -97,7 +100,10 @@ class Graph:
         self._index.add_many(key, vector, copy=False, threads=1, dtype=self._scalar)
 
     def repair_next(self) -> None:
-        """Advance the hand by one row, which may leave that unlinked. O(1)."""
+        """Advance the clock hand by one row, and queue that row for relinking. O(1).
+
+        A row that was rewritten since the hand last passed it is skipped.
+        """
         self.repairs_due -= 1
         row = self._hand = (self._hand + 1) % self.rows.count
         if row in self._rewritten:
@@ -106,7 +112,7 @@ class Graph:
             self.unlinked.add(row)
 
     def look_up_next(self) -> None:
-        """Search for one row, and leave it unlinked unless that finds it. O(log rows)."""
+        """Search for the next row, and queue it for relinking if it is not found. O(log rows)."""
         self.lookups_due -= 1
         row = self._lookup_hand = (self._lookup_hand + 1) % self.rows.count
         if not self._index.contains_one(row):
@@ -124,7 +130,7 @@ class Graph:
         self._index.reset()
 
     def candidates(self, probe: Probe) -> tuple[Integers, Distances]:
-        """The owners and distances of allowed rows that probably include the matches."""
+        """Return the owners and distances of allowed rows that probably include the matches."""
         rows = self.rows
         found = self._traverse(probe) if probe.tuning.policy != "ADHOC_BF" else None
         if found is None:

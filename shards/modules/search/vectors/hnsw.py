@@ -15,7 +15,9 @@ LINKS_PER_QUERY_MAX = 16
 
 
 class Hnsw:
-    """A write only stores or marks a row. `work` links new rows, and queries scan them till then.
+    """The HNSW vector index, which inserts into its graph in the background.
+
+    A write only stores or marks a row. `work` links new rows, and queries scan them till then.
 
     When half of a graph's rows are dead, it is retired, and its documents move to a new graph a
     few at a time. Queries search both. Removals drive the move as well as `work`, so memory stays
@@ -33,7 +35,7 @@ class Hnsw:
         return len(self._current.unlinked)
 
     def add(self, document: int, blobs: list[bytes]) -> None:
-        """Amortized O(the vectors' size)."""
+        """Store a document's vectors, to be linked later. Amortized O(their size)."""
         self._current.add(document, blobs)
 
     def remove(self, document: int) -> None:
@@ -63,7 +65,10 @@ class Hnsw:
         return bool(self.backlog or self._retired or graph.repairs_due or graph.lookups_due)
 
     def search(self, probe: Probe) -> dict[int, float]:
-        """About O(log rows + backlog). A query also shortens a long backlog."""
+        """Return the matching documents with their distances. About O(log rows + backlog).
+
+        A query also shortens a long backlog.
+        """
         for _ in range(min(self.backlog // BACKLOG_ROWS_PER_LINK, LINKS_PER_QUERY_MAX)):
             probe.deadline.check()
             self._current.link_next()

@@ -29,7 +29,7 @@ class Deadline(Protocol):
 
 
 def allowed_positions(owners: Integers, allowed: AbstractBitMap) -> Integers:
-    """The positions of the owners that are in a set. O(owners)."""
+    """Return the positions in `owners` of the documents that are in `allowed`. O(owners)."""
     if len(owners) * LOOKUP_COST < len(allowed):
         listed = enumerate(owners.tolist())
         return np.array([at for at, one in listed if one != DEAD and one in allowed], np.int64)
@@ -85,7 +85,10 @@ class Rows:
         return self.count - 1
 
     def remove(self, document: int) -> None:
-        """Fill a document's rows with the last ones. O(their size + the moved documents' rows)."""
+        """Remove a document, and move the last rows into the gaps.
+
+        O(its vectors' size + the moved documents' rows).
+        """
         moved: dict[int, dict[int, int]] = {}
         for row in sorted(self.documents.pop(document), reverse=True):
             last = self.count - 1
@@ -126,7 +129,7 @@ class Rows:
         return self.space.matrix(self._pages[page])[at : at + stop - start]
 
     def measure(self, rows: Integers, query: Vectors, deadline: Deadline) -> Distances:
-        """The distances of scattered rows. O(their size)."""
+        """Return the distance from `query` to each of the given rows. O(their size)."""
         space, step = self.space, self.page_rows if self._reads_in_place else self._gather_rows
         if len(rows) > step:
             pieces = (rows[at : at + step] for at in range(0, len(rows), step))
@@ -190,7 +193,10 @@ class Rows:
         self.owners[row] = document
 
     def _trim(self) -> None:
-        """Keep at most one spare page, so that updates at a page boundary do not remap it."""
+        """Free unused pages.
+
+        One spare page stays, so that updates at a page boundary do not remap it.
+        """
         del self._pages[self.count // self.page_rows + 1 :]
         if len(self.owners) > 4 * max(self.count, 16):
             self.owners = self.owners[: len(self.owners) // 2].copy()

@@ -36,7 +36,10 @@ KERNELS: dict[str, Callable[..., Any]] = {
 
 
 class Space:
-    """Vectors are passed around as blobs: their little-endian elements, as in a hash field."""
+    """Validates, encodes and measures the vectors of one field.
+
+    Vectors are passed around as blobs: their little-endian elements, as in a hash field.
+    """
 
     def __init__(self, params: VectorParams) -> None:
         self.params = params
