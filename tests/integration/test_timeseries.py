@@ -227,6 +227,23 @@ def test_deleting_the_open_bucket_reopens_the_previous_one(client):
     assert samples(client, FAR) == [(0, 2)]
 
 
+def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
+    """RedisTimeSeries 1.12.2 adds that bucket to the next one, and stores only (20, 7)."""
+    ask(client, "TS.ADD", SOURCE, 15, 1)
+    run(client, f"TS.CREATE {FAR}; TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum 10")
+    ask(client, "TS.MADD", SOURCE, 12, 2, SOURCE, 25, 4, SOURCE, 35, 8)
+    assert samples(client, FAR) == [(10, 3), (20, 4)]
+
+
+@pytest.mark.parametrize(("late", "expected"), [(102, [(100, 4)]), (112, [(100, 4), (110, 2)])])
+def test_a_wider_rule_keeps_its_destination_sorted_and_unique(client, late, expected):
+    """RedisTimeSeries 1.12.2 appends (100, 4) after the late sample's bucket."""
+    rule = f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum"
+    run(client, f"TS.ADD {FAR} 0 1; TS.ADD {SOURCE} 125 1; {rule} 10; TS.ADD {SOURCE} {late} 2")
+    run(client, f"TS.DELETERULE {SOURCE} {FAR}; {rule} 100; TS.MADD {SOURCE} 130 4 {SOURCE} 205 8")
+    assert samples(client, FAR) == [(0, 1), *expected]
+
+
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
