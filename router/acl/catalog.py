@@ -117,7 +117,7 @@ class Catalog:
         return self.entries.get(name.lower())
 
     def is_unsupported(self, name: str) -> bool:
-        """Whether only newer servers have this command or @category."""
+        """Whether `name` is a command or @category that newer servers have and this one lacks."""
         name = name.lower()
         if name.startswith("@"):
             return name[1:] in unsupported.CATEGORIES and name[1:] not in self.categories

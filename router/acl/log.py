@@ -16,7 +16,7 @@ class AclLog:
         self.next_number = 0
 
     def gather(self, answers: Iterable[Sequence[Sequence[Any]] | None], most: int) -> None:
-        """Merge the processes' new denials, as if they had been logged one by one in order."""
+        """Merge the processes' new denials into the log by time, keeping `most` entries."""
         new = [Denial(*fields) for answer in answers for fields in answer or ()]
         new.sort(key=lambda entry: entry.first_ns)
         for entry in new:

@@ -204,9 +204,10 @@ class Selector:
         return b" ".join(filter(None, parts))
 
     def _withheld(self) -> set[str]:
-        """Return the SHARDIS subcommands that stay denied although a category grants them.
+        """Return the SHARDIS subcommands to deny because their Redis counterpart is denied.
 
-        For example, `+@all -shutdown` denies restarts.
+        For example, `+@all -shutdown` denies restarts. An explicit rule for SHARDIS or for the
+        subcommand overrides this.
         """
         return {
             name
@@ -269,7 +270,10 @@ class User:
         return b" ".join([*words, root.describe(), *(b"(%b)" % one.describe() for one in others)])
 
     def definition(self) -> list[str]:
-        """The ACL SETUSER arguments that recreate this user, one per selector."""
+        """Return the ACL SETUSER arguments that recreate this user.
+
+        Each additional selector is a single argument, in parentheses.
+        """
         root, *others = (text_of(one.describe()).split(" ") for one in self.selectors)
         return [
             *map(text_of, self.flags),

@@ -76,7 +76,7 @@ class Acl:
 
     @cached_property
     def native_table(self) -> NativeTable:
-        """The table that DRYRUN looks keys up in."""
+        """The compiled command table, which ACL DRYRUN uses to find a command's keys."""
         return NativeTable(self.table)
 
     def _open_user(self) -> User:
@@ -103,7 +103,7 @@ class Acl:
         return {name: user.definition() for name, user in self.users.items()}
 
     def mark_saved(self) -> None:
-        """Record that the users in effect match their file."""
+        """Remember the current users as the ones that are stored in the ACL or config file."""
         self.loaded = self.definitions()
 
     def verdict(self, user: User, call: Sequence[bytes]) -> tuple[int, int]:
@@ -221,7 +221,10 @@ class Acl:
             ) from None
 
     def definitions_in(self, content: bytes) -> dict[bytes, list[str]]:
-        """The rules of the users that loading this ACL file would leave; none if it is invalid."""
+        """Return each user's rules as they would be after loading this ACL file.
+
+        Return an empty dict if the file is invalid.
+        """
         users, errors = self._parse(content, b"")
         users.setdefault(DEFAULT_USER, self._open_user())
         return {} if errors else {name: user.definition() for name, user in users.items()}
@@ -271,7 +274,10 @@ class Acl:
         return users, errors
 
     def _apply_line(self, user: User, words: list[bytes], place: bytes) -> list[bytes]:
-        """Apply a line's rules. Report every unknown command, but only the first other error."""
+        """Apply the rules of one ACL file line to `user`, and return the error messages.
+
+        They cover every unknown command, but only the first other error. Each starts with `place`.
+        """
         errors: list[bytes] = []
         try:
             rules = joined_selectors(words)
