@@ -33,7 +33,10 @@ class PrivateDirectory:
         self._loading_flag = ""
 
     def ensure(self) -> bool:
-        """Recreate the directory if it is not intact, and return True if so. Raises OSError."""
+        """Repair the directory if it or its lock file is gone. Raises OSError.
+
+        Return whether a repair was needed.
+        """
         if not self._is_ours():
             self._create()
         elif os.path.exists(os.path.join(self.path, LOCK)):

@@ -35,7 +35,10 @@ WORKER_COUNTERS: Final = {
 
 
 class Sections(TypedDict):
-    """The router's answer, with the values that the live fields were computed from."""
+    """The router's reply to a worker's request for INFO sections.
+
+    It has each section's text, and the counters that the text was computed from.
+    """
 
     texts: dict[str, bytes]
     collected_at: int  # when the oldest stats were collected
@@ -59,7 +62,7 @@ def chosen_sections(words: list[bytes]) -> set[str]:
 
 
 def section_text(name: str, fields: Iterable[tuple[str, Any]] | str) -> bytes:
-    """A section with its title, given its fields or its lines."""
+    """Format one INFO section with its title. `fields` is (name, value) pairs or ready text."""
     if not isinstance(fields, str):
         fields = "".join(f"{key}:{value}\r\n" for key, value in fields)
     title = TITLES.get(name, name.capitalize())

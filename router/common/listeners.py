@@ -46,7 +46,11 @@ Place = tuple[int, Any]  # family and address, as bound
 
 
 def of_node(settings: Settings, port_offset: int | None) -> Settings:
-    """Return the settings for a shard's own port, or unchanged if `port_offset` is None."""
+    """Return the listener settings for a shard's own port.
+
+    The TCP and TLS ports are shifted by `port_offset`, and there is no Unix socket. If
+    `port_offset` is None, return the settings unchanged.
+    """
     if port_offset is None:
         return settings
     ports = {name: settings[name] and settings[name] + port_offset for name in ("port", "tls-port")}
@@ -81,7 +85,11 @@ class Listeners:
     """The current listening sockets, with staged changes for CONFIG SET."""
 
     def __init__(self, inherited: Sequence[Listener] = ()) -> None:
-        """Start with no listeners. `open` reuses a previous server's matching `inherited` ones."""
+        """Start with no listeners.
+
+        `inherited` holds a previous server's sockets, which `open` reuses where the address
+        matches.
+        """
         self.sockets: list[Listener] = []
         self.backlog = 0
         self._inherited = inherited
@@ -160,7 +168,10 @@ class Listeners:
         self._is_primary_port_open = is_open
 
     def _silence(self, port: int, staged: Staged) -> bool:
-        """Shut down the old sockets on this port. Return False if there are none left."""
+        """Stop listening on the old sockets on `port` that `staged` does not reuse.
+
+        Return whether there were any. They stay bound, so that the change can be rolled back.
+        """
         kept = {_place(listener) for listener in staged.listeners if listener.kind != "unix"}
         found = [
             listener
@@ -237,9 +248,10 @@ def _bind_all(
     bound: dict[Place, Listener],
     make_room: Callable[[int, Staged], bool] = lambda port, staged: False,
 ) -> None:
-    """Stage the listeners of one kind, reusing the sockets in `bound` that match.
+    """Open a listener of this kind for each `bind` address, and add it to `staged`.
 
-    Raises ListenError, after which the caller must call `staged.abandon()`.
+    Matching sockets in `bound` are reused. Raises ListenError, after which the caller must call
+    `staged.abandon()`.
     """
     port: int = settings.get(PORTS[kind], 0)
     for word in settings["bind"].split() if port else ():
@@ -326,7 +338,10 @@ def _bind(
 
 
 def _bind_and_listen_again(listener: Listener, address: Any, backlog: int) -> None:
-    """Retry after making room. The first attempt may have bound, and failed only to listen."""
+    """Bind and listen again, after our own conflicting sockets have been shut down.
+
+    A bind error is ignored, because the first attempt may have bound and failed only to listen.
+    """
     with contextlib.suppress(OSError):
         listener.bind(address)
     listener.listen(backlog)

@@ -126,7 +126,7 @@ def set_up(path: str, router: int = 0) -> LineHandler:
 
 
 def set_role(letter: str) -> None:
-    """Mark the router's lines as a primary's or a replica's."""
+    """Set the role letter in the router's log lines: M for a primary, S for a replica."""
     for handler in logger.handlers:
         if isinstance(handler.formatter, LineFormatter):
             handler.formatter.role = letter

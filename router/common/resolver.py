@@ -56,7 +56,10 @@ class Resolver:
                 await asyncio.gather(*map(self.resolve, list(self._entries)))
 
     def cached(self, host: str) -> str:
-        """The last known address, or "". Starts a lookup if it is stale."""
+        """Return the host's last known IP address, or "" if there is none, without waiting.
+
+        Start a background lookup if the cached address is missing or expired.
+        """
         if len(host) > NAME_LENGTH_MAX or not host.isprintable():
             return ""
         entry = self._entries[host] = self._entries.pop(host, Entry())
@@ -69,12 +72,12 @@ class Resolver:
         return entry.ip
 
     async def known(self, host: str) -> str:
-        """Like `cached`, but waits for a name's first lookup."""
+        """Return the cached IP address of `host`, or "". Wait only for a name's first lookup."""
         ip = self.cached(host)
         return ip if ip or self._entries.get(host, Entry()).failing else await self.resolve(host)
 
     async def resolve(self, host: str) -> str:
-        """Like `cached`, but waits for the lookup."""
+        """Return the host's IP address, or "". If a lookup is due, wait briefly for it."""
         self.cached(host)
         entry = self._entries.get(host, Entry())
         if entry.lookup:

@@ -45,7 +45,7 @@ class Machine:
             return ""
 
     def number(self, path: str, name: str) -> int | None:
-        """The first number in the line of a file that begins with this name."""
+        """Return the number that follows `name` at the start of a line in the file, or None."""
         for line in self.read(path).splitlines():
             if line.startswith(name):
                 found = line.removeprefix(name).strip(" :\t").split()
@@ -123,7 +123,7 @@ def address_space_limit(machine: Machine) -> int | None:
 
 
 def startup_obstacle() -> str:
-    """Why the server cannot start under this process's limits, or ""."""
+    """Return an error message if the address space limit is too low to start, else ""."""
     limit = address_space_limit(Machine())
     if limit is None or limit >= ADDRESS_SPACE_MIN:
         return ""
