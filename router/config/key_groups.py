@@ -18,12 +18,15 @@ IN_CLUSTER_MODE: Final = (
 
 
 def configured_groups(value: str) -> KeyGroups | None:
-    """The rules that a value stands for; None if the directive is unset."""
+    """Parse a `key-group` value into its rules. Return None if the directive is unset."""
     return KeyGroups.from_words(split_words(value) or ()) if value else None
 
 
 def value_in(text: str) -> str:
-    """The value that the lines of one config file set, without includes. Raises ValueRefused."""
+    """Return the `key-group` value that a config file's text sets. Raises ValueRefused.
+
+    Included files are not read.
+    """
     value = ""
     for line in text.split("\n"):
         name, *arguments = split_words(line) or [""]

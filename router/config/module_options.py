@@ -71,19 +71,22 @@ def _letters(name: str) -> str:
 
 
 def search_directive(option: str) -> str | None:
-    """The directive for one of RediSearch's options. Most differ only in punctuation."""
+    """Return the directive that corresponds to a RediSearch option, or None if there is none."""
     letters = "search" + _letters(option).removeprefix("search")
     others = (name for name in MODULE_DIRECTIVES_WITHOUT_EFFECT if _letters(name) == letters)
     return SEARCH_OPTIONS.get(option.upper()) or next(others, None)
 
 
 def directive_value(directive: str, value: str) -> str:
-    """An option's value as its directive spells it."""
+    """Convert a module option's value to the directive's form.
+
+    Only a result limit of -1 (unlimited) changes.
+    """
     return str(RESULTS_UNLIMITED) if directive.endswith("-results") and value == "-1" else value
 
 
 def directives_in(module: str, arguments: list[str]) -> Iterator[tuple[str, str]]:
-    """The directives and values that a module's arguments stand for. Raises ValueRefused."""
+    """Yield (directive, value) for each option in a `loadmodule` line. Raises ValueRefused."""
     rest = iter(arguments)
     for option in rest:
         names = {

@@ -76,11 +76,11 @@ def read_lines(
     finish: Callable[[], None],
     files: list[str] | None = None,
 ) -> None:
-    """Apply the lines of a text in order, expanding includes in place.
+    """Call `apply` for each line of a config text in order, expanding includes in place.
 
-    `apply` gets the words of a line, the first in lower case; `finish` is called after each text,
-    included ones too, unless a line was bad. Both raise ValueRefused. Raises ConfigError with all
-    bad lines, the first exactly as Redis reports it.
+    `apply` gets the words of a line, with the first in lower case. `finish` is called at the end of
+    the text and of each included file, unless a line was bad. Both may raise ValueRefused. Raises
+    ConfigError listing all bad lines, the first exactly as Redis reports it.
     """
     errors: list[str] = []
 
@@ -127,7 +127,7 @@ def read_lines(
 
 
 def suggestion(name: str, known: Collection[str]) -> str:
-    """A line to append to an error, if `name` looks like a misspelling of a known one."""
+    """Return a "Did you mean" line if `name` looks like a misspelled known name, else ""."""
     if name in known or len(name) > SUGGESTED_LENGTH_MAX:
         return ""
     close = difflib.get_close_matches(name, known, n=1, cutoff=SIMILARITY_MIN)

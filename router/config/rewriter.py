@@ -42,7 +42,10 @@ def rewrite_file(path: str, directives: Iterable[tuple[str, Rewritten]]) -> None
 
 
 def rewritten(old: str, directives: Iterable[tuple[str, Rewritten]]) -> str:
-    """The new text of a file. O(lines + directives)."""
+    """Return the config file text `old` with these directives' lines replaced or appended.
+
+    O(lines + directives).
+    """
     lines: list[str] = []
     places: dict[str, deque[int]] = {}  # directive -> its lines in the file
     marked = False

@@ -19,18 +19,19 @@ WORKERS_PER_SHARD_MAX: Final = 7
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
-    """The shard count that uses the whole machine, and the most that `shards auto` chooses.
+    """Return the shard count that uses the whole machine. `shards auto` never chooses more.
 
-    In cluster mode clients connect to the shards directly, so there is one per CPU.
+    In cluster mode clients connect to the shards directly, so there is one shard per CPU.
     """
     cpus = cpus or processors()
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
 
 
 def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
-    """One worker for each CPU that is neither a shard's nor spare.
+    """Return the default worker count: one per CPU that is not used by a shard or kept spare.
 
-    Connections stay with their worker, so with `auto` the count must suit one shard as well.
+    With `auto` (`shards auto`), the count is also high enough for a server with one shard, because
+    connections cannot move to another worker later.
     """
     cpus = cpus or processors()
     beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0
@@ -42,7 +43,11 @@ def has_explicit_shards(config: Config) -> bool:
 
 
 def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True) -> None:
-    """Resolve the automatic values. Call it again once the count and the mode on disk are known."""
+    """Replace the automatic shard, worker and scheduling settings with concrete values.
+
+    Call it again once the data directory has been read: `stored_shards` is the shard count found
+    there, and `auto` is whether the stored mode lets the server choose its shard count.
+    """
     auto = auto and not has_explicit_shards(config) and not config["cluster-enabled"]
     if not has_explicit_shards(config):
         first = 1 if auto else default_shards(cluster=has_shard_ports(config.values))
@@ -61,7 +66,10 @@ def resolve_scheduling(config: Config) -> None:
 
 
 def record_shard_count(config: Config, count: int) -> None:
-    """Record the count after a resize. CONFIG REWRITE writes it only in place of another count."""
+    """Set `shards` to the count after a resize.
+
+    CONFIG REWRITE writes the new count only if an explicit count was configured.
+    """
     if has_explicit_shards(config):
         config.commit({"shards": count})
     else:

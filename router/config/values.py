@@ -327,7 +327,10 @@ class Config:
         self.loaded |= {name: self.requested(name) for name in written}
 
     def _unwritten(self, directive: Directive) -> Any:
-        """Return the value that needs no line in the file, or None if every value needs one."""
+        """Return the value at which CONFIG REWRITE may omit this directive: normally its default.
+
+        Return None if the directive must be written whatever its value.
+        """
         if Mark.OUR_DEFAULT in directive.marks and directive.name in self.given:
             return None
         return None if directive.name in self.module_options else directive.default_value()
