@@ -77,12 +77,12 @@ class Bus:
 
     @property
     def view(self) -> ClusterView:
-        """The view that workers and shards route by."""
+        """The current view of the cluster, which workers and shards use to route commands."""
         return self._role.data.view
 
     @property
     def is_up(self) -> bool:
-        """Whether the cluster is up in that view."""
+        """Whether the cluster's state is ok in this node's current view."""
         return self._role.data.is_up
 
     async def start(self, served_until: float) -> None:
@@ -234,7 +234,10 @@ class Bus:
         self._notify(self._report_message())
 
     async def _report(self) -> None:
-        """Send heartbeats. A bus that does not answer is killed, like a stuck worker."""
+        """Keep exchanging status with the bus process, and kill it if it stops answering.
+
+        The limit is worker-stuck-timeout.
+        """
         while await self.process.ready.wait():
             if self.process.link is None:
                 continue

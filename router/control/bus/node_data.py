@@ -46,9 +46,10 @@ class NodeData:
         return any(slot == one for one, _ in (*self.view.migrating, *self.view.importing))
 
     async def publish_view(self, view: ClusterView, lost_slots: Sequence[int] = ()) -> bool:
-        """Return once every responsive process has redirected its clients. Takes no locks.
+        """Publish a new cluster view, and wait until every responsive process has applied it.
 
-        The result is True if the lost slots are known to be empty.
+        Return True if no shard has keys in `lost_slots`, the slots that this node no longer owns,
+        and False if one has or did not answer. Takes no locks.
         """
         before, self.is_up = self.view, view.ok
         self.shared_view.publish(view)
@@ -103,14 +104,17 @@ class NodeData:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def deliver(self, messages: Iterable[Published]) -> None:
-        """Give messages from other nodes to local subscribers. Any shard knows them all."""
+        """Deliver pub/sub messages from other nodes to this node's subscribers.
+
+        One shard is enough, because every shard knows all subscribers.
+        """
         supervisor = self._supervisor
         shards = [one for one in supervisor.shards if one.ready and not supervisor.is_deaf(one)]
         message = Deliver(op="cluster-deliver", messages=list(messages))
         await supervisor.ask(shards[:1], message, patient=False)
 
     def relay(self, messages: list[tuple[int, Published]]) -> None:
-        """Pass a shard's messages to the bus, in order with those that other shards have sent."""
+        """Queue a shard's pub/sub messages for the bus, in order with those of the other shards."""
         self._outgoing += messages
         if self._sender is None or self._sender.done():
             self._sender = asyncio.create_task(self._send_outgoing())

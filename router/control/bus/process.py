@@ -43,7 +43,10 @@ class BusProcess:
         return (self._process and self._process.pid) or 0
 
     async def supervise(self) -> None:
-        """Keep a process running until cancelled. Returns only if the first one fails to start."""
+        """Run the bus process, and restart it whenever it exits, until cancelled.
+
+        Return only if the very first start fails.
+        """
         has_started = False
         while True:
             began = time.monotonic()
@@ -75,7 +78,10 @@ class BusProcess:
             self._process.kill()
 
     async def _reap(self) -> int | None:
-        """End the process, and wait until it has released the port and the nodes file."""
+        """Kill the bus process, and wait until it has released the port and the nodes file.
+
+        Return its exit code, or None if there is none.
+        """
         self.ready.clear()
         self.kill()
         link, process, self.link, self._process = self.link, self._process, None, None

@@ -1,4 +1,4 @@
-"""Applies the bus's assignments to the server, and reports the replication state back."""
+"""Applies the role and view that the cluster bus assigns, and reports replication state to it."""
 
 from __future__ import annotations
 
@@ -62,16 +62,25 @@ class NodeRole:
         return status._replace(data_age_ms=int((time.monotonic() - self._contact_at) * 1000))
 
     def hurry(self, seconds: float) -> None:
-        """Poll the offset faster for a while: in a manual failover, clients are waiting for it."""
+        """Poll the replication offset more often for `seconds`.
+
+        During a manual failover, paused clients wait until this replica has caught up.
+        """
         self._hurried_until = time.monotonic() + seconds
         self._poll_due.set()
 
     def restart_stopped_link(self) -> None:
-        """Restart the link after CLUSTER REPLICATE, whose assignment may be unchanged."""
+        """Restart the replication link if it has stopped.
+
+        CLUSTER REPLICATE needs this, because it may name the primary that is already assigned.
+        """
         self._replication.restart_stopped_link()
 
     async def poll(self) -> None:
-        """Poll the replication status, apart from the heartbeat, which must not wait for it."""
+        """Keep polling the replication offset and link state, for reports to the bus.
+
+        This is a separate task, so that a slow poll does not delay heartbeats.
+        """
         while True:
             hurried = self._is_replica and time.monotonic() < self._hurried_until
             with contextlib.suppress(TimeoutError):
@@ -92,7 +101,10 @@ class NodeRole:
                 self.on_change()
 
     async def apply(self, assignment: Assignment) -> None:
-        """Apply an assignment. Redirect clients before a demotion; admit them after a promotion."""
+        """Apply the role, cluster view and write pause that the bus has assigned to this node.
+
+        Clients are redirected before a demotion, and admitted only after a promotion.
+        """
         async with self._applying:
             if assignment.is_replica:
                 await self._be_replica(assignment)
@@ -140,7 +152,10 @@ class NodeRole:
             self._replication.writes.release(FAILOVER)
 
     async def _hand_over(self, seconds: float) -> None:
-        """Report the final offset and the replicas that share its history, until cancelled."""
+        """Pause writes for `seconds` for a manual failover, and report to the bus until cancelled.
+
+        The bus gets the final replication offset and the replicas that are synced to this history.
+        """
         replication = self._replication
         replication.writes.hold(FAILOVER, seconds)
         status = await replication.writes.final_status()

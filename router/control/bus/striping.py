@@ -12,10 +12,10 @@ from router.control.durability.aof.location import AofLocation
 
 
 def stripe_new_node(config: Config, place: AofLocation) -> None:
-    """Store a striped slot map, so that whichever range the node gets uses all of its shards.
+    """Store a slot map that interleaves a new cluster node's slots across its shards.
 
-    An existing AOF depends on the map that it was written with, so that map stays.
-    Raises LayoutError, OSError.
+    Any slot range that the node gets then uses all shards. Do nothing if there is an AOF, which
+    depends on the map that it was written with. Raises LayoutError, OSError.
     """
     shards = config["shards"]
     if not is_cluster_node(config.values) or shards == 1 or place.has_aof:
