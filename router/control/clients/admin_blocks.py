@@ -58,7 +58,7 @@ class Block:
 
 @dataclass(eq=False, repr=False)
 class AdminBlocks:
-    """Grants admin blocks exclusive use of the server, one at a time.
+    """Gives each admin block (an EXEC with admin commands) exclusive use of the server in turn.
 
     `check_scripts` raises CommandError while a script is past busy-reply-threshold.
     `is_configuring` reports a CONFIG SET in progress, which may be waiting for the block.
@@ -76,7 +76,11 @@ class AdminBlocks:
         self._next_observer_at = 0.0
 
     async def begin(self, process: Child, names: Collection[str]) -> Grant:
-        """Try to start a block. Requests never queue: a refused one must be admitted again."""
+        """Try to suspend all other clients for an EXEC that contains the admin commands `names`.
+
+        Return whether that was granted, or an error for the client. Requests never queue: after a
+        refusal, the process must check the EXEC again and retry.
+        """
         observes, now = all(map(_only_observes, names)), self._pause.clock()
         is_early = observes and now < self._next_observer_at
         if self._block is not None or is_early or self._awaits_config(names):
@@ -104,10 +108,11 @@ class AdminBlocks:
         return not CONFIGURING.isdisjoint(names) and self._is_configuring()
 
     async def _settle(self, block: Block, *, must: bool) -> None:
-        """Wait for the commands in flight. Raises CommandError.
+        """Tell all processes to suspend their clients, and wait for the commands in flight.
 
-        A stuck process ends the wait, because that is when a failover needs REPLICAOF most. The
-        exception is a block that `must` guarantee that no write follows.
+        Stop waiting after a timeout, or if a process is stuck: a failover then needs REPLICAOF
+        most. With `must`, no write may follow, so a timeout raises CommandError instead. So does a
+        busy script.
         """
         supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
         message: Pause = {**self._pause.announcement(), "for_block": True}
@@ -128,10 +133,10 @@ class AdminBlocks:
         await self._drain_stream()  # so that the offset covers those commands
 
     def _watch(self, block: Block) -> None:
-        """End the block if its process has died, or relax its isolation if it may take long.
+        """Poll a running admin EXEC, and end it if its process has died.
 
-        Only writes, or nothing, then stay suspended. PING and SCRIPT KILL then get through, and so
-        do reads of the healthy shards.
+        If a script or process is busy or stuck, let other clients resume, so that PING, SCRIPT KILL
+        and reads of healthy shards get through. Writes stay paused unless the EXEC only observes.
         """
         if block.process.epoch != block.epoch or block.process.link is None:
             self._release(block)

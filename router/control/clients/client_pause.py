@@ -36,7 +36,10 @@ class ClientPause:
         return any(until > self.clock() for until in self.holds.values())
 
     def hold(self, reason: str, seconds: float | None = None) -> None:
-        """Pause writes for an internal reason, such as a failover. CLIENT UNPAUSE has no effect."""
+        """Pause writes for an internal reason, such as a failover, for `seconds` or indefinitely.
+
+        CLIENT UNPAUSE does not end this pause.
+        """
         self.holds[reason] = self.clock() + (INDEFINITE_SECONDS if seconds is None else seconds)
 
     @property
@@ -44,7 +47,7 @@ class ClientPause:
         return bool(self.fenced_until)
 
     def fence(self, is_fenced: bool) -> None:
-        """Pause or resume writes other than PUBLISH.
+        """Pause all writes except PUBLISH if `is_fenced`, and otherwise end that pause.
 
         PUBLISH is exempt because the sentinels' PINGs would queue behind their hello messages.
         """
@@ -66,19 +69,23 @@ class ClientPause:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the last announcement still includes a CLIENT PAUSE that has expired.
+        """Whether the pause state differs from the one last sent to the processes.
 
-        The processes know only one end time, which a hold or the fence extends.
+        That happens when a CLIENT PAUSE expires during an internal pause, because the processes
+        know only the later end time.
         """
         return self.state != self._announced
 
     def announcement(self) -> Pause:
-        """The control message with this state. It is answered once commands in flight finish."""
+        """Return the control message with the current pause state, and record that state as sent.
+
+        A process answers the message once its commands in flight have finished.
+        """
         mode, until = self._announced = self.state
         return {"op": "pause", "mode": mode, "until": until}
 
     async def after_block(self) -> None:
-        """Wait for the admin block that runs now, if any, but not for the next one."""
+        """Wait until the running EXEC with admin commands, if any, ends. Later ones are ignored."""
         if self.for_block:
             self.block_ended.clear()
             await self.block_ended.wait()

@@ -42,7 +42,10 @@ class MonitorFeed:
         self._task: asyncio.Task[None] | None = None
 
     async def begin(self, process: Child) -> None:
-        """Register a MONITOR client of this process. It sees all that runs after this returns."""
+        """Register a MONITOR client connected to `process`.
+
+        The client sees every command that runs after this returns.
+        """
         self.begun += 1
         self.viewers.add(process)
         async with self._changing:
@@ -108,7 +111,7 @@ class MonitorFeed:
             await self._switch(False)
 
     def _take_late(self, process: Child, answer: Any) -> None:
-        """Keep the late answer of a shard that was running a busy script, for the next round."""
+        """Keep MONITOR lines that a busy shard sent late, for the next merge."""
         if self.on:
             self._late.append((process, answer))
             self.due.set()

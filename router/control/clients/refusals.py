@@ -32,7 +32,7 @@ def aof_write_error(error: str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Restrictions:
-    """The errors that follow from the replication state; b"" for none."""
+    """The error replies that the replication state imposes, by kind of command; b"" allows it."""
 
     writes: bytes = b""
     data: bytes = b""  # for commands without the STALE flag
@@ -95,7 +95,10 @@ class Refusals:
         return any(reason.startswith("aof") for reason in self._writes)
 
     def restrict(self, restrictions: Restrictions) -> None:
-        """Apply new restrictions. They precede any later control message, but are not awaited."""
+        """Store new replication restrictions, and send them to all processes without waiting.
+
+        Each process applies them before any later control message.
+        """
         if restrictions != self.restrictions:
             self.restrictions, self._told = restrictions, None
             if self.supervisor is not None:
@@ -106,9 +109,10 @@ class Refusals:
     async def set_loading(
         self, loading: bool, *, serves_reads: bool = False, briefly: bool = False
     ) -> None:
-        """Set whether a replica is loading its primary's snapshot.
+        """Tell all processes whether this replica is loading its primary's snapshot.
 
-        With `briefly`, commands wait.
+        With `serves_reads`, reads continue during the load. Otherwise commands fail with LOADING,
+        or wait if `briefly` is set.
         """
         self._loads_briefly = briefly and not serves_reads
         self._loading, self._loads_async = loading and not serves_reads, loading and serves_reads
