@@ -180,7 +180,7 @@ async def client_unblock(call: Call, fanout: Fanout, **_: object) -> None:
 
 
 async def _apply_pause(fanout: Fanout, pause: ClientPause, caller: Caller) -> None:
-    """Send the pause to all processes. Inside EXEC, the end of the admin block does that."""
+    """Send the pause state to all processes. Inside EXEC do nothing: it is sent when EXEC ends."""
     if not caller.get("exec"):
         await fanout.broadcast(pause.announcement())
 

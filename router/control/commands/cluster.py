@@ -35,7 +35,10 @@ CHANGES: dict[str, Any] = {"flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE}
 
 
 def node_of(config: Config, caller: Caller) -> int:
-    """Return the node that the caller is addressing. Raises CommandError."""
+    """Return the index of the shard whose port the caller is on, or 0 for the main port.
+
+    Raises CommandError if cluster mode is off.
+    """
     if not config["cluster-enabled"]:
         raise CommandError(CLUSTER_DISABLED)
     node: int = caller.get("node", 0)
@@ -48,9 +51,9 @@ def ids_of(supervisor: Supervisor) -> list[bytes]:
 
 
 def node_to_change(config: Config, caller: Caller) -> int:
-    """Like `node_of`, but refuse scripts: a shard cannot apply a change while it runs one.
+    """Return the index of the node whose slots the caller wants to change. Raises CommandError.
 
-    Raises CommandError.
+    Scripts are refused, because a shard cannot apply a change while it runs one.
     """
     if caller.get("script"):
         raise CommandError(NOT_FROM_SCRIPT)

@@ -89,7 +89,7 @@ async def config_help(call: Call, **_: object) -> None:
 
 
 def _is_local(caller: Caller) -> bool:
-    """Whether a client is on this machine, by the address its worker has seen."""
+    """Whether the client connected directly from this machine, by loopback or Unix socket."""
     address: str = caller.get("address", "")
     host = address.rpartition(":")[0]
     return not caller.get("relayed") and (address.startswith("/") or host in LOCAL_HOSTS)

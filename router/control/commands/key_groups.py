@@ -127,7 +127,11 @@ def _require_permission(config: Config, acl: Acl, caller: Caller) -> None:
 async def _store(
     config: Config, regrouping: Regrouping, groups: KeyGroups, *, is_pending: bool = False
 ) -> None:
-    """Keep the rules where the next start looks for them. Raises RegroupError."""
+    """Store the key groups for the next start. Raises RegroupError.
+
+    They go to the config file if `key-group` is set, and otherwise to the data directory.
+    `is_pending` means that the running server is not adopting them.
+    """
     had_pending = regrouping.has_pending
     regrouping.has_pending = is_pending and groups != active_groups()  # before the server learns
     try:
@@ -173,7 +177,7 @@ async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
 
 
 def _is_container_command() -> bool:
-    """Whether the container ends with this process: it is PID 1, or PID 1 is its init wrapper."""
+    """Whether this process is a container's main command: PID 1, or run by an init that is."""
     if os.getpid() == 1:
         return True
     try:

@@ -208,7 +208,10 @@ async def latency_histogram(call: Call, stats: ServerStats, **_: object) -> None
 
 
 def cumulative(histogram: Histogram) -> list[tuple[int, int]]:
-    """Return (microseconds, cumulative calls) at each power of two that adds calls."""
+    """Return (bound in microseconds, calls up to that bound) for power-of-two bounds.
+
+    Bounds that add no calls are omitted.
+    """
     total = sum(histogram.values())
     steps: list[tuple[int, int]] = []
     bound, count = FIRST_STEP_NS, 0

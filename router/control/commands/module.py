@@ -61,5 +61,5 @@ async def module_unload(config: Config, **_: object) -> None:
 
 
 def refuse(config: Config, reason: bytes) -> None:
-    """Raise `reason`, or the "not allowed" error if enable-module-command is not yes."""
+    """Raise CommandError: `reason` if enable-module-command is yes, else "not allowed"."""
     raise CommandError(reason if config.show("enable-module-command") == "yes" else NOT_ALLOWED)

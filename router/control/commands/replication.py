@@ -109,7 +109,10 @@ async def replicaof(
 
 
 def _require_main_port(caller: Caller, name: bytes) -> None:
-    """Refuse a client of primary-port, which cannot know which server it would reconfigure."""
+    """Raise CommandError if the caller is on primary-port.
+
+    That port can lead to any server of the group, so the caller could reconfigure the wrong one.
+    """
     if caller.get("primary-port"):
         raise CommandError(b"ERR %b is not allowed on primary-port. Use the main port" % name)
 
@@ -348,7 +351,10 @@ async def waitaof(
 async def _await_regular_fsync(
     config: Config, supervisor: Supervisor, saver: Saver, rewriter: Rewriter
 ) -> bool:
-    """Wait for the shards' regular fsyncs, and return whether they covered all earlier writes."""
+    """Wait until each shard's periodic fsync covers the writes so far, without forcing one.
+
+    Return whether those writes are now on disk in a complete AOF; False after a timeout.
+    """
     barrier = saver.barrier
     deadline, epochs = time.monotonic() + FSYNC_WAIT_SECONDS_MAX, barrier.epochs
     wanted: list[int] = []

@@ -279,7 +279,10 @@ def parse_slots(text: bytes) -> list[int]:
 
 
 def _require_own_port(config: Config, caller: Caller) -> None:
-    """Refuse a caller on primary-port, which would lead to another server after the handover."""
+    """Raise CommandError if the caller is on the primary-port of a sentinel group's member.
+
+    After a handover, that port would lead to another server.
+    """
     if caller.get("primary-port") and config["sentinel-group"]:
         raise CommandError(
             b"ERR primary-port leads to any server of the group. Use the main port of the one that "

@@ -79,7 +79,10 @@ async def script_flush(call: Call, sharing: Sharing | None, **_: object) -> None
 
 
 def routed_to_group(table: CommandTable) -> CommandTable:
-    """Return the command table for a member's clients."""
+    """Return a copy of the table in which SCRIPT LOAD and SCRIPT FLUSH run in the router.
+
+    The router shares their effect with the other members of the group.
+    """
     handlers: dict[str, Handler] = {"SCRIPT|LOAD": script_load, "SCRIPT|FLUSH": script_flush}
 
     def routed(declared: Command) -> Command:

@@ -46,7 +46,7 @@ def count_of(given: dict[bytes, bytes]) -> int:
 
 
 async def surveys(fanout: Fanout, caller: Caller) -> dict[int, SurveyFigures]:
-    """Return the key statistics of the shards that the caller is addressing."""
+    """Return sampled key statistics by shard index. On a shard's own port, only that shard's."""
     answers = await fanout.ask_shards({"op": "survey", "slots": False})
     node = caller.get("node")
     return {
