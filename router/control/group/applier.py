@@ -42,10 +42,11 @@ class Applier:
         self._has_revoked_links = False
 
     async def apply_users(self, caller: int, *, was_stale: bool) -> None:
-        """Apply the user changes that are due, and disconnect clients whose password is revoked.
+        """Apply the group's pending ACL changes, and disconnect clients whose password is revoked.
 
-        With `was_stale`, disconnect all clients of the changed users: this server may have let
-        anybody log in as them.
+        `caller` is the ID of the client that caused this. `was_stale` means that this server's
+        users were out of date and may have let anyone in, so all clients of the changed users are
+        disconnected.
         """
         if (message := self._state.adopt_users()) is None:
             return
@@ -66,9 +67,10 @@ class Applier:
         return links
 
     def drop_revoked_links(self, members: Collection[str]) -> None:
-        """Start disconnecting the replicas whose password is revoked, except those at `members`.
+        """Start disconnecting the replicas whose password is revoked, except the group's members.
 
-        A member behind NAT is not recognized, so this waits until it could log in again.
+        `members` has the members' link addresses. A member behind NAT is not recognized, so do
+        nothing until masteruser and masterauth are valid and would let it log in again.
         """
         is_idle = self._dropping is None or self._dropping.done()
         if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):
@@ -87,7 +89,10 @@ class Applier:
         return await supervisor.ask(supervisor.client_holders, request, patient=False)
 
     async def apply_settings(self) -> None:
-        """Apply the group's pending settings. One that fails stays due, and delays no other."""
+        """Apply the group's pending settings.
+
+        A setting that fails stays pending, and does not block the others.
+        """
         async with self._settings_lock:
             due = self._state.due_settings()
             self.rejected &= due.keys()

@@ -100,12 +100,15 @@ class Ledger:
         return self._highest
 
     def settle(self) -> None:
-        """Allow old deleted users to be forgotten. Call when all members have stored this copy."""
+        """Mark all changes so far as stored everywhere, so that old deleted users can be dropped.
+
+        Call this only once all members have stored this copy.
+        """
         if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
             self.merge({SETTLED: Entry(self._highest, "")})
 
     def _deleted(self) -> list[tuple[int, str]]:
-        """The stamps and names of the users that may be forgotten, newest first."""
+        """Return (stamp, name) for each deleted user whose entries may be dropped, newest first."""
         users = self.newest_first(USER)
         return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
 
@@ -115,7 +118,7 @@ class Ledger:
         self.entries[key], self._digest = Entry(self._highest, value), ""
 
     def suggest(self, key: str, value: str) -> None:
-        """Set a value that loses to any change, even one that this copy has not seen."""
+        """Set a key if it has no entry, with a stamp so low that any real change overrides it."""
         if key not in self.entries:
             self.entries[key], self._digest = Entry(WEAK, value), ""
 

@@ -42,10 +42,10 @@ class Kind(Enum):
 
 @dataclass(slots=True)
 class Peer:
-    """Another server of the group, and the state of the exchanges with it.
+    """Another server of the group, and the state of the ledger exchanges with it.
 
-    `tried`, `answered` and `stored` are the last rounds in which it was contacted, answered, and
-    stored the ledger.
+    `tried`, `answered` and `stored` are the numbers of the last exchange rounds in which the server
+    was contacted, replied, and stored our ledger.
     """
 
     address: Address
@@ -100,7 +100,11 @@ class Peers:
 
     @property
     def size(self) -> int:
-        """The number of other members, even before this server has recognized its own address."""
+        """The number of other members.
+
+        Until this server has recognized its own address, one listed address is assumed to be its
+        own.
+        """
         others = self.others
         has_own = len(others) == len(self._peers) and not all(one.answered for one in others)
         return len(others) - has_own
@@ -118,7 +122,10 @@ class Peers:
                 peer.task.cancel()
 
     async def wait(self, round: int, is_done: Callable[[], bool], seconds: float) -> None:
-        """Wait for a condition, or until all members have been tried in this round."""
+        """Wait until `is_done()`, or until exchange round `round` has tried every member.
+
+        Give up silently after `seconds`.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not is_done() and any(one.tried < round for one in self.others):
@@ -126,7 +133,11 @@ class Peers:
                     await self._progress.wait()
 
     async def run_round(self, is_enough: Callable[[int], bool]) -> int:
-        """Wait until `is_enough(round)`, and briefly for the other responsive members."""
+        """Run a round, which is one ledger exchange with each other member, and return its number.
+
+        Wait until `is_enough(round)`, all members have been tried, or a timeout. Then wait briefly
+        for the remaining members, except those known to be slow.
+        """
         round, started = self.begin_round(), time.monotonic()
 
         def awaited() -> list[Peer]:
@@ -171,7 +182,10 @@ class Peers:
         peer.answered, peer.is_slow = round, False
 
     async def _identify(self, peer: Peer) -> bool:
-        """Return whether this is another member that has SHARDIS SHARE."""
+        """Read the peer's INFO, and return whether it is another member that has SHARDIS SHARE.
+
+        If not, record in `peer` what it is instead.
+        """
         info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
         peer.is_primary = info.get("role") == "master"
         if info.get("run_id") == self._run_id:
@@ -185,7 +199,10 @@ class Peers:
         return False
 
     async def _exchange(self, peer: Peer) -> bool:
-        """Return whether the member has stored all that the ledger had at the start."""
+        """Exchange differing ledger entries with the peer, in both directions.
+
+        Return whether the peer has stored everything that our ledger held when the exchange began.
+        """
         state, ledger = self._state, self._state.ledger
         digest, view, was_changing = ledger.digest, state.view(), self._is_changing()
         reply = await self._share(peer, {"digest": digest, "view": fingerprint(view)})

@@ -20,9 +20,9 @@ View = dict[str, str]
 
 @dataclass(slots=True)
 class Record:
-    """A member's stored ledger entries, and views of its config and ACL files.
+    """A member's stored ledger entries, and summaries of what its config and ACL files held.
 
-    The views tell an operator's edit from a file that is merely out of date.
+    The summaries distinguish a file that an operator edited from one that is merely out of date.
     """
 
     monitors: Sequence[str]  # the group's name at each of its sentinels and servers

@@ -1,4 +1,7 @@
-"""Makes a group one server: commands change the ledger, and all members store and apply it."""
+"""Keeps ACL users, settings and scripts the same on all members of a group.
+
+Commands write their changes to the ledger, a replicated map that every member stores and applies.
+"""
 
 from __future__ import annotations
 
@@ -97,7 +100,10 @@ class Sharing:
     # Start
 
     async def open(self, *, is_upgrade: bool) -> None:
-        """Apply the stored changes, and those of any member that answers at once."""
+        """At startup, apply the shared changes stored on disk and those that other members send.
+
+        Wait only briefly for the members, and do not ask them at all if `is_upgrade`.
+        """
         config, state = self._config, self.state
 
         async def receive(entries: Entries) -> None:
@@ -219,9 +225,11 @@ class Sharing:
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
 
     def _has_heard_enough(self) -> bool:
-        """Whether enough members have answered for this one to know every confirmed change.
+        """Whether enough members have answered for this server to know every confirmed change.
 
-        A confirmed change is on two members. This member counts only if it kept its record.
+        An answer from the primary is enough. Otherwise, a confirmed change is stored on two
+        members, so one member may be missing. This server counts as heard only if it kept its
+        stored ledger.
         """
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
@@ -264,9 +272,9 @@ class Sharing:
                 yield f"{peer.name} differs in {labels(peer.differences)}"
 
     def denial(self) -> str | None:
-        """Return a message if a member denies SHARDIS SHARE, else None.
+        """Return a message if a member's ACL denies SHARDIS SHARE to masteruser, else None.
 
-        A failover could then undo a change, although all members are of this version.
+        A failover could then undo a shared change, even though all members support sharing.
         """
         denying = (one.name for one in self._members if one.kind is Kind.DENYING)
         return next((f"{name} denies SHARDIS SHARE to masteruser" for name in denying), None)
@@ -275,9 +283,10 @@ class Sharing:
 
     @property
     def _can_confirm(self) -> bool:
-        """Whether the other members are able to confirm changes.
+        """Whether the other members are able to store shared changes, and so to confirm them.
 
-        A group that cannot share must still be able to repair that, and to finish an upgrade.
+        If not, no quorum is required, so that an operator can repair the group or finish an
+        upgrade.
         """
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
@@ -302,7 +311,11 @@ class Sharing:
         return bool(is_wanted and has_others and self._can_confirm)
 
     def _refusal(self, round: int, is_strict: bool) -> bytes:
-        """Why this member must not change the group, or b"" if it may."""
+        """Return the error reply if this member must not make a shared change, else b"".
+
+        It must not if the other members reject its login, or if `is_strict` requires a quorum and
+        exchange round `round` did not reach one.
+        """
         if any(one.error == REJECTS for one in self._members):
             if not any(map(self.state.accepts, self.state.logins())):
                 return b""  # the group has locked itself out, and only a change can repair that
@@ -328,11 +341,12 @@ class Sharing:
         *,
         is_script: bool = False,
     ) -> AsyncIterator[None]:
-        """Catch up, let a command make its change, then spread it. Raises CommandError.
+        """Wrap a command that changes shared users, settings or scripts. Raises CommandError.
 
-        `settings` are the shared directives that it sets. If it revokes masterauth, the members
-        switch to one of its `passwords`. If the `client` has a "user", catching up must not have
-        revoked the rights with which it sent the command.
+        On entry, fetch the other members' changes. On exit, record the command's change and send it
+        to them. `settings` are the shared directives that the command sets. If it revokes
+        masterauth, the members switch to one of `passwords`. If `client` has a "user", fail when
+        the fetched changes revoke that user's access.
         """
         state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
         before, was_informed = state.facets(user), self._is_informed
@@ -374,9 +388,11 @@ class Sharing:
                 await self._outlast_primary(round, stamp)
 
     async def _outlast_primary(self, round: int, stamp: int) -> None:
-        """After a revocation since `stamp`, wait until a primary has it or must have been fenced.
+        """If access was revoked after ledger stamp `stamp`, wait until no primary still grants it.
 
-        A primary that is cut off admits revoked passwords on primary-port until it is fenced.
+        That is when the primary has answered in exchange round `round` or later, or must have
+        stopped serving. A primary that is cut off accepts revoked passwords on primary-port until
+        min-replicas-max-lag has passed.
         """
         config = self._config
 
@@ -412,7 +428,10 @@ class Sharing:
 
     @asynccontextmanager
     async def writing_files(self) -> AsyncIterator[None]:
-        """Keep the next start from taking CONFIG REWRITE or ACL SAVE for an operator's edit."""
+        """Wrap CONFIG REWRITE or ACL SAVE, and record what it writes.
+
+        The next start then does not mistake the new file for an operator's edit.
+        """
         self.state.begin_writing()
         await self._store()
         try:
@@ -440,7 +459,11 @@ class Sharing:
             await peers.wait(round, has_met, MEETING_SECONDS_MAX)
 
     async def answer(self, data: bytes, caller: int) -> bytes:
-        """Answer SHARDIS SHARE. Raises CommandError."""
+        """Handle another member's SHARDIS SHARE request, and return the JSON reply.
+
+        Merge the ledger entries that it sends, and return those that it asks for. Raises
+        CommandError.
+        """
         state, reply = self.state, dict[str, Any]()
         try:
             request = dict(json.loads(data))

@@ -75,12 +75,15 @@ def has_revoked(known: Facets, facets: Iterable[str]) -> bool:
 
 
 def loses_access(before: Facets, after: Facets) -> bool:
-    """Whether a client that has logged in as this user may be unable to do so again."""
+    """Whether a user's change from `before` to `after` may invalidate an existing login.
+
+    Changes to permissions alone do not count.
+    """
     return any(after.get(facet) != value for facet, value in before.items() if facet != RULES)
 
 
 def has_restricted(ledger: Ledger, stamp: int) -> bool:
-    """Whether the changes after `stamp` may have taken anything away from an existing user."""
+    """Whether a change after `stamp` may have revoked an existing user's permissions or login."""
     changes = by_user((key, one.value) for key, one in ledger.entries.items() if one.stamp > stamp)
     return any(
         facet == RULES or value == "off" or value.startswith(REMOVED)
@@ -93,7 +96,11 @@ def has_restricted(ledger: Ledger, stamp: int) -> bool:
 def record_change(
     ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, *, is_in_file: bool
 ) -> None:
-    """Record a command's effect on a user. `known` is what the ledger has for it."""
+    """Write a command's change of the user `name`, from `before` to `after`, to the ledger.
+
+    `known` is the ledger's current data for the user. If the user is deleted but `is_in_file`, the
+    deletion is kept permanently.
+    """
     old = live(known) if known else before
     for facet, value in old.items():
         ledger.suggest(key_of(name, facet), value)
@@ -112,9 +119,10 @@ def record_edit(
     after: Mapping[str, str],
     edited: Collection[str],
 ) -> bool:
-    """Record the `edited` facets of a user in a file. Return False if its passwords were ignored.
+    """Write an operator's edit of a user in a config or ACL file to the ledger.
 
-    Passwords are ignored if the edit would restore a revoked one, or remove the need for one.
+    `edited` names the parts of the user that changed. Return False if the password changes were
+    ignored, because they would restore a revoked password or remove the need for one.
     """
     if not after:
         if EXISTS in edited:
