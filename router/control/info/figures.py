@@ -62,7 +62,10 @@ async def collect(
     drain: bool,
     node: int | None = None,
 ) -> Figures:
-    """Query all processes concurrently, so that a busy one delays INFO only once."""
+    """Collect the stats that the `chosen` INFO sections need, at least as recent as `needed`.
+
+    All processes are queried concurrently, so that a busy one delays INFO only once.
+    """
     if chosen <= WITHOUT_STATS:
         status = await replication.status(drain=drain) if "replication" in chosen else None
         return Figures(stats, [], [], {}, node, replication=status or Status())

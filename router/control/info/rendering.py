@@ -63,7 +63,10 @@ def render_sections(figures: Figures, chosen: set[str], components: Components) 
 
 
 class InfoSections:
-    """Renders INFO sections for workers. Their caches expire together, so they share one result."""
+    """Renders INFO sections for the workers' caches.
+
+    The caches expire at the same time, so requests for the same sections share one rendering.
+    """
 
     def __init__(self, components: Components) -> None:
         self._components = components
