@@ -1,4 +1,4 @@
-"""Detect a container's first process that would exit with this one."""
+"""Detects whether a container's first process would exit when this process does."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ class Process(NamedTuple):
 
 
 def waiting_init() -> str | None:
-    """The name of the init or PID 1 script that waits for us, directly or through wrappers."""
+    """Return the name of the init or PID 1 script that waits for this process, or None.
+
+    It may wait directly or through wrapper scripts.
+    """
     pid, processes = os.getpid(), _processes()
     while (child := processes.get(pid)) and (parent := processes.get(child.parent)):
         children = [one for one in processes.values() if one.parent == parent.pid]
@@ -40,7 +43,10 @@ def waiting_init() -> str | None:
 
 
 def _is_wrapper(pid: int) -> bool:
-    """A shell without operands is interactive, and outlives its commands."""
+    """Whether the process is a shell or similar wrapper that exits when its command does.
+
+    A shell without operands is interactive and outlives its commands, so it does not count.
+    """
     try:
         line = (PROC / str(pid) / "cmdline").read_text(errors="replace")
     except OSError:

@@ -23,8 +23,9 @@ class OomScore:
         self._base: int | None = None  # the original value; None while not adjusted
 
     def apply(self, mode: str, values: str, pids: Iterable[int], *, replica: bool = False) -> None:
-        """Adjust these processes. `mode` and `values` are as CONFIG GET shows them.
+        """Set the OOM score adjustment of these processes. `replica` selects a replica's value.
 
+        `mode` is oom-score-adj and `values` is oom-score-adj-values, as CONFIG GET shows them.
         Raises OSError, in which case the earlier processes remain adjusted.
         """
         if mode == "no":
