@@ -1,1 +1,1 @@
-"""The server as a client of its sentinels: its role at startup, isolation and the handover."""
+"""Sentinel group membership: choosing a role at startup, detecting isolation, and handing over."""

@@ -1,4 +1,7 @@
-"""Which role a starting server takes, given what the others answer. No I/O, and no timeouts."""
+"""Decides a starting server's role from the replies of the sentinels and the other servers.
+
+No I/O, and no timeouts.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ Fields = Mapping[str, str]
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One sentinel's answers."""
+    """One sentinel's report on the group: its primary, epoch, replicas and failover stage."""
 
     id: str
     epoch: int
@@ -35,8 +38,8 @@ class View:
     def of(cls, id: str, group: Fields, primary: Address, replicas: Sequence[Fields]) -> View:
         """Build a view from a sentinel's replies. Raises KeyError, ValueError.
 
-        `primary` is from GET-MASTER-ADDR-BY-NAME: until a failover ends, its leader's SENTINEL
-        MASTER shows the new epoch with the old address.
+        `primary` must come from GET-MASTER-ADDR-BY-NAME. Until a failover ends, SENTINEL MASTER on
+        the leading sentinel shows the new epoch with the old address.
         """
         patience_ms = LINK_DOWN_FACTOR * int(group["down-after-milliseconds"])
         return cls(
@@ -58,7 +61,10 @@ def info_fields(text: str) -> dict[str, str]:
 
 
 def named_primary(views: Sequence[View], sentinels: int) -> Address | None:
-    """The primary of the highest epoch; None unless a majority has answered."""
+    """Return the primary's address according to the sentinel with the highest epoch.
+
+    Return None unless `views` covers a majority of `sentinels`, the total count.
+    """
     if len({view.id for view in views}) <= sentinels // 2:
         return None
     return max(views, key=lambda view: view.epoch).primary
@@ -76,10 +82,11 @@ def obstacle(
     position: Position | None,
     needs_replica: bool,
 ) -> str:
-    """Why the server that the sentinels name must stay down; "" if it may resume as primary.
+    """Return why this server, which the sentinels name as primary, must not resume; "" if it may.
 
-    It may have lost writes that its replicas have. `others` has their INFO, or None for no answer.
-    `needs_replica`: it would refuse writes without one, so waiting for one costs little.
+    It may have lost writes that its replicas have. `others` maps each other server to its INFO, or
+    to None if it did not answer. `needs_replica` means that this server would refuse writes without
+    a replica, so it also waits until another server answers.
     """
     if any(view.stage not in ("", "wait_start", "select_slave") for view in views):
         return "a failover is in progress"
@@ -111,9 +118,10 @@ def obstacle(
 def is_successor(
     named: Fields, others: Sequence[Fields | None], *, has_data: bool, position: Position | None
 ) -> bool:
-    """Whether a replica has the group's newest data, and the named server has lost some.
+    """Whether this replica should replace the primary that the sentinels name.
 
-    That takes an answer from every member. `others` has the INFO of those besides these two.
+    It should if it has the group's newest data, and that primary has lost some. `named` is the
+    primary's INFO, and `others` has the INFO of the remaining members. False unless all answered.
     """
     members = [info for info in (named, *others) if info is not None]
     if len(members) <= len(others) or named.get("sentinel_state") != "asking":
@@ -135,7 +143,7 @@ def is_successor(
 
 
 def is_stale(link_down_ms: int, views: Sequence[View]) -> bool:
-    """Whether the sentinels would pass over a replica that has been cut off for this long."""
+    """Whether every sentinel would refuse to promote a replica whose link is down for this long."""
     return all(link_down_ms > view.link_down_ms_max for view in views)
 
 

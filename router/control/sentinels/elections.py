@@ -1,4 +1,4 @@
-"""A member's part in the elections of min-sync-replicas: the I/O around `Elector`."""
+"""Handles the sentinels' election requests under min-sync-replicas, doing the I/O for `Elector`."""
 
 from __future__ import annotations
 
@@ -104,9 +104,9 @@ class Elections:
         return [*guarantee.info_fields(self._reason), (FIELD, str(ballot))]
 
     def _point(self, status: Status) -> Point:
-        """Return the status's replication ID and offset.
+        """Return the replication ID and offset in `status`.
 
-        The ID is "" if the dataset is damaged, or a shard has crashed since that status.
+        The ID is "" if the dataset is damaged, or if a shard has crashed since `status` was taken.
         """
         is_valid = status.crashes == self._replication.crashes and not self._replication.damaged
         return Point(status.replid if is_valid else "", status.offset)
@@ -135,7 +135,10 @@ class Elections:
     # Whether the rules apply
 
     async def run(self) -> None:
-        """Keep surveying the group and tracking the epoch. Call after each load of the dataset."""
+        """Keep polling the group's servers and sentinels, and tracking the election epoch.
+
+        Call this after each load of the dataset.
+        """
         if SKIPPED:
             logger.warning("%s is set: elections can lose writes", VARIABLE)
         self._elector.lose()
@@ -192,7 +195,11 @@ class Elections:
         return self._elector.is_current(self._point(self._replication.replicator.status))
 
     def _keep_epoch(self) -> None:
-        """Make a primary that was not elected adopt its stored position's epoch, or step down."""
+        """Handle a primary that was not elected.
+
+        If elections are enforced, it steps down. While the group still waits to enforce them, it
+        adopts the epoch of its stored replication position.
+        """
         replication, position = self._replication, self._tracker.position
         if self._leads or _is_running(self._fencing) or not replication.is_settled:
             return
@@ -205,9 +212,9 @@ class Elections:
             self._elector.adopt(position.epoch, status.offset)
 
     async def _catch_up(self, primary: Address) -> None:
-        """Record the replication link's progress in the elector.
+        """Tell the elector which epoch this replica follows, if it does not know yet.
 
-        A link that is older than min-sync-replicas gets its epoch here.
+        This covers a replication link that was made before min-sync-replicas was turned on.
         """
         replication, elector = self._replication, self._elector
         known = self._survey.servers.get(primary)
@@ -252,7 +259,10 @@ class Elections:
         self._replication.follow(*UNKNOWN_PRIMARY)
 
     def accept_loss(self) -> bool:
-        """Let this server win without a quorum. Returns whether it was waiting for a primary."""
+        """Allow this server to be elected without a quorum, at the risk of losing writes.
+
+        Return False, and change nothing, unless it needs an election and is waiting for a primary.
+        """
         replication = self._replication
         if not self.is_binding or replication.primary is None or replication.is_link_up:
             return False
@@ -296,9 +306,10 @@ class Elections:
     # Requests from the leader of an election
 
     async def promise(self, epoch: int, leader: str, *, flush: bool) -> Ballot:
-        """Stop writing and acknowledging, and return this server's ballot. Raises Refused.
+        """Stop accepting and acknowledging writes for the election of `epoch`. Raises Refused.
 
-        With `flush`, a primary first lets its replicas catch up.
+        Return this server's ballot, which tells the sentinel `leader` how recent its data is. With
+        `flush`, a primary first lets its replicas catch up.
         """
         replication, elector = self._replication, self._elector
         if self._mode is None or not self._is_informed:
@@ -356,7 +367,10 @@ class Elections:
             replication.writes.release(REASON)
 
     async def lead(self, epoch: int, *, should_yield: bool) -> None:
-        """Become the primary of this epoch. Raises Refused."""
+        """Become the elected primary of `epoch`. Raises Refused.
+
+        With `should_yield`, hand the role over later to a member with a better replica-priority.
+        """
         elector = self._elector
         if not (self._leads and elector.epoch == epoch):  # else the request is repeated
             if self._replication.damaged or not elector.lead(epoch):

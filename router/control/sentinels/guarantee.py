@@ -1,6 +1,7 @@
-"""Why min-sync-replicas cannot keep its promise, given what the group has answered. No I/O.
+"""Explains why the no-loss guarantee of min-sync-replicas does not hold for a group. No I/O.
 
-Only an answer can be an obstacle. Silence never is, or a partition would switch the rules off.
+Only a reply from a server or sentinel can switch elections off. A missing reply never does, or a
+network partition would disable the guarantee.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class Survey:
 
     @property
     def waiting(self) -> list[Address]:
-        """The other members that still fail over as without the directive."""
+        """The other members that do not enforce min-sync-replicas elections yet."""
         ballots = {at: ballot_in(info) for at, info in self.others.items()}
         return [at for at, one in ballots.items() if one and one.mode == Mode.WAITING]
 
@@ -48,7 +49,10 @@ def ballot_in(info: Fields | None) -> Ballot | None:
 
 
 def obstacle(settings: Settings, survey: Survey) -> str | None:
-    """Why the group cannot hold fenced elections, and must fail over as without the directive."""
+    """Return why the group cannot hold min-sync-replicas elections, or None if it can.
+
+    Without them, it fails over as an ordinary sentinel group does.
+    """
     if not settings["sentinel-group"]:
         return NO_GROUP
     size = len(settings["sentinel-servers"].split())
@@ -72,7 +76,7 @@ def obstacle(settings: Settings, survey: Survey) -> str | None:
 
 
 def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
-    """Why the promise does not hold; None if it does."""
+    """Return why the no-loss guarantee of min-sync-replicas is not in force, or None if it is."""
     if reason := obstacle(settings, survey):
         return reason
     sentinels, servers = (endpoints_of(settings[f"sentinel-{x}"]) for x in ("addresses", "servers"))

@@ -60,7 +60,11 @@ class IsolationMonitor:
                 logger.warning("Closed primary-port, because this server is isolated: %s", reason)
 
     async def _is_connected(self, now: float) -> bool:
-        """Whether this server is an unfenced primary, or has just heard from its primary."""
+        """Whether this server is in contact with its group.
+
+        A primary needs the replicas that min-replicas-to-write requires. A replica must have heard
+        from its primary recently.
+        """
         config, status = self._config, await self._replication.status(drain=False)
         if self._replication.primary is None:
             wanted: int = config["min-replicas-to-write"] if config["min-replicas-max-lag"] else 0
@@ -70,7 +74,7 @@ class IsolationMonitor:
         return link.state in ("sync", "connected") and now - link.last_io <= silence_max
 
     async def _diagnose(self) -> str:
-        """Why clients should try another server; "" if they may as well wait here."""
+        """Return why clients should try another server, or "" if they may as well wait here."""
         queries = self._queries
         answers, reaches_primary = await asyncio.gather(queries.views(), self._reaches_primary())
         if reaches_primary:

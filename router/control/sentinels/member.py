@@ -89,9 +89,11 @@ class Member:
         )
 
     def fields(self, shared: list[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return this member's INFO fields, listing the candidates for promotion as replicas.
+        """Return this member's INFO fields, including the `shared` ones.
 
-        Sentinels discover replicas only in the INFO of the server that they name.
+        While it waits for a role, the servers that could be promoted are listed as its replicas,
+        because sentinels discover replicas only in the INFO of the server that they name as
+        primary.
         """
         candidates = self._candidates if self._replication.is_asking else []
         return [*self._tracker.fields, *self.elections.fields, *shared] + [
@@ -108,7 +110,10 @@ class Member:
         return self._replication.replicator.status.link.state in ("sync", "connected")
 
     async def _keep_role(self) -> None:
-        """Ask the sentinels whenever this server is a replica without a link."""
+        """Keep asking the sentinels for a role while this server is a disconnected replica.
+
+        Also start a handover if an election asked for one.
+        """
         replication = self._replication
         while True:
             if self._has_link or replication.primary != self._chosen:
@@ -122,7 +127,10 @@ class Member:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _yield_role(self) -> None:
-        """Ask for one planned switch, as soon as a replica can take over."""
+        """Request one failover to a member with a better replica-priority, once a replica is ready.
+
+        Give up after handover-timeout.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._config["handover-timeout"]):
                 while self._replication.primary is None:
@@ -136,7 +144,10 @@ class Member:
         self.elections.should_yield = False
 
     async def hand_over(self) -> None:
-        """Stop being the primary, within handover-timeout."""
+        """If this server is the primary, have the sentinels promote a replica, and wait for that.
+
+        Give up after handover-timeout.
+        """
         replication = self._replication
         if replication.primary is not None:
             return
@@ -154,7 +165,7 @@ class Member:
         return self._queries
 
     async def _take_role(self) -> str:
-        """Take the role that the sentinels assign, or return what prevents it.
+        """Take the role that the sentinels assign. Return why it has to wait, or "".
 
         REPLICAOF can change the role at any await.
         """
@@ -227,7 +238,10 @@ class Member:
         return await self._resolve(host) or host, port
 
     def _stand_in(self, views: list[View], named: Fields, others: list[Fields | None]) -> None:
-        """Become eligible without a sync if this server has the newest data."""
+        """Make this replica eligible for promotion without a sync, if it has the newest data.
+
+        `named` is the INFO of the server that the sentinels name as primary.
+        """
         replication = self._replication
         has_data, position = not replication.is_blank, self._tracker.position
         is_newest = is_successor(named, others, has_data=has_data, position=position)
@@ -253,9 +267,10 @@ class Member:
         return {address: info for address, (is_own, info) in pairs if not is_own}
 
     async def _advance_handover(self, replicas: int) -> str:
-        """Advance the handover, and return what it still waits for.
+        """Take the next step in handing the primary role to a replica.
 
-        `replicas` is how many replicas this server had as the primary.
+        Return what the handover still waits for, or "" when it is over. `replicas` is how many
+        replicas this server had as the primary.
         """
         replication = self._replication
         status = await replication.status(drain=False)

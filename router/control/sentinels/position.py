@@ -26,10 +26,9 @@ Sizes = Mapping[str, int]
 class Position:
     """A member's replication position.
 
-    After a crash the offset is a lower bound, because it is stored only once a second.
-
-    A replica's offset can therefore exceed that of a primary with more data. `confirmed` cannot:
-    it is the part of the offset that the primary had stored too.
+    `offset` is stored only once a second, so after a crash it is a lower bound, and a replica's can
+    exceed that of a primary with more data. `confirmed` is safe to compare: it is the offset up to
+    which the primary had stored its position too.
     """
 
     epoch: int
@@ -50,13 +49,16 @@ class Position:
         return self.epoch, self.offset
 
     def is_ahead_of(self, other: Position) -> bool:
-        """Whether the other certainly lacks some of this data."""
+        """Whether this position certainly includes writes that `other` lacks."""
         return (self.epoch, self.confirmed) > other.rank
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A member's stored state. Only an AOF needs `checkpoint`; a snapshot has its own offset."""
+    """The ID, epochs and replication position that a member stores on disk.
+
+    `checkpoint` is the position of the AOF. A snapshot needs none, as it contains its own offset.
+    """
 
     id: str = field(default_factory=lambda: os.urandom(20).hex())
     epochs: Mapping[str, int] = field(default_factory=dict)  # by replication ID, oldest first
@@ -107,12 +109,11 @@ class Record:
         return None if epoch is None else Position(epoch, offset, offset, replid)
 
     def of_aof(self, files: Sizes, end: int, *, has_keys: bool) -> Position | None:
-        """Return the position of the AOF, or None if it is unknown.
+        """Return the replication position of the AOF with these file sizes, or None if unknown.
 
-        `end` is the offset of a clean shutdown, or 0.
-
-        It counts in a later history too: offsets continue through failovers, and a release that
-        stores no positions may have run since the checkpoint.
+        `end` is the offset saved by a clean shutdown, or 0. It is used even if it comes from a
+        later replication history: offsets continue through failovers, and a release that stores no
+        positions may have run since the checkpoint.
         """
         position, missing = self.checkpoint, _missing_bytes(self.files, files)
         if position is None or missing is None or (missing and not has_keys):

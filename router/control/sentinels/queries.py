@@ -29,7 +29,7 @@ class LoginError(QueryError):
 
 
 class Votes(NamedTuple):
-    """A sentinel's part in the elections of min-sync-replicas."""
+    """One sentinel's election state: its last epoch, and whether it can lead an election."""
 
     id: str
     epoch: int = 0  # the highest that it has voted in
@@ -91,10 +91,11 @@ class Queries:
         return (await self._call(server, "masteruser", "masterauth", [command]))[0]
 
     async def identify(self, address: Address) -> tuple[bool | None, Fields | None]:
-        """Whether the address leads to this server, and the INFO from there.
+        """Return whether the address leads to this server, and the INFO from there or None.
 
-        The run ID decides. Being able to bind an address proves nothing: ip_nonlocal_bind allows
-        any. None if the host cannot be resolved.
+        The run ID decides, or without a reply, whether this server announces the address. The first
+        value is None if the host cannot be resolved. Binding the address would prove nothing,
+        because ip_nonlocal_bind allows any.
         """
         if (info := await self.info(address)) is not None:
             return info.get("run_id") == self._run_id, info

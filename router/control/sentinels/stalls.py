@@ -34,9 +34,8 @@ DOUBT_SECONDS_MAX: Final = 3.0
 class StallFence:
     """Pauses a primary's writes while one of its processes is stalled.
 
-    `awaits_shard` says whether commands are held for a shard's restart.
-
-    `ask` returns what the sentinels think of this server. It is None outside a group.
+    `awaits_shard` says whether commands are waiting for a shard to restart. `ask` returns whether
+    the sentinels still consider this server the primary; outside a group, `ask` is None.
     """
 
     _config: Config
@@ -68,7 +67,10 @@ class StallFence:
             self._open()
 
     def confirm_role(self) -> None:
-        """PING has been failing, so pause writes until the sentinels rule out a failover."""
+        """Pause a primary's writes until the sentinels confirm that no failover is in progress.
+
+        Call this after PING has been failing, which may have triggered one.
+        """
         if self._is_checking and self._ask is not None and self._replication.primary is None:
             self._stalled_at = time.monotonic()
             self._close("PING has been failing")
@@ -140,9 +142,10 @@ class StallFence:
             self._announce()
 
     def _abandon_writes(self) -> None:
-        """Request that clients with a write in flight be disconnected.
+        """Tell the processes to disconnect clients that have a write in flight.
 
-        This uses shared memory, because a stalled worker may read its clients before the pause.
+        This uses shared memory, because a stalled worker may read client commands before it reads
+        the control message that pauses them.
         """
         health = self._supervisor.plan.health
         health.set_contested(self._ask is not None)

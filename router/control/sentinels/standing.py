@@ -26,7 +26,7 @@ class StandingQuery:
         self._own: Address | None = None  # a stalled server is slow to answer its own INFO
 
     async def can_elect(self) -> bool:
-        """Whether enough sentinels answer, and they see a replica."""
+        """Whether a majority of sentinels answer, and each sees a replica that it could promote."""
         views = list((await self._queries.views()).values())
         has_majority = named_primary(views, len(self._queries.sentinels)) is not None
         return has_majority and all(any(view.replicas.values()) for view in views)

@@ -1,7 +1,8 @@
-"""After the crash of a shard, the primary of a group lets a replica take over.
+"""After a shard crashes, the primary of a group lets a replica take over.
 
-The crash ends the history, so the group would otherwise take no writes until a replica had finished
-a full sync. The replicas still share that history, and need none if one of them is promoted.
+The crash ends the primary's replication history, so the group would otherwise take no writes until
+a replica had finished a full sync. The replicas still share that history, and need no full sync if
+one of them is promoted.
 """
 
 from __future__ import annotations

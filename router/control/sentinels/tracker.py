@@ -72,9 +72,9 @@ class Tracker:
 
     @property
     def has_all_answered(self) -> bool:
-        """Whether the AOF of a former primary has every write that it answered.
+        """Whether this former primary's AOF contains every write that it acknowledged to clients.
 
-        Unless each one was fsynced, that takes a machine that has kept running.
+        That holds if each write was fsynced, or if the machine has not rebooted since.
         """
         is_same_boot = self._boot != "unknown" and self._boot == self._record.boot
         return bool(self._config["appendonly"] and (self._record.fsynced or is_same_boot))
@@ -89,7 +89,7 @@ class Tracker:
         return [("member_id", self._record.id), ("member_position", shown)]
 
     async def open(self) -> None:
-        """Find the position of the dataset that has been loaded."""
+        """Determine and store the replication position of the dataset that was loaded from disk."""
         if self._is_open:
             return
         record, loaded = self._record, self._replication.loaded_at
@@ -160,7 +160,7 @@ class Tracker:
 
     @property
     def _is_live(self) -> bool:
-        """Whether the dataset, and its AOF if it has one, are at the replicator's offset."""
+        """Whether the dataset, and its AOF if any, match the current replication offset."""
         replication = self._replication
         if replication.damaged or not self._rewriter.is_whole.is_set():
             return False
@@ -179,9 +179,11 @@ class Tracker:
         return Position(epoch, status.offset, status.offset, status.replid)
 
     async def _is_legitimate(self, status: Status) -> bool:
-        """Whether the sentinels name this primary or, without their majority, it has its replicas.
+        """Whether the group recognizes this server as its primary.
 
-        A promotion that the group ignores must not outrank the real primary's later writes.
+        The sentinels decide. If no majority of them answers, the server must have
+        min-replicas-to-write replicas. A promotion that the group ignores must not outrank the real
+        primary's later writes.
         """
         queries = self._queries
         named = named_primary(list((await queries.views()).values()), len(queries.sentinels))
@@ -207,7 +209,7 @@ class Tracker:
         return known
 
     async def _store(self, record: Record, position: Position | None, files: Sizes) -> None:
-        """Write the record to disk, and only then show the position to replicas."""
+        """Write the record and position to disk, and only then show the position in INFO."""
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)
         path = self._path
@@ -226,9 +228,9 @@ class Tracker:
         self._on_change()
 
     async def _forget(self) -> None:
-        """Clear the position, and delete its file.
+        """Clear the replication position, and delete the file that stores it.
 
-        With the position of an earlier history, this data would lose to older data.
+        A position left over from an earlier history would make this data rank below older data.
         """
         self._position = self._stored = None
         self._on_change()
