@@ -1,4 +1,4 @@
-"""Runs the policy of `shards auto`: measure, decide, learn key groups, resize."""
+"""Runs `shards auto`: measures the load, asks the policy, changes key groups, and resizes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ REST_FACTOR: Final = 50
 
 
 class Driver:
-    """Connects the policy to the running server."""
+    """Feeds load measurements to the `shards auto` policy, and acts on its advice."""
 
     def __init__(
         self, config: Config, meter: Meter, reshaper: Reshaper, regrouping: Regrouping
@@ -84,7 +84,10 @@ class Driver:
             logger.warning("shards auto: %s. %s", advice.reason, advice.outlook)
 
     async def _regroup(self, advice: Advice) -> bool:
-        """Apply the key groups that a split depends on. Return False if the split must wait."""
+        """Apply the key groups that `advice` requires before adding shards.
+
+        Return False if that failed, so that the resize must wait.
+        """
         if advice.groups is None or advice.groups == active_groups():
             return True
         try:

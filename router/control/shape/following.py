@@ -1,6 +1,7 @@
-"""A replica with `shards auto` takes its primary's shape, because it may get that server's load.
+"""Makes a replica with `shards auto` copy its primary's shard count and key groups.
 
-It asks over a connection of its own, so the stream, which Redis replicas share, stays as it is.
+After a failover, the replica gets that primary's load. It asks over a separate connection, so that
+the replication stream, which Redis replicas also read, is unchanged.
 """
 
 from __future__ import annotations
@@ -87,7 +88,10 @@ class Following:
             await reshaper.resize(count, reason)
 
     def _other_groups(self, rules: KeyGroups) -> KeyGroups | None:
-        """Our key groups with the primary's rules, if they differ and can be changed."""
+        """Return this server's key groups with the primary's `rules` adopted.
+
+        Return None if nothing would change, or if the groups cannot be changed now.
+        """
         is_small = self._supervisor.plan.page.total("used_memory") <= REGROUP_BYTES_MAX
         if self._regrouping.may_learn and (is_small or self._reshaper.shards == 1):
             with contextlib.suppress(ValueError):  # too many rules

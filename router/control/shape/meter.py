@@ -38,7 +38,10 @@ class Meter:
         self._unmeasured_us = COMMAND_US  # per command
 
     async def load(self) -> Load | None:
-        """The load since the last call. None if a process was replaced, reset or silent."""
+        """Return the server's load since the last call.
+
+        Return None if a process was replaced, had its counters reset, or did not answer.
+        """
         supervisor, page = self._supervisor, self._supervisor.plan.page
         shards, workers = list(supervisor.shards), list(supervisor.workers)
         keys = [page.shard(shard.index, "keys") for shard in shards]
@@ -85,7 +88,10 @@ class Meter:
         return rates if min(rates) >= 0 else []
 
     async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
-        """Fetch the only shard's sample since the last call; None if it did not answer."""
+        """Return the requests and keys that a one-shard server has sampled since the last call.
+
+        Return None if the shard did not answer.
+        """
         message: TakeSample = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
         (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)
         if answer is None:
@@ -95,7 +101,8 @@ class Meter:
     def _requests(self, sampled: Sequence[Sequence[Any]]) -> list[Request]:
         """Convert the sampled requests to the policy's `Request` objects.
 
-        Requests of one form get their median time, since any one may have been preempted.
+        Requests with the same commands all get their median time, since any one may have been
+        preempted.
         """
         forms: defaultdict[tuple[Any, ...], list[Sequence[Any]]] = defaultdict(list)
         for ids, is_exec, commands, *rest in sampled:
@@ -113,9 +120,9 @@ class Meter:
 
 
 def _with_links(request: Request) -> Request:
-    """Adjust a request's cost if it appends to a linked time series.
+    """Return the request, with its cost adjusted if it appends to a time series with compactions.
 
-    Such an append costs as much as an EXEC, wherever its destinations are.
+    Such an append costs as much as an EXEC, whichever shards hold the destination series.
     """
     if not (count := sum(map(appends_need_plan, request.keys))):
         return request

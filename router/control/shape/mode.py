@@ -1,4 +1,4 @@
-"""Whether the policy chooses the shard count: decided at startup, and changed by an operator."""
+"""Tracks whether the shard count is automatic or fixed. Startup decides; an operator can switch."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from router.control.topology.resizing.stored_count import stored_shards
 
 
 class ShardMode:
-    """The mode of a running server, and its record in the data directory."""
+    """The shard count's mode (auto, fixed or manual), and its record in the data directory."""
 
     def __init__(self, config: Config, place: AofLocation) -> None:
         self._config = config
@@ -26,7 +26,7 @@ class ShardMode:
         return self.record.mode if self.record else Mode.FIXED
 
     def choose(self) -> None:
-        """At startup: set the mode, and the process counts that follow from it. Raises OSError."""
+        """At startup, choose the mode and set the shard and worker counts. Raises OSError."""
         config = self._config
         stored = next(filter(None, map(read_mode, self._directories())), None)
         count = stored_shards(config, self._place, plain_is_one=stored is not None)

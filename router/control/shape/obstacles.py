@@ -1,4 +1,4 @@
-"""The reasons why the server must not change its shape now."""
+"""The reasons why `shards auto` must not change the shard count now."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ class Obstacles:
         return None
 
     async def shortage(self, count: int) -> str | None:
-        """Return which of memory and disk is too short for a resize to `count` shards, or None."""
+        """Return a reason if memory or disk is too low to resize to `count` shards, else None."""
         used = self.supervisor.plan.page.total("used_memory")
         added = max(count - len(self.supervisor.shards), 0)
         batch = max(used * SLOTS_AT_ONCE // SLOTS, min(used, SMALL_SHARD_BYTES))

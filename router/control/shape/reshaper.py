@@ -41,7 +41,7 @@ DECISIONS: Final = ("splits", "merges", "regroupings", "postponed", "failed")
 
 @dataclass(eq=False, repr=False)
 class Reshaper:
-    """Shows the server's state to the `shards auto` policy, and carries out its decisions."""
+    """Provides the server's state to the `shards auto` policy, and carries out its resizes."""
 
     _config: Config
     _supervisor: Supervisor
@@ -67,7 +67,7 @@ class Reshaper:
 
     @property
     def active(self) -> bool:
-        """Whether the policy is on."""
+        """Whether `shards auto` is on."""
         return self._mode.current is Mode.AUTO
 
     @property
@@ -75,7 +75,10 @@ class Reshaper:
         return len(self._supervisor.shards)
 
     def obstacle(self, *, is_following: bool = False) -> str | None:
-        """Why the policy may change nothing now, or None. Does no I/O."""
+        """Return why `shards auto` may not resize now, or None. Does no I/O.
+
+        A replica may resize only if `is_following`, that is, to copy its primary's shard count.
+        """
         if self.active and self._obstacles.replication.primary is not None and not is_following:
             return "a replica takes its primary's shape"
         if self.active and time.monotonic() < self._forced_until:
@@ -87,14 +90,18 @@ class Reshaper:
         return None
 
     def explain(self, reason: str, outlook: str) -> None:
-        """Set why the server has this shape, and what would change it. "" restores the default."""
+        """Set the status texts for why the server has this shard count, and what would change it.
+
+        An empty string restores the default text.
+        """
         self._reason, self._outlook = reason, outlook
 
     async def resize(self, count: int, reason: str) -> bool:
-        """Change to `count` shards, and return when all slots have moved.
+        """Resize to `count` shards, and return True once all slots have moved.
 
-        False: it could not start or finish, and `obstacle` says why. The policy should check
-        `obstacle` first; this checks only what no caller may override.
+        Return False if the resize could not start or finish; `obstacle` then says why. Callers
+        should check `obstacle` first, because this checks only the conditions that no caller may
+        override.
         """
         if self._is_resizing:
             return False
@@ -111,7 +118,10 @@ class Reshaper:
         return not problem
 
     def hindrance(self) -> str | None:
-        """The obstacles that also apply to a replica, and to DEBUG RESHAPE."""
+        """Return a reason that rules out any automatic resize now, or None.
+
+        Unlike the other reasons in `obstacle`, it also stops replicas and DEBUG RESHAPE.
+        """
         if not self.active:
             return "shards auto is off"
         if self._is_resizing:
@@ -209,7 +219,7 @@ class Reshaper:
     # The operator
 
     async def configured(self, *, auto: bool) -> None:
-        """Apply a CONFIG SET of `shards`."""
+        """After a CONFIG SET of `shards`, turn the automatic count on if `auto`, else off."""
         if auto:
             self._config.derived["shards"] = AUTO
             self._forced_until = self._retry_at = 0.0
@@ -228,9 +238,9 @@ class Reshaper:
         return self.shards if is_fixed else max(self.shards, self.shards_max, processors())
 
     async def before_placing(self, slots: Sequence[int], shard: int, *, in_exec: bool) -> None:
-        """Turn the policy off for an operator's slot move, and start the shards that it needs.
+        """Prepare for an operator's move of `slots` to `shard`. Raises ResizeError, MoveError.
 
-        Raises ResizeError, MoveError.
+        Turn `shards auto` off, and start any missing shards up to `shard`.
         """
         if self._mode.current is Mode.FIXED or not 0 <= shard < self.shards_on_demand:
             return
@@ -260,7 +270,7 @@ class Reshaper:
         return self._mode.record, self._is_resizing
 
     def texts(self) -> tuple[str, str]:
-        """Why the server has this shape, and what would change it."""
+        """Return two texts: why the server has this shard count, and what would change it."""
         record, config = self._mode.record, self._config
         if config["cluster-enabled"]:
             return "cluster mode has a fixed count", "CONFIG SET shards changes it"
