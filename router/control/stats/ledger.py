@@ -34,7 +34,7 @@ Answer = Any
 
 @dataclass(slots=True)
 class Account:
-    """The recorded answers for one worker or shard index."""
+    """The latest stats of one worker or shard, and the totals of its predecessors at that index."""
 
     epoch: int
     last: Answer = None  # the current process's latest answer
@@ -42,7 +42,7 @@ class Account:
 
 
 class Ledger:
-    """Accumulates the answers of a group of processes to one stats request."""
+    """Accumulates one kind of stats for the workers or the shards, across process restarts."""
 
     def __init__(
         self,
@@ -50,9 +50,10 @@ class Ledger:
         add: Callable[[Answer, Answer], Answer],
         refreshed: Callable[[Answer, int], Answer] = lambda answer, pid: answer,
     ) -> None:
-        """`counted` extracts an answer's counters, and `add` adds past counters to an answer.
+        """Create a ledger from the functions that handle one kind of stats answer.
 
-        `refreshed` refreshes a stale answer with the kernel's current data on the process.
+        `counted` extracts an answer's counters, and `add` adds past counters to an answer.
+        `refreshed` updates a stale answer with the kernel's current data on the process.
         """
         self._counted = counted
         self._add = add

@@ -17,7 +17,10 @@ Ask = Callable[[Sequence[Child], Stats], Awaitable[list[Any]]]
 
 @dataclass(slots=True)
 class Freshness:
-    """How recent answers must be, in monotonic ns; see SectionsRequest. The default: from now."""
+    """The maximum age of cached stats that a request accepts, as monotonic times in ns.
+
+    By default, only stats collected from now on qualify. See SectionsRequest for the fields.
+    """
 
     since: int = field(default_factory=time.monotonic_ns)
     shards_since: int = 0
@@ -36,7 +39,10 @@ class Sample:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether the sample may count blocked keys, which another shard's reply can release."""
+        """Whether these stats are still pending, or count keys that clients are blocked on.
+
+        Such a count can become outdated when another shard replies.
+        """
         if not self.answers.done():
             return True
         answer = self.answers.result()[self.index]
@@ -52,7 +58,10 @@ class Samples:
     async def collect(
         self, op: Literal["stats", "histograms"], children: Sequence[Child], needed: Freshness
     ) -> list[Any]:
-        """Return each process's answer, or None. Only those with a stale sample are asked."""
+        """Return each child's answer to `op`, or None for a child that did not answer.
+
+        A cached answer is reused if it is as recent as `needed`.
+        """
         if stale := [child for child in children if not self._is_fresh(op, child, needed)]:
             now = time.monotonic_ns()
             answers = asyncio.ensure_future(self._ask(stale, {"op": op}))

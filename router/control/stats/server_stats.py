@@ -39,7 +39,7 @@ class Rates:
         }
 
     def sample(self) -> None:
-        """Take one sample. O(processes)."""
+        """Record each counter's rate since the previous call. O(processes)."""
         now = (time.monotonic(), *map(self._read, self.FIGURES))
         seconds = max(now[0] - self._last[0], 1e-6)
         for index, figure in enumerate(self.FIGURES, 1):
@@ -72,7 +72,7 @@ class ServerStats:
         self.histograms = Histograms(len(table))
 
     async def replicator_stats(self, needed: Freshness) -> list[Any]:
-        """The replicator's stats as a worker; empty if there has never been one."""
+        """Return the replicator process's WorkerStats in a list, which is empty if it never ran."""
         children = list(filter(None, [self.supervisor.replicator]))
         asked = self.samples.collect("stats", children, needed)
         return await self.replicator_ledgers.stats.complete(children, asked)
