@@ -51,7 +51,7 @@ NO_SENTINEL: Final = (
 
 
 class Finished(Exception):
-    """Exit without starting a server: the command line is invalid, or asks for something else."""
+    """Raised to exit without starting a server: for invalid arguments, or e.g. --version."""
 
     def __init__(self, code: int, text: str = "", error: bool = False) -> None:
         super().__init__(text)

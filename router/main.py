@@ -91,7 +91,7 @@ def load_program(config: Config) -> Program:
 
 
 def pin_program() -> None:
-    """Make the rest of this server's life independent of the installed files."""
+    """Pin the server's code and data files, so that a later install does not affect this run."""
     import router.control.server  # noqa: F401
     from protocol.docs_files import docs_by_group
     from router.common.pinned_code import SERVER_LIBRARIES, SERVER_PACKAGES, pin
@@ -245,7 +245,10 @@ def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, A
 def _inherit(
     config: Config, load: Callable[[Config], Program], predecessor: Predecessor
 ) -> tuple[Program, Acl]:
-    """`_load`, plus the old server's runtime changes. Raises UpgradeError, UsersError."""
+    """Import the server, load its users, and apply the old server's runtime changes in an upgrade.
+
+    Raises UpgradeError, UsersError.
+    """
     from router.control.lifecycle.legacy_state import probe
 
     program, acl = _load(config, load)
@@ -259,7 +262,10 @@ def _inherit(
 
 
 def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
-    """Take the shard count and mode from the data directory. Raises OSError, TooFewDescriptors."""
+    """Read the shard count and mode from the data directory, and lower maxclients to fit.
+
+    Return the mode. Raises OSError, TooFewDescriptors.
+    """
     before = reserved_descriptors(config.values), router_descriptors(config.values)
     mode = ShardMode(config, place)
     mode.choose()

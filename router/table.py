@@ -19,7 +19,7 @@ def full_table() -> CommandTable:
 
 
 def as_of_74(command: Command) -> Command:
-    """Apply Redis 7.4's changes to a declaration, which follows Redis 7.2."""
+    """Return the command, which is declared as in Redis 7.2, with Redis 7.4's flag changes."""
     if command.name in ("WAIT", "WAITAOF"):
         return replace(command, flags=command.flags & ~F.NOSCRIPT | F.BLOCKING)
     if command.name == "SINTERSTORE":
@@ -29,7 +29,10 @@ def as_of_74(command: Command) -> Command:
 
 
 def as_before_8(command: Command) -> Command:
-    """Undo Redis 8's changes to a command that Redis 7.4 added. Its declaration follows Redis 8."""
+    """Return the command with its Redis 7.4 flags.
+
+    Commands that Redis 7.4 added are declared as in Redis 8, which changed some flags.
+    """
     if command.name in ("HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT"):
         return replace(command, flags=command.flags | F.DENYOOM)
     return command

@@ -46,7 +46,7 @@ class Call:
 
     @property
     def node(self) -> int | None:
-        """The shard whose own port the caller is on, if any."""
+        """The index of the shard whose own port the client connected to; None for other ports."""
         return self.caller.get("node")
 
 
@@ -128,7 +128,10 @@ class Admin:
         return {"reply": reply.take()}
 
     def _rename_refusal(self, name: str) -> bytes | None:
-        """The error for a SHARDIS subcommand that would bypass a rename of BGSAVE or SHUTDOWN."""
+        """Return an error if this SHARDIS subcommand would bypass `rename-command`, else None.
+
+        That applies if its counterpart, BGSAVE or SHUTDOWN, is renamed and SHARDIS is not.
+        """
         former = FORMER_COMMANDS.get(name)
         if former and is_renamed(self.config, former) and not is_renamed(self.config, "shardis"):
             return RENAMED % (name.encode(), former.encode())

@@ -403,7 +403,7 @@ class Assembly:
         set_aside_unloadable(child, self.config, self.supervisor.plan, *data)
 
     async def _stop_maintenance(self) -> None:
-        """End the long operations that the final save would wait for."""
+        """Stop any AOF rewrite, resize or slot move, which would delay the save at shutdown."""
         self.rewriter.abandon()
         await self.resizer.stop()
         await self.moves.stop()

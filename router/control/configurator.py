@@ -125,9 +125,9 @@ class Configurator:
         logger.info("CONFIG REWRITE executed with success.")
 
     async def reload_certificates(self) -> None:
-        """Make every process load the TLS files again. Raises TlsError if they are invalid.
+        """Make every process reload the TLS files. Raises TlsError if they are invalid.
 
-        Unlike CONFIG SET, it marks no directive as changed, which an upgrade would carry over.
+        Unlike CONFIG SET, this marks no directive as changed, so an upgrade carries no value over.
         """
         async with self.scheduler.run(Operation.CONFIGURE):
             same = {"tls-cert-file": self.config["tls-cert-file"]}

@@ -18,9 +18,10 @@ STATS_ONLY: Final = frozenset({"feed-due", "cluster-relay", "slot-samples"})
 
 
 class Publisher:
-    """Publishes the router's state to the status board.
+    """Publishes the router's state to the status board, which workers read from shared memory.
 
-    `refresh` runs before each control message, so no effect of a change can precede it.
+    `refresh` runs before each control message is sent, so a change is on the board before any
+    process can act on it.
     """
 
     def __init__(
@@ -35,7 +36,10 @@ class Publisher:
         self._state: object = None
 
     def answer(self, child: Child, message: ToRouter) -> Any:
-        """Handle a child's request, and invalidate the published INFO if it may change."""
+        """Return the reply to a child's request, or an awaitable of it.
+
+        Invalidate the workers' cached INFO if the request may change it.
+        """
         op = message["op"]
         if message["op"] == "info" and self._sections is not None:
             return self._sections(child, message)
@@ -74,7 +78,7 @@ class Publisher:
             self.invalidate()
 
     def invalidate(self) -> None:
-        """Keep workers from reusing any text of INFO."""
+        """Mark the INFO text that workers have cached as outdated."""
         self._board.changed_at[0] = time.monotonic_ns()
 
     def _info_state(self) -> object:

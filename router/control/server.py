@@ -122,7 +122,10 @@ async def _run(server: Assembly) -> int:
 
 
 async def _prepare(server: Assembly) -> bool:
-    """Start the cluster bus, and put the data files in order. Logs why if it returns False."""
+    """Start the cluster bus, and prepare the data files for loading.
+
+    On failure, log the reason and return False.
+    """
     rewriter, shards = server.rewriter, server.supervisor.shards
     try:
         if server.bus is not None:
@@ -155,7 +158,7 @@ async def _begin_serving(server: Assembly) -> None:
 
 
 def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
-    """Return what runs for as long as the server serves."""
+    """Return the background coroutines that run for as long as the server serves clients."""
     config, supervisor, replication = server.config, server.supervisor, server.replication
     holds, shape = server.moves.holds, (server.reshaper, server.regrouping)
     watchdog = Watchdog(

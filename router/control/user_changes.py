@@ -23,17 +23,26 @@ class UserChanges:
         settings: Collection[str] = (),
         passwords: Iterable[bytes] = (),
     ) -> AbstractAsyncContextManager[None]:
-        """Return a context whose changes reach all group members, if any. Raises CommandError."""
+        """Return a context that shares the changes made in it with the other group members.
+
+        Outside a group it does nothing. Raises CommandError.
+        """
         if self.sharing is None:
             return contextlib.nullcontext()
         return self.sharing.change(caller, settings, passwords)
 
     def writing_files(self) -> AbstractAsyncContextManager[None]:
-        """The context in which to write the config file or the ACL file."""
+        """Return the context to hold while writing the config file or the ACL file.
+
+        In a group, it keeps the next start from mistaking the write for an operator's edit.
+        """
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
-        """Publish a command's ACL change. `named` are users that only other members may have."""
+        """Send a command's ACL change to all processes, and record it for the group.
+
+        `named` lists further users to record, which may exist only on other members.
+        """
         if self.sharing is not None:
             self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])
         if message["changed"] or message["removed"]:
