@@ -98,9 +98,10 @@ def make_plan(
 
 
 def mixed_loads(keys: Sequence[int]) -> list[float]:
-    """Return slot loads that give equal weight to slot count and key count. O(slots)
+    """Return a load for each slot: its key count, plus the average key count (at least 1).
 
-    An empty server then balances its slots evenly, and one with a few large slots spreads those.
+    Slot count and key count thus weigh equally. An empty server balances its slots evenly, and one
+    with a few large slots spreads those. O(slots)
     """
     average = max(sum(keys) / len(keys), 1.0)
     return [average + count for count in keys]

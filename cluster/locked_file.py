@@ -35,7 +35,7 @@ class LockedFile:
             self._lock = -1
 
     def replace(self, text: str) -> None:
-        """Write and fsync a new file, which takes over the name and the lock. Raises OSError."""
+        """Atomically and durably replace the file with `text`, keeping the lock. Raises OSError."""
         beside = f"{self.path}.tmp-{os.getpid()}"
         descriptor = -1
         try:

@@ -57,7 +57,11 @@ class Identity:
 
 
 def resized(identities: Sequence[Identity], size: int, going: int | None = None) -> list[Identity]:
-    """Return `size` identities. The last node replaces `going`; new ones get the lowest ports."""
+    """Return the identities, truncated or extended with new ones to a length of `size`.
+
+    If exactly one is removed, the last identity replaces the one at index `going`, if given. New
+    identities get the lowest free port offsets.
+    """
     found = list(identities[:size])
     if going is not None and size == len(identities) - 1 > going:
         found[going] = identities[-1]
@@ -69,7 +73,10 @@ def resized(identities: Sequence[Identity], size: int, going: int | None = None)
 
 
 def read_port_offsets(path: str, size: int) -> list[int]:
-    """Return the port offsets that `NodesFile.open` will assign, leaving it to report errors."""
+    """Return the port offsets that `NodesFile.open` will assign to `size` nodes.
+
+    An unusable file counts as empty here; `NodesFile.open` reports the error.
+    """
     try:
         text = Path(path).read_text("utf-8", "replace")
         identities = parse(text)
@@ -79,7 +86,7 @@ def read_port_offsets(path: str, size: int) -> list[int]:
 
 
 def parse(text: str) -> list[Identity]:
-    """The identities in a nodes file, in their order. Raises NodesFileError."""
+    """Return the node identities in a nodes file, in line order. Raises NodesFileError."""
     if SERVER_MARK in text:
         raise NodesFileError("it was written with 'cluster-member server'; set that, or remove it")
     found: list[Identity] = []
@@ -101,7 +108,10 @@ def parse(text: str) -> list[Identity]:
 
 
 def parse_open(text: str, identities: Sequence[Identity]) -> list[State]:
-    """Parse the migrating and importing slots of these nodes from a nodes file."""
+    """Return the migrating and importing slots in a nodes file as (node, slot, peer, migrating).
+
+    `node` and `peer` are indexes into `identities`; `migrating` is 1, or 0 for an import.
+    """
     numbers = {identity.id: number for number, identity in enumerate(identities)}
     return [
         (numbers[line[:40]], int(slot), numbers[peer], int(direction == ">"))
@@ -113,7 +123,7 @@ def parse_open(text: str, identities: Sequence[Identity]) -> list[State]:
 
 
 def parse_dropped(text: str, identities: Sequence[Identity]) -> dict[int, int]:
-    """Parse the dropped slots from a nodes file, mapping each to the node that dropped it."""
+    """Return {slot: node index} for the slots that a nodes file lists as dropped by DELSLOTS."""
     numbers = {identity.id: number for number, identity in enumerate(identities)}
     return {
         slot: numbers[line[:40]]
@@ -125,7 +135,10 @@ def parse_dropped(text: str, identities: Sequence[Identity]) -> dict[int, int]:
 
 
 def parse_going(text: str, identities: Sequence[Identity]) -> int | None:
-    """Return the index of the node marked for removal, or None, which means the last node."""
+    """Return the index of the node marked for removal in a nodes file.
+
+    Return None if no node is marked; the last node is then the one to remove.
+    """
     going = {line[:40] for line in text.splitlines() if GOES in line.split()}
     return next((place for place, one in enumerate(identities) if one.id in going), None)
 
@@ -151,7 +164,10 @@ def render(
     dropped: Mapping[int, int],
     going: int | None = None,
 ) -> str:
-    """Format the file from each node's (port, bus port) and each range's (first, last, node)."""
+    """Return the text of the nodes file.
+
+    `ports` has each node's (port, bus port), and `slots` each range's (first, last, node).
+    """
     owners = owners_of(slots)
     for slot, node in dropped.items():
         if owners[slot] == node:
@@ -199,7 +215,8 @@ class NodesFile:
     ) -> list[Identity]:
         """Lock and load the file, and return one identity per port. Raises NodesFileError.
 
-        `logged` means that append-only files may exist.
+        `logged` means that append-only files may exist. The shard count then cannot change while a
+        slot migration is unfinished.
         """
         try:
             text = self._file.open()
@@ -241,7 +258,7 @@ class NodesFile:
         self.save(slots, self.open_slots, self.dropped)
 
     def save(self, slots: Slots, open_slots: Sequence[State], dropped: dict[int, int]) -> None:
-        """Persist the slot owners, open migrations and dropped slots. Raises OSError."""
+        """Persist the slot owners, unfinished migrations and DELSLOTS slots. Raises OSError."""
         identities, ports = self.identities, self.ports
         self._file.replace(render(identities, ports, slots, open_slots, dropped, self.going))
         self.open_slots, self.dropped = open_slots, dropped

@@ -1,4 +1,4 @@
-"""The slot arguments of CLUSTER subcommands. All functions raise CommandError."""
+"""Parses the slot arguments of CLUSTER subcommands. Invalid ones raise CommandError."""
 
 from __future__ import annotations
 
@@ -21,13 +21,16 @@ def slot_of(word: bytes) -> int:
 
 
 def single_slots(args: list[bytes]) -> list[tuple[int, int]]:
-    """The slots of ADDSLOTS and DELSLOTS, as ranges."""
+    """Parse the slot arguments of ADDSLOTS or DELSLOTS into (slot, slot) ranges."""
     slots = [slot_of(word) for word in args[2:]]
     return [(slot, slot) for slot in slots]
 
 
 def slot_ranges(args: list[bytes]) -> Iterator[tuple[int, int]]:
-    """The ranges of ADDSLOTSRANGE and DELSLOTSRANGE, parsed lazily for Redis's order of errors."""
+    """Yield the (first, last) ranges of ADDSLOTSRANGE or DELSLOTSRANGE.
+
+    Parsing is lazy, so that errors are reported in the same order as in Redis.
+    """
     if len(args) % 2:
         raise wrong_count(b"|".join(args[:2]))
     for at in range(2, len(args), 2):

@@ -1,4 +1,7 @@
-"""The slot map at startup, as stored by persistence/files/slot_files, and its conversions."""
+"""Loads the slot map at startup, and converts between slot ranges and per-slot owners.
+
+persistence/files/slot_files stores the map.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ Slots = list[tuple[int, int, int]]
 
 
 def first_slots(directory: Path, shards: int) -> Slots:
-    """Return the slot map to start with. Raises LayoutError, OSError."""
+    """Return the stored slot map, or an even split if none is stored for this shard count.
+
+    Raises LayoutError, OSError.
+    """
     known = slot_files.read_slot_map(directory)
     if known is None or len(known) != shards:  # a new shard count redistributes the data
         bounds = [index * SLOTS // shards for index in range(shards + 1)]
@@ -35,9 +41,9 @@ def first_slots(directory: Path, shards: int) -> Slots:
 
 
 def store_if_unusable(directory: Path, slots: Slots, shards: int, began: int) -> None:
-    """After a failed upgrade, store the map unless a usable one exists. Raises OSError.
+    """After a failed upgrade, store `slots` unless a readable map for `shards` shards exists.
 
-    `began` is the shard count in the AOF names.
+    `began` is the shard count that appears in the AOF file names. Raises OSError.
     """
     with contextlib.suppress(layout.LayoutError):
         if len(slot_files.read_slot_map(directory) or ()) == shards:

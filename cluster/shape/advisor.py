@@ -1,4 +1,4 @@
-"""Applies the policy over time: gathers samples, and lets only steady advice through."""
+"""Runs the `shards auto` policy every tick, and advises a resize only if the need persists."""
 
 from __future__ import annotations
 
@@ -70,7 +70,10 @@ class Advisor:
         return self._damp(advice, 1, STEADY_TICKS)
 
     def note_change(self, before: int, after: int) -> None:
-        """Start over after a resize, or an attempt at one."""
+        """Restart sampling after an actual or attempted resize from `before` to `after` shards.
+
+        A merge is remembered, because repeated merges delay later splits.
+        """
         self._direction = self._sampled_ticks = self._rests_until = 0
         self._window = []
         if after < before:
@@ -89,9 +92,9 @@ class Advisor:
         return self._evidence
 
     def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
-        """Return the advice if it has been steady, or else advice to keep the shard count.
+        """Return `advice` if its direction has held long enough, or else advice to keep `shards`.
 
-        `ticks` is the number of ticks that the advice covers.
+        `shards` is the current count, and `ticks` the number of ticks that `advice` is based on.
         """
         direction = (advice.shards > shards) - (advice.shards < shards)
         if direction != self._direction:

@@ -11,7 +11,7 @@ from protocol.strategies import FanOut, PerKey
 
 
 def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:
-    """Classify a request by its commands, including those that its scripts have called."""
+    """Return how a request would run across shards, given its commands and its scripts' calls."""
     if any(map(_is_dependent, commands)):
         return Kind.DEPENDENT
     return Kind.EXEC if is_exec else Kind.SPLIT

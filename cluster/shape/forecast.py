@@ -27,7 +27,10 @@ _PRICES: Final = {Kind.SPLIT: 0.0, Kind.EXEC: EXEC_US, Kind.DEPENDENT: DEPENDENT
 
 
 class Forecast:
-    """The costs of a sample under some key groups. O(keys) to build."""
+    """Predicts the cost of sampled traffic on any number of shards. O(keys) to build.
+
+    Keys are mapped to slots with the rules in `groups`.
+    """
 
     def __init__(self, sample: Sample, groups: KeyGroups) -> None:
         self.groups = groups
@@ -50,7 +53,10 @@ class Forecast:
         """The share of the data that is in the largest slot."""
 
     def _add(self, request: Request, slots: int) -> float:
-        """Count a request. Return the time for which it occupies each of its slots."""
+        """Add a request that uses `slots` slots to the totals.
+
+        Return the microseconds for which it occupies each of those slots.
+        """
         work_us = request.microseconds * request.weight
         self.requests += request.weight
         self.work_us += work_us
@@ -79,7 +85,7 @@ class Forecast:
         return extra_us / self.work_us if self.work_us else 0.0
 
     def speedup(self, shards: int) -> float:
-        """How many times more traffic the shards could take than one, if workers are no limit."""
+        """Return the throughput of `shards` shards relative to one, assuming enough I/O workers."""
         if shards == 1 or not self.work_us:
             return 1.0
         total_us = self.work_us * (1 + self.overhead(shards))

@@ -63,7 +63,7 @@ def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
 
 
 def prune_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
-    """Drop the learned rules whose slot has come to hold most of the data."""
+    """Return `groups` without the learned rules that put most of the data into one slot."""
     kept = (rule for rule in groups.learned if not _gathers_data(groups, (rule.prefix,), sample))
     return groups.with_learned(kept)
 
@@ -74,9 +74,9 @@ def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
 
 
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
-    """Return `groups` plus the rules that bring the most requests into one slot, or None.
+    """Return `groups` plus the candidate rules that make the most requests single-slot.
 
-    Rules that assign a shared hash tag are the last resort.
+    Return None if no candidate helps enough. Rules that assign a shared hash tag are tried last.
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
@@ -111,7 +111,7 @@ def _has_tag(key: bytes) -> bool:
 
 
 def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
-    """Whether a slot that these prefixes feed would hold most of the data."""
+    """Return whether any key with these prefixes is in a slot with most of the sampled data."""
     fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
     counts: Counter[bytes] = Counter()
     sizes: Counter[bytes] = Counter()
@@ -126,7 +126,7 @@ def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
 
 
 def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
-    """Rules that hash keys up to a separator, the best supported first."""
+    """Return candidate rules that hash keys up to a separator, ordered by requests matched."""
     # By separator, first word and depth: how often each group occurs.
     families: defaultdict[tuple[bytes, bytes, int], Counter[bytes]] = defaultdict(Counter)
     for keys, count in requests.items():
@@ -155,7 +155,7 @@ def _before_digits(word: bytes) -> bytes:
 
 
 def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
-    """Return rules that give one hash tag to each set of stems that are used together."""
+    """Return candidate rules that give one hash tag to key prefixes (stems) used together."""
     stems = _stems(requests)
     components: list[Counter[bytes]] = []  # the keys of each, with their counts
     owners: dict[bytes, Counter[bytes]] = {}  # by stem
@@ -175,9 +175,10 @@ def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
 def _tag_component(
     groups: KeyGroups, keys: Counter[bytes], stems: dict[bytes, bytes]
 ) -> Iterator[Rule]:
-    """Tag all stems with the hashed part of the most used key, whose slot then stays the same.
+    """Yield rules that give the prefixes (stems) of all `keys` one hash tag.
 
-    A part that is longer than its stem is skipped: it names one user, say, out of many.
+    The tag is the most used hashed part among the keys, so that keys with that part keep their
+    slot. A hashed part longer than its key's stem is not eligible: it names, say, one user of many.
     """
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():

@@ -62,7 +62,7 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """One tick's measurements. Rates are per second, and times are in CPUs."""
+    """The server's load during one tick. Rates are per second; times are CPU seconds per second."""
 
     shards: int = 1
     commands: float = 0.0
@@ -123,14 +123,17 @@ def allowance(machine: Machine, load: Load) -> tuple[int, float]:
 
 
 def needs_sample(machine: Machine, load: Load) -> bool:
-    """Whether a server with one shard has a reason to split, if its traffic allows."""
+    """Return whether a single-shard server is busy or large enough to consider a split."""
     return machine.shards_max > 1 and (load.is_large or allowance(machine, load)[0] > 1)
 
 
 def advise_split(
     machine: Machine, load: Load, sample: Sample, groups: KeyGroups, *, may_learn: bool
 ) -> Advice:
-    """Advise a server with one shard. O(sample)"""
+    """Return advice on whether a single-shard server should split, and into how many shards.
+
+    With `may_learn`, the advice may add or drop learned key groups. O(sample)
+    """
     if not needs_sample(machine, load):
         return advise_quiet(machine)
     groups = prune_groups(sample, groups) if may_learn else groups
@@ -167,7 +170,7 @@ def _count_for_size(forecast: Forecast, limit: int) -> int:
 
 
 def advise_quiet(machine: Machine) -> Advice:
-    """Advise a server with one shard and no reason to split."""
+    """Return the advice to stay at one shard, for a server that has no reason to split."""
     if machine.shards_max < 2:
         return Advice(1, "there is only one CPU", "It needs a second CPU to split")
     trigger = "a saturated shard beside idle CPUs"
@@ -179,7 +182,7 @@ def advise_quiet(machine: Machine) -> Advice:
 
 
 def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
-    """Explain why a split would not pay."""
+    """Return the advice to stay at one shard, with the reason why a split would not pay off."""
     if forecast.overhead(shards) > overhead_max:
         share = forecast.share(Kind.DEPENDENT, shards) + forecast.share(Kind.EXEC, shards)
         share = share or forecast.share(Kind.SPLIT, shards)
@@ -193,7 +196,11 @@ def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
 
 
 def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -> Advice:
-    """Advise a server with several shards, from what its cross-shard requests really cost."""
+    """Return advice on whether a multi-shard server should merge, grow or stay as it is.
+
+    The advice is based on the measured cross-shard load. `has_learned` says whether the server has
+    learned key groups, which may be the cause of skew.
+    """
     shards = load.shards
     if shards > machine.shards_max:
         return Advice(machine.shards_max, f"there are only {machine.cpus} CPUs", MERGE_OUTLOOK)

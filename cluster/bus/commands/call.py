@@ -1,4 +1,4 @@
-"""A command as the router passes it on, and the parsing that handlers share."""
+"""The `Call` in which the router passes a command to the bus, and shared argument parsers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ Handlers = dict[bytes, Callable[[State, Call, Reply], None]]
 
 
 def node_of(state: State, word: bytes, unknown: bytes = b"Unknown node") -> Node:
-    """Look up a member by ID. Rejects provisional IDs, which must stay out of the nodes file."""
+    """Return the node whose ID is `word`, or raise CommandError with the text `unknown`.
+
+    A node in handshake counts as unknown: its provisional ID must stay out of the nodes file.
+    """
     node = state.nodes.get(word.decode("latin-1"))
     if node is None or node.flags & HANDSHAKE:
         raise CommandError(b"ERR %b %b" % (unknown, quoted(word)))

@@ -1,6 +1,7 @@
-"""Follows the slot migrations of a Redis 8 or Valkey 9 primary, in case this replica replaces it.
+"""Tracks the slot migrations of a Redis 8 or Valkey 9 primary on its replica.
 
-Notices come from replication/replica/cluster_commands.py.
+The replica needs them if it is promoted. Notices of the migrations come from
+replication/replica/cluster_commands.py.
 """
 
 from __future__ import annotations

@@ -23,7 +23,11 @@ class Assignment(NamedTuple):
 
 
 def take(state: State) -> Assignment:
-    """Build the next assignment. Deletions are included only once; the rest is desired state."""
+    """Return the role, cluster view and key deletions that the server should apply now.
+
+    Pending deletions are cleared from `state`, so each is returned only once. The other fields
+    describe the desired state, and are repeated on every call.
+    """
     primary, settings = state.myself.primary, state.settings
     assignment = Assignment(
         _view(state),
@@ -39,11 +43,11 @@ def take(state: State) -> Assignment:
 
 
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
-    """Return whether the router must apply the change, as a new view is not enough.
+    """Return whether going from `applied` to `wanted` needs the router, not just a new view.
 
-    Assumes that no slots were lost.
-    Blocked clients may have to leave a slot whose import has ended. After ASKING, a client may be
-    subscribed to any slot, and that ends when the slot changes its owner.
+    Assumes that no slots were lost. The router may have to redirect clients that are blocked on a
+    slot whose import has ended. `asked_for_channel` means that a client may have subscribed to any
+    slot after ASKING; that subscription must end when the slot changes its owner.
     """
     old, new = applied.view, wanted.view
     importing = dict(new.importing)
@@ -63,7 +67,7 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
 
 
 def give_back(state: State, failed: Assignment) -> None:
-    """Make the next assignment repeat the deletions of one that could not be applied."""
+    """Queue the key deletions of a failed assignment again, if this node is still a primary."""
     if state.myself.is_primary:
         state.lost_slots |= bitmap.of(failed.lost_slots) & ~state.myself.slots
         state.must_flush |= failed.flush

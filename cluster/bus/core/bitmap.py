@@ -33,7 +33,7 @@ def lowest(slots: int) -> int:
 
 @lru_cache(maxsize=32)
 def ranges(slots: int) -> tuple[tuple[int, int], ...]:
-    """The (first, last) pairs of a set, ascending."""
+    """Return the slots of a bitmap as inclusive (first, last) ranges, in ascending order."""
     data = (slots ^ slots << 1).to_bytes(BYTES + 1, "little")  # a bit at each start and end
     places = map(re.Match.start, _NONZERO.finditer(data.translate(_TO_FLAG)))
     edges = iter([8 * at + bit for at in places for bit in _BITS[data[at]]])

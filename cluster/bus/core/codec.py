@@ -51,7 +51,10 @@ class PacketError(Exception):
 
 
 def sanitize(text: str) -> str:
-    """Replace what would break a line of CLUSTER NODES, the nodes file or the log."""
+    """Truncate text, and replace with "_" any character unsafe in CLUSTER NODES or a log line.
+
+    The result is also safe for the nodes file.
+    """
     return _UNSAFE.sub("_", text[:TEXT_BYTES_MAX])
 
 

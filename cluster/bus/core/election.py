@@ -63,7 +63,7 @@ def _is_eligible(state: State) -> bool:
 
 
 def _rank(state: State, primary: Node) -> int:
-    """Count the other candidates that have a higher replication offset."""
+    """Return how many other electable replicas of `primary` have a higher offset than ours."""
     return sum(
         node.offset > state.server.offset and not node.flags & NO_FAILOVER
         for node in primary.replicas

@@ -28,7 +28,11 @@ INHERITED_FLAGS: Final = PRIMARY | REPLICA | FAILING | WANTS_REPLICA | NO_FAILOV
 
 
 def identify(state: State, link: Link, packet: Packet) -> Node | None:
-    """Return the member that sent a packet, or None. Closes a link to an unexpected node."""
+    """Return the known node that sent a packet, or None if the sender is unknown or unexpected.
+
+    Also binds a new inbound connection to its sender, completes a pending handshake, and closes a
+    connection on which the wrong node answers.
+    """
     sender, expected = state.nodes.get(packet.sender), link.node
     if sender and sender.flags & HANDSHAKE:
         return None
@@ -58,7 +62,7 @@ def _origin(link: Link, packet: Packet) -> Address:
 
 
 def answer(state: State, link: Link, sender: Node | None, packet: Packet) -> None:
-    """Reply to PING or MEET. Anyone gets a PONG, but only MEET makes a stranger a member."""
+    """Reply to a PING or MEET with a PONG. A MEET from an unknown node also starts a handshake."""
     myself = state.myself
     if packet.kind == Kind.MEET or not myself.address.ip:
         ip = state.settings.address.ip or link.connection.local_ip

@@ -1,6 +1,7 @@
-"""Failure detection, and whether this node may serve.
+"""Detects failed nodes, and decides whether this node may serve clients.
 
-PFAIL is our own suspicion. It becomes FAIL when a majority of the slot owners shares it.
+A node is flagged PFAIL when this node suspects it, and FAIL once a majority of the slot owners
+does.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ REJOIN_MS_MAX: Final = 5000
 
 
 def watch(state: State) -> None:
-    """Connect, ping and time out the other nodes. O(nodes)"""
+    """Connect to and ping the other nodes, and flag unresponsive ones as PFAIL. O(nodes)"""
     now = state.now
     fresh = now - (state.settings.ping_interval_ms or state.settings.node_timeout_ms // 2)
     due = [
@@ -117,10 +118,10 @@ def on_pong(state: State, node: Node) -> None:
 
 
 def assess(state: State) -> None:
-    """Update `State.ok`.
+    """Update `State.ok`, which says whether this node considers the cluster up and may serve.
 
-    A primary that may have been replaced while it was cut off, silent or not running waits for
-    news of its successor before it serves again.
+    A primary that was partitioned, unable to send or not running may have been replaced. It
+    therefore waits a while for news of a successor before it serves again.
     """
     now, settings = state.now, state.settings
     if now - state.active_at > max(settings.node_timeout_ms, settings.lease_ms):

@@ -1,4 +1,4 @@
-"""Opens and closes links, and queues packets for them."""
+"""Opens and closes links (bus connections to other nodes), and queues packets for them."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def ping(state: State, node: Node, kind: Kind = Kind.PING) -> None:
 
 
 def pong(state: State, links: Iterable[Link | None]) -> None:
-    """Send a PONG, or postpone it while this node is silent."""
+    """Send a PONG on each link, or postpone the PONGs while this node may not send packets."""
     if state.is_silent:
         state.owed_pongs.update((link, None) for link in links if link)
     else:
@@ -90,7 +90,7 @@ def pong(state: State, links: Iterable[Link | None]) -> None:
 
 
 def _heartbeat(state: State) -> Heartbeat:
-    """Gossip about a random tenth of the nodes, and about all that we suspect."""
+    """Build a heartbeat body with gossip about a random tenth of the nodes and all PFAIL nodes."""
     wanted = max(GOSSIP_ENTRIES_MIN, len(state.nodes) // 10)
     chosen = [
         node
@@ -117,7 +117,7 @@ def _heartbeat(state: State) -> Heartbeat:
 
 
 def _sample(state: State, count: int) -> list[Node]:
-    """Up to `count` distinct random nodes. O(count) while the membership is unchanged."""
+    """Return up to `count` distinct random nodes. O(count) while the membership is unchanged."""
     if not state.shuffled:
         state.shuffled = state.rng.sample(list(state.nodes.values()), len(state.nodes))
     start = state.rng.randrange(len(state.shuffled))

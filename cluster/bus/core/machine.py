@@ -1,4 +1,4 @@
-"""The events that drive the core."""
+"""The entry points of the cluster state machine: timer ticks, packets, reports and commits."""
 
 from __future__ import annotations
 
@@ -123,7 +123,10 @@ def commit(state: State) -> None:
 
 
 def prepare_commit(state: State) -> bool:
-    """Return whether the nodes file must be saved. No event may run until `finish_commit`."""
+    """Run the steps of a commit that precede the save, and return whether to save the nodes file.
+
+    The caller must process no event until it has called `finish_commit`.
+    """
     manual.advance(state)
     election.campaign(state)
     health.assess(state)
@@ -151,12 +154,15 @@ def save(state: State) -> None:
 
 
 def request_save(state: State) -> None:
-    """Make the next commit save, even if the last attempt has only just failed."""
+    """Make the next commit save the nodes file, even if the last attempt has only just failed."""
     state.dirty, state.save_failed_at = True, NEVER
 
 
 def record_save(state: State, error: BaseException | None) -> None:
-    """Record the outcome of a save. After a failure, the node is silent until a retry succeeds."""
+    """Record the outcome of saving the nodes file; `error` is None on success.
+
+    After a failure, this node sends no packets until a retry succeeds.
+    """
     if error is not None:
         if not state.save_error:
             state.warn(f"Can't save the cluster config file, suspending the cluster bus: {error}")

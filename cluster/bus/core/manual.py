@@ -43,7 +43,7 @@ def on_paused(state: State, sender: Node) -> None:
 
 
 def report_offset(state: State) -> None:
-    """Send the replica our final offset, once the server has paused."""
+    """During a manual failover, send the replica our final offset once writes are paused."""
     if state.handover and state.offers_handover:
         links.ping(state, state.handover.replica)
 

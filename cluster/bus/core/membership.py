@@ -78,7 +78,10 @@ def remove(state: State, node: Node) -> None:
 
 
 def forget(state: State, node: Node, duration_ms: int = BLACKLIST_MS) -> None:
-    """Remove a node, and keep gossip from bringing it back while the others do the same."""
+    """Remove a node, and blacklist its ID for `duration_ms` (at most BLACKLIST_MS).
+
+    The blacklist keeps gossip from adding the node back before the other nodes have forgotten it.
+    """
     if len(state.blacklist) < NODES_MAX:
         state.blacklist[node.id] = state.now + min(duration_ms, BLACKLIST_MS)
     remove(state, node)

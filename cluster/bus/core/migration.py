@@ -14,7 +14,10 @@ DELAY_MS: Final = 5000
 
 
 def consider(state: State) -> None:
-    """Migrate to an orphaned primary if needed. All replicas use one rule, so only one moves."""
+    """Make this replica follow a primary that has no replicas left, if this one can be spared.
+
+    All replicas choose the one to move by the same rule, so only one moves.
+    """
     primary, settings = state.myself.primary, state.settings
     known, state.orphans = state.orphans, {}
     if primary is None or not state.ok or not settings.allow_migration:

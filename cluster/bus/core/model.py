@@ -81,11 +81,14 @@ class Node:
 
     @property
     def leader(self) -> Node:
-        """The node whose slots and config epoch this one advertises."""
+        """This node's primary, or the node itself if it has none.
+
+        A node advertises the slots and config epoch of its leader.
+        """
         return self.primary or self
 
     def attach(self, primary: Node | None) -> None:
-        """Set `primary`, and keep `replicas` in step."""
+        """Set this node's primary, and update the `replicas` of the old and the new primary."""
         if old := self.primary:
             old.replicas = tuple(node for node in old.replicas if node is not self)
             if not old.replicas:

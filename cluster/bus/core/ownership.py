@@ -49,7 +49,7 @@ def make_replica(state: State, node: Node, primary: Node | None) -> None:
 
 
 def follow(state: State, primary: Node) -> None:
-    """Make this node a replica."""
+    """Make this node a replica of `primary`, dropping its slot migrations and failover state."""
     make_replica(state, state.myself, primary)
     forget_migrations(state)
     state.election = state.manual = state.handover = None
@@ -88,7 +88,10 @@ def replace_primary(state: State) -> None:
 
 
 def _inherit_migrations(state: State) -> None:
-    """Continue the old primary's SETSLOT migrations. Its atomic imports have failed with it."""
+    """After a promotion, keep the old primary's SETSLOT migrations that still apply.
+
+    The old primary's atomic slot imports cannot continue, so their keys are queued for deletion.
+    """
     table, own = state.table, state.myself.slots
     table.migrating = {slot: node for slot, node in table.migrating.items() if own >> slot & 1}
     table.importing = {slot: node for slot, node in table.importing.items() if not own >> slot & 1}
@@ -97,7 +100,10 @@ def _inherit_migrations(state: State) -> None:
 
 
 def bump_epoch(state: State) -> bool:
-    """Take the highest config epoch without an election. False if we have it already."""
+    """Give this node the highest config epoch, without an election.
+
+    Return whether the epoch changed: False if this node already had the highest.
+    """
     if state.myself.config_epoch == state.table.current_epoch != 0:
         return False
     state.myself.config_epoch = state.next_epoch()
@@ -114,7 +120,7 @@ def raise_epoch(state: State, node: Node, config_epoch: int, current_epoch: int 
 
 
 def newer_owner(state: State, packet: Packet) -> Node | None:
-    """A node that holds one of the advertised slots with a higher config epoch."""
+    """Return a node that owns a slot claimed in `packet` with a higher config epoch, or None."""
     for owner in state.table.owners(packet.slots & ~state.disowned):
         if owner.config_epoch > packet.config_epoch and owner.id != packet.sender:
             return owner
@@ -122,7 +128,10 @@ def newer_owner(state: State, packet: Packet) -> Node | None:
 
 
 def on_heartbeat(state: State, sender: Node, packet: Packet) -> None:
-    """Adopt the sender's role and slots, or correct it if it is out of date."""
+    """Record the role and slots in a heartbeat, and send an UPDATE if its slots are outdated.
+
+    Also resolves a config epoch collision between the sender and this node.
+    """
     myself = state.myself
     if packet.primary:
         make_replica(state, sender, state.nodes.get(packet.primary))
@@ -169,7 +178,11 @@ def _claim(state: State, claimant: Node, epoch: int, slots: int) -> None:
 
 
 def adopt_keys(state: State, populated: Iterable[int]) -> None:
-    """Account for loaded keys outside our slots, so that `redis-cli --cluster fix` finds them."""
+    """Mark the `populated` slots that other nodes own as importing, and claim unassigned ones.
+
+    `populated` lists the slots that hold loaded keys. The marks let `redis-cli --cluster fix` find
+    those keys. Does nothing on a replica.
+    """
     table = state.table
     strays = bitmap.of(populated) & ~(state.myself.slots | state.lost_slots)
     strays &= ~bitmap.of(table.importing)

@@ -1,4 +1,4 @@
-"""The directives that the protocol depends on."""
+"""The config directives that the cluster bus protocol depends on."""
 
 from __future__ import annotations
 

@@ -15,7 +15,10 @@ from cluster.bus.core.settings import Settings
 
 
 class Environment(Protocol):
-    """The core's I/O, provided by the bus process or the simulation. Never re-enters the core."""
+    """The I/O interface of the cluster state machine, provided by the bus process or simulation.
+
+    No method calls back into the state machine.
+    """
 
     def connect(self, ip: str, port: int, link: Link) -> Connection: ...
 
@@ -28,7 +31,7 @@ class Environment(Protocol):
 
 
 class ServerStatus(NamedTuple):
-    """The router's report on the server that this node stands for."""
+    """The router's report to the bus on the local server's health and replication state."""
 
     healthy: bool = False
     is_replica: bool = False
@@ -128,14 +131,19 @@ class State:
 
     @property
     def offset(self) -> int:
-        """The advertised offset. A node being demoted reports 0, so that it doesn't look synced."""
+        """The replication offset that this node advertises.
+
+        It is 0 while the node is being demoted, so that the node does not look like a synced
+        replica.
+        """
         return 0 if self.myself.is_replica and not self.server.is_replica else self.server.offset
 
     @property
     def offers_handover(self) -> bool:
-        """Return whether our offset is final, and the replica taking over shares our history.
+        """Whether this primary may tell the replica in a manual failover that its offset is final.
 
-        Packets carry no replication ID, so a replica would take an equal offset on trust.
+        Writes must be paused, and the replica must share our replication history. Packets carry no
+        replication ID, so the replica cannot check that an equal offset means equal data.
         """
         handover = self.handover
         if handover is None or handover.pause_until != self.server.paused_until:

@@ -1,7 +1,8 @@
-"""Keeps the server in step with the bus, with one assignment in flight at a time.
+"""Sends the server its assignments (role, slots and key deletions), one at a time.
 
-A change that concerns only the routing of future commands needs no assignment: the bus publishes
-the view itself. It does so only while none is in flight, so the view never has two writers.
+A change that only affects the routing of future commands needs no assignment: the bus publishes the
+cluster view itself. It does so only while no assignment is in flight, so the view never has two
+writers.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ class Assigner:
         self._progress.set()
 
     async def settled(self, seconds: float) -> None:
-        """Wait until the server has applied the current state, or the time is up."""
+        """Wait up to `seconds` for the server to apply the current cluster state."""
         version = self._state.version
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):

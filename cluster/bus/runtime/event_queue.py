@@ -1,4 +1,4 @@
-"""Defers the core's events while the nodes file is being saved."""
+"""Defers the cluster state machine's events while the nodes file is being saved."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ class EventQueue:
             event()
 
     def submit(self, event: Callable[[], T]) -> asyncio.Future[T]:
-        """Post an event whose result is needed. Cancelling the future removes the event."""
+        """Post an event, and return a future for its result.
+
+        Cancelling the future drops the event if it has not run yet.
+        """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         def run() -> None:

@@ -32,7 +32,10 @@ class Configure(TypedDict):
 
 
 class Execute(TypedDict):
-    """Asks the bus to run a command. The answer is the encoded reply, and an error or b""."""
+    """A request that the bus run a command.
+
+    The answer is a pair: the encoded reply, and an error message (b"" on success).
+    """
 
     op: Literal["execute"]
     call: list[Any]  # Call
@@ -60,7 +63,7 @@ class Publish(TypedDict):
 
 
 class Assign(TypedDict):
-    """Asks the router to apply an assignment. It answers with a ServerStatus when done."""
+    """Asks the router to apply a role, slots and key deletions. The answer is a ServerStatus."""
 
     op: Literal["assign"]
     assignment: list[Any]  # Assignment

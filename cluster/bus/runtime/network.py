@@ -45,7 +45,7 @@ class TlsContexts(NamedTuple):
 
 
 class Wire(asyncio.Protocol):
-    """The connection behind one link."""
+    """The TCP or TLS connection that carries one bus link to another node."""
 
     def __init__(self, network: Network, link: Link) -> None:
         self.link = link
@@ -85,7 +85,10 @@ class Wire(asyncio.Protocol):
             self._transport.write(data)
 
     def close(self) -> None:
-        """Close, and free the buffers now: a reference cycle keeps the wire and its link alive."""
+        """Abort the connection and free its buffers.
+
+        The buffers are cleared explicitly, because a reference cycle keeps this object alive.
+        """
         del self._network.wires[self]
         self._parser.buffer.clear()
         self._early.clear()

@@ -81,7 +81,10 @@ def bus_main(boot: BusBoot) -> None:
 
 
 class Service:
-    """The bus process, and the core's Environment. It can be killed safely at any time."""
+    """Runs the bus process, and does the I/O for the cluster state machine.
+
+    The process can be killed safely at any time.
+    """
 
     _router: ControlLink[ToRouter]
 
@@ -142,7 +145,10 @@ class Service:
         machine.tick(state)
 
     def _enter(self) -> State:
-        """Begin an event. All events of one loop iteration share a commit, and so an fsync."""
+        """Return the state with its clock updated, and schedule a commit. Call before each event.
+
+        All events of one loop iteration share a commit, and so an fsync.
+        """
         self._state.now = now_ms()
         if not self._commit_due:
             self._commit_due = True
@@ -200,7 +206,11 @@ class Service:
         return await result if inspect.isawaitable(result) else result
 
     def _query_unsaved(self, call: Call) -> Answer:
-        """Answer a query during a slow save, allowing for a lease that has expired meanwhile."""
+        """Answer a read-only command during a slow save, and return (reply, error).
+
+        The cluster is reported as down if this node's lease (its time limit for serving without a
+        renewal from the bus) has expired meanwhile.
+        """
         state = copy.copy(self._state)
         state.ok = state.ok and now_ms() < self._served_at + state.settings.lease_ms
         try:
