@@ -61,7 +61,10 @@ def percent(facts: Facts, part: str, whole: str) -> float:
 
 
 def memory_of_limit(facts: Facts) -> float:
-    """Return used memory as a percentage of maxmemory, or 0 with eviction, where full is normal."""
+    """Return used memory as a percentage of maxmemory.
+
+    Return 0 if eviction is enabled, because memory is then expected to be full.
+    """
     if facts.now.info.get("maxmemory_policy") != "noeviction":
         return 0.0
     return percent(facts, "used_memory", "maxmemory")
@@ -73,7 +76,7 @@ def fragmentation(facts: Facts) -> float:
 
 
 def failed(*names: str) -> Callable[[Facts], float]:
-    """Return a rule value that is 1 if any of these INFO fields is "err"."""
+    """Return a function for `Rule.value` that gives 1 if any named INFO field is "err", else 0."""
     return lambda facts: float(any(facts.now.info.get(name) == "err" for name in names))
 
 

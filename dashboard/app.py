@@ -153,7 +153,7 @@ class Pages:
         return self.sessions.find(request.cookies.get(self.cookie, ""))
 
     def _may_skip_login(self, request: Request) -> bool:
-        """Return whether to admit this request when the server has no password.
+        """Return whether this request may skip the login page, provided the server has no password.
 
         The server sees all dashboard connections as local, so the dashboard itself must enforce
         protected-mode and guard against DNS rebinding.
@@ -194,7 +194,7 @@ class Pages:
         self.sessions.forget(request.cookies.get(self.cookie, ""))
 
     def _act(self, handler: Handler) -> Callable[[Request], Awaitable[Response]]:
-        """Like `_read`, but also require a same-origin request with the session's CSRF token."""
+        """Wrap an action handler to require a session, a same-origin request and the CSRF token."""
         reading = self._read(handler)
 
         async def handle(request: Request) -> Response:
@@ -230,7 +230,10 @@ class Pages:
     # Pages
 
     async def page(self, request: Request) -> Response:
-        """Serve the main page. If the server has no password, sign admitted requests in."""
+        """Serve the main page, or redirect to /login if the request has no session.
+
+        If the server has no password, a request that may skip the login is signed in automatically.
+        """
         answer = asset("index.html")
         if self._session(request) is None:
             if not self._may_skip_login(request):
@@ -296,7 +299,7 @@ class Pages:
         )
 
     async def events(self, request: Request) -> Response:
-        """Stream one frame per sample for as long as the page is open."""
+        """Stream the stats of each new sample as a server-sent event, while the page is open."""
         session = self._session(request)
         if session is None:
             raise HTTPException(401, "Sign in first.")
@@ -315,11 +318,11 @@ class Pages:
         return StreamingResponse(stream(), media_type="text/event-stream")
 
     async def shard_history(self, request: Request, session: Session) -> Response:
-        """The per-shard series of one time range; with ?since=, only the newer points."""
+        """Return the per-shard chart data for one time range; with ?since=, only newer points."""
         return self._history(request, self.sampler.timelines)
 
     async def replication_history(self, request: Request, session: Session) -> Response:
-        """Like `shard_history`, but for replication lag, with one line per peer."""
+        """Return the replication lag chart data for one time range, with one line per peer."""
         return self._history(request, self.sampler.replication.timelines)
 
     def _history(self, request: Request, timelines: dict[int, Timeline]) -> Response:
@@ -334,7 +337,7 @@ class Pages:
         return JSONResponse(timeline.export(since))
 
     async def slots(self, request: Request, session: Session) -> Response:
-        """Keys, bytes and operations of all slots, as three arrays of 32-bit floats."""
+        """Return each slot's key count, bytes and ops per second, as three 32-bit float arrays."""
         columns = await self.sampler.slots()
         return Response(b"".join(columns), media_type="application/octet-stream")
 

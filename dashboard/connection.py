@@ -61,7 +61,10 @@ class Credentials:
 
 @dataclass(frozen=True, slots=True)
 class Polls:
-    """The dashboard's own polling commands over all its connections, by commandstats name."""
+    """Counts the polling commands that the dashboard has sent and finished on all connections.
+
+    The counters are keyed by the command's name in INFO commandstats.
+    """
 
     sent: Counter[str] = field(default_factory=Counter)
     finished: Counter[str] = field(default_factory=Counter)

@@ -12,6 +12,6 @@ from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 
 
 async def summary(request: Request, session: Session) -> Response:
-    """The share of cross-shard commands, their batches, and the keys that the user may see."""
+    """Return the share of cross-shard commands, batching stats, and the keys the user may see."""
     info = await session.call("INFO", *SECTIONS)
     return JSONResponse(asdict(CrossShard.from_info(info.decode())))

@@ -24,7 +24,10 @@ Point = dict[str, float | None]
 
 
 class History:
-    """Points in time order. The last one is still collecting samples."""
+    """The last hour of server-wide stats, as one point per ten seconds, oldest first.
+
+    The last point is still collecting samples.
+    """
 
     def __init__(self) -> None:
         self._points: deque[Point] = deque(maxlen=POINTS_MAX)
@@ -32,7 +35,7 @@ class History:
         self._looks = 0  # samples in the last point
 
     def add(self, at: float, totals: Mapping[str, Any], restarts: int) -> Point:
-        """Add a sample, and return a copy of the point that it falls into."""
+        """Merge a sample into the chart point for time `at`, and return a copy of that point."""
         time = at // STEP_SECONDS * STEP_SECONDS
         if not self._points or self._points[-1]["time"] != time:
             self._points.append(
@@ -101,7 +104,10 @@ class SlotHistory:
         self._minutes[-1].add(columns)
 
     def rows(self, at: float, measure: int) -> bytes:
-        """Return one row of 32-bit floats per minute: its age, then the measure for each column."""
+        """Return one row of 32-bit floats per minute: its age in minutes, then a value per column.
+
+        A column covers adjacent slots. `measure` selects keys (0), bytes (1) or operations (2).
+        """
         now = int(at // 60)
         found = []
         next_one = int(self._minutes[0].time // 60) if self._minutes else 0

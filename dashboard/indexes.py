@@ -10,6 +10,6 @@ from shardctl.common.status import parse_indexes, parse_info
 
 
 async def summary(request: Request, session: Session) -> Response:
-    """The size and build progress of each search index."""
+    """Return the size and build progress of each search index."""
     info = parse_info((await session.call("INFO", "search")).decode())
     return JSONResponse({"indexes": parse_indexes(info)})

@@ -19,7 +19,7 @@ INTERVAL_SECONDS: Final = 1.5
 
 
 class CommandLatency:
-    """Samples of the commands' cumulative histograms."""
+    """Computes the dashboard's headline latency from recent samples of per-command histograms."""
 
     def __init__(self, window_seconds: float) -> None:
         self._window_seconds = window_seconds
@@ -34,7 +34,7 @@ class CommandLatency:
         self._queue_wait = None
 
     def add(self, look: InfoSample) -> None:
-        """Take a sample that has SECTION."""
+        """Record the latency histograms from an INFO sample that has the commandlatency section."""
         histograms = {
             name.removeprefix(FIELD): parse_histogram(text)
             for name, text in look.info.items()
@@ -47,7 +47,10 @@ class CommandLatency:
             samples.popleft()
 
     def totals(self) -> dict[str, Any]:
-        """Return the latency in microseconds and the slowest command (None for queueing time)."""
+        """Return the highest recent p99 of any command, in microseconds, and that command's name.
+
+        If the queueing time is longer, it is the "latency", and "slowest_command" is None.
+        """
         latency: float | None = self._queue_wait
         slowest = None
         for name, histogram in self._samples[-1][1].items() if self._samples else ():

@@ -68,7 +68,7 @@ class Settings:
 
 
 async def serve(sockets: list[socket.socket], settings: Settings) -> None:
-    """Serve until the router exits."""
+    """Serve the dashboard on `sockets` until the router exits."""
     sessions = Sessions(lambda: settings.target)
     sampler = Sampler(settings.target, lambda: [settings.credentials, *sessions.credentials()])
     port = sockets[0].getsockname()[1]  # in the cookie name: browsers ignore the port

@@ -289,7 +289,11 @@ class Scrape(Collector):
             yield gauge(f"redis_config_{name}", f"CONFIG GET {name}", look.number(name))
 
     def _limits(self) -> Iterator[Metric]:
-        """Yield the config metrics. As in redis_exporter, each buffer limit is three series."""
+        """Yield metrics for io-threads and client-output-buffer-limit.
+
+        As in redis_exporter, each client class has three series: hard limit, soft limit and
+        seconds.
+        """
         limits = self._extras.limits
         if "io-threads" in limits:
             yield gauge(

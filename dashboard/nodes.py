@@ -13,7 +13,7 @@ from shardctl.common.nodes import parse_cluster
 
 
 async def cluster_nodes(request: Request, session: Session) -> Response:
-    """Roles and health of all nodes, as this server sees them."""
+    """Return the role and health of every cluster node, as this server sees them."""
     info, nodes = [await session.call("CLUSTER", part) for part in ("INFO", "NODES")]
     try:
         cluster = parse_cluster(info.decode(errors="replace"), nodes.decode(errors="replace"))

@@ -51,7 +51,7 @@ def unescaped(text: str) -> bytes:
 
 
 async def slot_of(request: Request, session: Session) -> Response:
-    """The slot of a key."""
+    """Return the hash slot of the key given as ?key=."""
     key = bytes_of(request.query_params.get("key", ""))
     return JSONResponse({"slot": key_slot(key, await _key_groups(session))})
 
@@ -128,7 +128,7 @@ async def _scan(session: Session, database: int, slot: int, groups: KeyGroups) -
 
 
 async def top_keys(request: Request, session: Session) -> Response:
-    """The largest keys, and those with the most operations."""
+    """Return the largest keys, and the keys with the most operations."""
     found: dict[str, list[dict[str, Any]]] = {"largest": [], "busiest": []}
     info = parse_info((await session.call("INFO", "topkeys")).decode())
     groups = await _key_groups(session)
@@ -145,7 +145,7 @@ async def top_keys(request: Request, session: Session) -> Response:
 
 
 async def slow_log(request: Request, session: Session) -> Response:
-    """The newest slow commands."""
+    """Return the newest slow log entries."""
     entries = await session.call("SLOWLOG", "GET", SLOW_SHOWN)
     return JSONResponse(
         [
@@ -209,7 +209,7 @@ async def save(request: Request, session: Session) -> Response:
 
 
 async def kill_client(request: Request, session: Session) -> Response:
-    """Close one connection."""
+    """Close the client connection whose ID is in the request body."""
     number = (await body_of(request)).get("id")
     if not isinstance(number, int):
         raise HTTPException(400, "Missing client ID.")

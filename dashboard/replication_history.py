@@ -1,4 +1,4 @@
-"""Replication lag over time: one line for the link to the primary, and one per replica."""
+"""Charts replication lag over time, with one line for the primary and one per replica."""
 
 from __future__ import annotations
 
@@ -14,14 +14,17 @@ LINES_MAX: Final = 16
 
 
 class ReplicationHistory:
-    """The lag history of each replication peer. A peer keeps its line when it reconnects."""
+    """The lag history of each replication peer, which keeps its chart line across reconnects."""
 
     def __init__(self) -> None:
         self.peers: list[str] = []  # by line
         self.timelines = {span: Timeline(span, step, SERIES) for span, step in RANGES.items()}
 
     def add(self, at: float, replication: Replication) -> list[dict[str, Any]]:
-        """Record a sample. Returns the rows of the page's table, each with its line."""
+        """Record each peer's lag, and return the rows of the page's replication table.
+
+        A row's "line" is the index of the peer's chart line, or None if the peer is not charted.
+        """
         rows = _rows(replication)
         lags = {row["address"]: row["lag"] for row in rows}
         for row in rows:

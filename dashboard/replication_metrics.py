@@ -1,4 +1,4 @@
-"""The replication families of /metrics. Those named redis_* have redis_exporter's labels."""
+"""The replication metrics of /metrics. Those named redis_* have redis_exporter's labels."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ logger = logging.getLogger("shardis")
 
 
 class Sampler:
-    """Takes the samples and delivers them to open pages.
+    """Polls the server with INFO, and delivers the resulting stats to open pages.
 
     `credentials` returns the credentials to try, the dashboard's own first. If none work, the page
     shows the error. `target` may change at any time.
@@ -116,7 +116,7 @@ class Sampler:
             self._viewers -= 1
 
     async def frames(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield the current frame, and then a new one after each sample."""
+        """Yield the page's stats now and after each sample, or the error if sampling failed."""
         while True:
             yield {"problem": self.problem} if self.problem else self.frame
             async with self._looked:
@@ -148,7 +148,10 @@ class Sampler:
             await self.slots()
 
     async def slots(self) -> list[array[float]]:
-        """Keys, bytes and operations of all slots. Raises Refusal, OSError."""
+        """Return per-slot arrays of keys, bytes and ops per second, cached for up to a second.
+
+        Raises Refusal, OSError.
+        """
         async with self._slots_turn:
             if time.monotonic() - self._slots_at > WATCHED_SECONDS:
                 self._slots = slot_columns(await self.text("slotstats"))

@@ -1,4 +1,4 @@
-"""The search families of /metrics. Those named redis_* follow redis_exporter."""
+"""The search metrics of /metrics. Those named redis_* follow redis_exporter."""
 
 from __future__ import annotations
 

@@ -52,9 +52,9 @@ class Session:
 
     @property
     def rank(self) -> tuple[bool, float]:
-        """Return the sort key for evicting sessions, lowest first.
+        """The sort key for evicting sessions: the lowest is evicted first.
 
-        Anonymous sessions go first, as they renew themselves.
+        Anonymous sessions sort lowest, since their pages sign in again automatically.
         """
         return self.credentials != Credentials(), self.seen_at
 
@@ -113,20 +113,26 @@ class TooManyAttempts(Exception):
 
 @dataclass(slots=True)
 class Turn:
-    """Serializes the sign-in attempts of one origin."""
+    """The lock and queue length that serialize sign-in attempts from one client address."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     waiting: int = 0
 
 
 class Gate:
-    """Throttles sign-ins per origin: one attempt at a time, with a delay after a wrong password."""
+    """Throttles sign-ins per client address.
+
+    It allows one attempt at a time, and adds a delay after a wrong password.
+    """
 
     def __init__(self) -> None:
         self._turns: dict[str, Turn] = {}
 
     async def attempt(self, origin: str, enter: Callable[[], Awaitable[Found]]) -> Found:
-        """Call `enter` in turn. Raises TooManyAttempts if the queue is full."""
+        """Queue behind other sign-ins from the address `origin`, then return the result of `enter`.
+
+        Raises TooManyAttempts if too many attempts from that address are queued.
+        """
         turn = self._turns.setdefault(origin, Turn())
         if turn.waiting >= ATTEMPTS_WAITING_MAX:
             raise TooManyAttempts
@@ -209,7 +215,7 @@ class Sessions:
         return rights
 
     def forget(self, secret: str) -> None:
-        """Sign out."""
+        """End the session with this cookie secret, if there is one, and close its connection."""
         session = self._by_secret.pop(secret, None)
         if session is not None:
             session.rest()

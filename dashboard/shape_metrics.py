@@ -1,4 +1,4 @@
-"""The families of /metrics for the server's shape, and for the cross-shard work behind it."""
+"""The Prometheus metrics for the shard count, `shards auto` and cross-shard requests."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from typing import Any, Final, Literal
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """One charted value."""
+    """The definition of one charted stat: its field name, title, unit and aggregation."""
 
     name: str  # a field of the shard in the frame, or of its line in INFO shards
     title: str
@@ -46,9 +46,9 @@ Sample = Sequence[Mapping[str, Any]]
 
 @dataclass(slots=True)
 class Point:
-    """One point of a chart.
+    """The values of all charted series at one time.
 
-    All SERIES of shard 0, then of shard 1 and so on. NaN stands for unknown.
+    `values` holds every series of shard 0, then of shard 1, and so on. NaN stands for unknown.
     """
 
     time: int
@@ -92,7 +92,7 @@ class Timeline:
                 values[index] += (value - values[index]) * seconds / self._weights[index]
 
     def erase(self, line: int) -> None:
-        """Forget the values of one line."""
+        """Set all recorded values of one chart line (a shard or a replication peer) to unknown."""
         width = len(self._series)
         for point in self._points:
             for index in range(line * width, min((line + 1) * width, len(point.values))):
@@ -113,7 +113,10 @@ class Timeline:
         return points[-1]
 
     def export(self, since: int = 0) -> dict[str, Any]:
-        """The points from `since` on, and always the last, as values[series name][shard][point]."""
+        """Return the chart data from the Unix time `since` on, always including the last point.
+
+        The "values" entry is indexed as [series name][shard][point].
+        """
         points = [one for one in self._points if one.time >= since or one is self._points[-1]]
         shards = max((len(point.values) for point in points), default=0) // len(self._series)
         return {

@@ -120,7 +120,10 @@ def percentile(histogram: Histogram, percent: float) -> float | None:
 
 
 def skews(shards: Sequence[dict[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Return the skewed stats, each with its largest shard and that shard's ratio to the mean."""
+    """Return {stat: {"shard": index, "ratio": ratio}} for stats that are uneven across shards.
+
+    The shard is the one with the largest value, and the ratio is that value divided by the mean.
+    """
     found = {}
     for name, least in SKEWED.items():
         values = [shard[name] for shard in shards]
@@ -133,14 +136,14 @@ def skews(shards: Sequence[dict[str, Any]]) -> dict[str, dict[str, Any]]:
 
 
 def is_resizing(status: Status) -> bool:
-    """While `shards auto` moves slots, an uneven load is nothing to report."""
+    """Return whether `shards auto` is moving slots, in which case skew is not reported."""
     return bool(status.shape.get("resizing"))
 
 
 def shown(
     look: InfoSample, before: InfoSample, window: InfoSample, percentiles: dict[str, str]
 ) -> dict[str, Any]:
-    """Build the frame that the page receives for a sample.
+    """Return the stats that the page displays for the INFO sample `look`.
 
     `before` is the previous sample, used for rates. `window` is an older one, used for percentiles,
     which are too noisy over one second. `percentiles` is INFO latencystats, which is fetched less
@@ -220,7 +223,10 @@ def slot_columns(text: str) -> list[array[float]]:
 
 
 def _with_latency(command: dict[str, Any], info: dict[str, str]) -> dict[str, Any]:
-    """Add percentiles, or leave out all times if the server did not time these calls."""
+    """Return a command's stats with its latency percentiles from `info` added.
+
+    If the server did not time the calls, add none, and set the time per call to None.
+    """
     if not command["microseconds_per_call"]:
         return {**command, "microseconds_per_call": None}
     return {**command, **percentiles_of(info, command["command"])}
