@@ -11,6 +11,9 @@ ON_CHECKPOINT: Final[ContextVar[Callable[[], None]]] = ContextVar("on_checkpoint
 
 
 def checkpoint() -> None:
-    """Let other requests run, if enabled. Shared state must be consistent. Raises CommandError."""
+    """Yield to the event loop if the caller has set ON_CHECKPOINT; otherwise do nothing.
+
+    Other requests may run meanwhile, so shared state must be consistent. Raises CommandError.
+    """
     if (callback := ON_CHECKPOINT.get(None)) is not None:
         callback()

@@ -282,7 +282,7 @@ def _entries() -> dict[str, tuple[str, list[str]]]:
 
 
 def documented() -> Iterable[str]:
-    """The names of all commands and subcommands that the files describe."""
+    """Return the names of all commands and subcommands documented in protocol/docs."""
     return _entries().keys()
 
 

@@ -133,7 +133,7 @@ def legacy_range(specs: tuple[Keys, ...]) -> tuple[tuple[int, int, int], bool]:
 
 
 def flags_of(command: Command) -> F:
-    """The declared flags, and MOVABLEKEYS where it follows from the key specs."""
+    """Return the command's declared flags, plus MOVABLEKEYS if its key specs imply that flag."""
     movable = legacy_range(command.keys)[1]
     return command.flags | F.MOVABLEKEYS if movable else command.flags
 
@@ -168,7 +168,10 @@ def categories_of(command: Command) -> list[str]:
 
 
 def tips_of(command: Command) -> list[str]:
-    """Return the command's tips. The two policies come last, unless `tips` already lists them."""
+    """Return the command's tips for COMMAND INFO.
+
+    The request and response policies are appended, unless `command.tips` already lists them.
+    """
     tips = [tip.lower() for tip in command.tips]
     policies = []
     if command.request is not Request.DEFAULT:

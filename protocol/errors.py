@@ -58,7 +58,7 @@ SHOWN_BYTES_MAX = 128  # limit on client-supplied names quoted in an error
 
 
 def quoted(argument: bytes, bytes_max: int | None = None) -> bytes:
-    """Truncate an argument at its first NUL, as Redis does when it quotes one in an error."""
+    """Return an argument cut at its first NUL and at `bytes_max`, as Redis quotes it in errors."""
     return argument.partition(b"\0")[0][:bytes_max]
 
 
@@ -80,7 +80,10 @@ def unknown_subcommand(args: Sequence[bytes]) -> CommandError:
 
 
 def bad_subcommand(args: Sequence[bytes]) -> CommandError:
-    """Build the error for a subcommand that checks its own argument count."""
+    """Build the "unknown subcommand or wrong number of arguments" error.
+
+    It is for subcommands that check their own argument count.
+    """
     text = b"ERR unknown subcommand or wrong number of arguments for '%b'. Try %b HELP."
     return CommandError(text % (quoted(args[1], SHOWN_BYTES_MAX), args[0].upper()))
 

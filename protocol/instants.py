@@ -16,9 +16,10 @@ LOCK_WAIT_MS_MAX: Final = 50
 
 
 def instant_us(time_ms: int) -> int:
-    """Return the time in microseconds, kept within the frozen millisecond `time_ms` if any.
+    """Return the current Unix time in microseconds, consistent with a frozen clock.
 
-    If the system clock is outside that millisecond, return its last microsecond.
+    `time_ms` is the millisecond at which an EXEC or script has frozen the clock, or 0 if none has.
+    If the system clock is outside that millisecond, return the millisecond's last microsecond.
     """
     now_us = time_ns() // 1000
     return now_us if not time_ms or now_us // 1000 == time_ms else time_ms * 1000 + 999

@@ -1,4 +1,7 @@
-"""Flags for the ways in which a primary's JSON writes act differently from a client's here."""
+"""Compatibility flags for replaying JSON writes from other Redis or shardis versions.
+
+Each flag names one way in which a primary's write behaves differently from a client's here.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ FIXES: Final = {
 
 
 def rules_of_redis(module_version: int) -> int:
-    """Return the JSON rule flags for a RedisJSON version, such as 20803 for 2.8.3."""
+    """Return the JSON compatibility flags for a RedisJSON version, such as 20803 for 2.8.3."""
     rules = CLAMPS_INDEXES
     for rule, fixes in FIXES.items():
         if module_version < next(
@@ -40,9 +43,10 @@ def rules_of_redis(module_version: int) -> int:
 
 
 def rules_of_release(major: int, minor: int) -> int:
-    """Return the JSON rule flags for a Redis release.
+    """Return the JSON compatibility flags for the Redis release `major`.`minor`.
 
-    From 8.0 on, Redis includes a RedisJSON of the same branch.
+    Flags that apply to only some of its possible RedisJSON versions are shifted left by
+    UNCERTAIN_SHIFT. From 8.0 on, Redis includes a RedisJSON of the same branch.
     """
     branch = major * 10000 + minor * 100
     oldest, newest = map(rules_of_redis, (20000, 20899) if major < 8 else (branch, branch + 99))

@@ -34,7 +34,10 @@ class RuleError(ValueError):
 
 
 class Rule(NamedTuple):
-    """Hashes the keys with a prefix up to separator number `depth`, or else as a fixed `tag`."""
+    """A key group rule, which gives keys that start with `prefix` an implied hash tag.
+
+    The hash tag is `tag` if set, or else the part of the key before its `depth`-th `separator`.
+    """
 
     prefix: bytes
     depth: int = 0
@@ -54,13 +57,13 @@ class Rule(NamedTuple):
         )
 
     def form(self) -> bytes:
-        """The word that follows the prefix: `2`, `2x_` or `{jobs}`."""
+        """Return the rule's config syntax without its prefix, such as `2`, `2x_` or `{jobs}`."""
         if self.tag:
             return b"{%b}" % self.tag
         return b"%d" % self.depth + (b"" if self.separator == COLON else b"x" + self.separator)
 
     def hashed_part(self, key: bytes) -> bytes:
-        """What this rule hashes for a key that has its prefix and no explicit tag. O(key)"""
+        """Return the bytes to hash for a key that matches this rule and has no hash tag. O(key)"""
         segments = key.split(self.separator, self.depth)[: self.depth]
         return self.tag or self.separator.join(segments) or key
 
@@ -96,7 +99,10 @@ class KeyGroups:
 
     @classmethod
     def of(cls, rules: Iterable[Rule | tuple[bytes, int]]) -> KeyGroups:
-        """Validate rules. The last one wins if two have the same prefix. Raises RuleError."""
+        """Validate rules and return them as KeyGroups. Raises RuleError.
+
+        If two rules have the same prefix, the last one wins.
+        """
         groups = cls(tuple(sorted({rule[0]: Rule(*rule) for rule in rules}.values())))
         for rule in groups.rules:
             rule.validate()
@@ -108,7 +114,7 @@ class KeyGroups:
 
     @classmethod
     def from_words(cls, words: Sequence[str]) -> KeyGroups:
-        """Parse pairs of a prefix and a form, or the single word "none". Raises RuleError."""
+        """Parse prefix and rule pairs such as `bull: 2`, or the word "none". Raises RuleError."""
         if len(words) == 1 and words[0].lower() in ("", NONE):
             return cls()
         if not words or len(words) % 2:
@@ -116,16 +122,19 @@ class KeyGroups:
         return cls.of(map(Rule.parse, map(bytes_of, words[::2]), map(bytes_of, words[1::2])))
 
     def with_learned(self, learned: Iterable[Rule]) -> KeyGroups:
-        """Replace the learned rules. Any other rule wins over one with its prefix.
+        """Return a copy whose learned (server-chosen) rules are replaced by `learned`.
 
-        Raises RuleError.
+        A configured rule wins over a learned rule with the same prefix. Raises RuleError.
         """
         kept = [rule for rule in self.rules if rule not in self.learned]
         rules = self.of([*learned, *kept]).rules
         return KeyGroups(rules, frozenset(rules).difference(kept))
 
     def with_rule(self, rule: Rule) -> KeyGroups:
-        """Add or replace a rule, which does not count as learned. Raises RuleError."""
+        """Return a copy with `rule` as a configured rule, replacing any rule with the same prefix.
+
+        Raises RuleError.
+        """
         others = self.without(rule.prefix)
         return KeyGroups(self.of([*others.rules, rule]).rules, others.learned)
 
@@ -143,11 +152,14 @@ class KeyGroups:
         return [text_of(word) for pair in pairs for word in pair] or [NONE]
 
     def arguments(self) -> list[str]:
-        """Each rule as the arguments of a `key-group` line."""
+        """Return one string per rule: the quoted arguments of its `key-group` config line."""
         return [f"{_quoted(rule.prefix)} {_quoted(rule.form())}" for rule in self.rules]
 
     def encode(self) -> str:
-        """One ASCII word, such as `bull:=2,celery={jobs},my%20app.=3x.`, for files and INFO."""
+        """Encode the rules as one ASCII word, for files and INFO.
+
+        An example is `bull:=2,celery={jobs},my%20app.=3x.`.
+        """
         pairs = ((rule.prefix, rule.form()) for rule in self.rules)
         words = (f"{quote_from_bytes(a, ':/')}={quote_from_bytes(b, ':/{}')}" for a, b in pairs)
         return ",".join(words) or NONE
@@ -185,7 +197,7 @@ BUILT_IN: Final = KeyGroups.of([Rule(b"bull:", 2)])
 
 
 def shared_segments(names: Iterable[bytes], separator: bytes = COLON) -> list[bytes]:
-    """The leading segments that all names have in common."""
+    """Split the names at `separator`, and return the leading segments that they all share."""
     columns = zip(*(name.split(separator, COLONS_MAX)[:COLONS_MAX] for name in names), strict=False)
     return [column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns)]
 

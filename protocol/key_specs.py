@@ -52,7 +52,10 @@ def _by_specs(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _keyword_end(spec: Keys, args: Sequence[bytes]) -> int | None:
-    """Return the index after the spec's keyword. Searches backwards if `first` is negative."""
+    """Return the index after the spec's keyword in `args`, or None if the keyword is absent.
+
+    The search goes backwards if `spec.first` is negative.
+    """
     wanted = spec.keyword.upper().encode()
     if spec.first >= 0:
         indexes = range(spec.first, len(args) - 1)
@@ -94,12 +97,12 @@ def _compares(options: Sequence[bytes]) -> bool:
 
 
 def _delex(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Find the key of DELEX, which reads the value only if it has a condition."""
+    """Return the key position of DELEX, flagged RW if it has a condition and otherwise RM."""
     return [(1, Keys(1, flags="RW delete" if _compares(args[2:]) else "RM delete"))]
 
 
 def _set(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Find the key of SET, which returns the value only with GET."""
+    """Return the key position of SET, with flags that depend on its GET and IF* options."""
     spec = command.keys[0]
     if not any(word.upper() == b"GET" for word in args[3:]):
         spec = replace(spec, flags="RW update" if _compares(args[3:]) else "OW update")
@@ -109,7 +112,7 @@ def _set(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _bitfield(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Find the key of BITFIELD, which is read-only if every operation is a complete GET."""
+    """Return the key position of BITFIELD, flagged RO if all operations are complete GETs."""
     spec = command.keys[0]
     following = {b"GET": 2, b"OVERFLOW": 1}
     at = 2

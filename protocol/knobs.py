@@ -52,7 +52,10 @@ class Setting:
         return rng.choice([default, default, lowest, small])
 
     def markers(self, name: str) -> list[bytes]:
-        """The files that record a knob's two sides, if a report was requested."""
+        """Return the paths of the files that record a value below and above the threshold `name`.
+
+        The list is empty unless SHARDIS_KNOBS has `report=`.
+        """
         return [os.fsencode(f"{self._report}/{name}.{side}") for side in SIDES if self._report]
 
 
@@ -60,7 +63,10 @@ SETTING: Final = Setting(os.environ.get(VARIABLE, ""))
 
 
 class _Observed(int):
-    """A threshold that reports the outcome of ordering comparisons, including `min` and `max`."""
+    """An int threshold that creates a marker file when a compared value is first below or above it.
+
+    This covers all ordering comparisons, including those in `min` and `max`.
+    """
 
     markers: dict[int, bytes]
 
@@ -84,7 +90,10 @@ class _Observed(int):
 
 
 def knob(name: str, default: int, lowest: int) -> int:
-    """Declare a threshold. Unless a report was requested, the result is a plain int."""
+    """Return the value of a threshold: `default`, unless SHARDIS_KNOBS lowers it towards `lowest`.
+
+    The result is a plain int, unless SHARDIS_KNOBS has `report=`; it then records its comparisons.
+    """
     value = SETTING.value(name, default, lowest)
     if not (markers := SETTING.markers(name)):
         return value

@@ -60,13 +60,13 @@ def _prefix(command: str) -> str:
 
 
 def module_of(command: str) -> Module | None:
-    """The module of a command, given its name in upper case."""
+    """Return the module that provides an upper-case command, or None for a core command."""
     prefix = _prefix(command)
     return next((module for module in MODULES if prefix in module.categories), None)
 
 
 def module_category(command: str) -> str | None:
-    """The ACL category of a module's command."""
+    """Return the ACL category of a module's command, or None for a core command."""
     module = module_of(command)
     return module.categories[_prefix(command)] if module else None
 
@@ -81,7 +81,10 @@ def index_bits(name: bytes) -> int:
 
 
 def field_bits(name: bytes, field: bytes) -> int:
-    """Like `index_bits`, for a field or wildcard being built in an otherwise ready index."""
+    """Return the Bloom filter bits that mark a field or wildcard of index `name` as being built.
+
+    They are used when the rest of the index is ready.
+    """
     return index_bits(b"%b\0%b" % (name, field))
 
 

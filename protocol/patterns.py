@@ -32,7 +32,10 @@ def glob_match(pattern: bytes, text: bytes, nocase: bool = False) -> bool:
 
 
 def _match_one(pattern: bytes, at: int, byte: int) -> int:
-    """Match one byte at `at`. Return the next pattern index, or -1 on a mismatch."""
+    """Match `byte` against the pattern element at index `at`.
+
+    Return the index of the next element, or -1 on a mismatch.
+    """
     kind = pattern[at]
     if kind == 0x3F:  # ?
         return at + 1

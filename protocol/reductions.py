@@ -28,7 +28,10 @@ PLAIN_NUMBER: Final = re.compile(rb"[0-9]{1,9}(\.[0-9]{1,20})?")
 
 @dataclass(frozen=True, slots=True)
 class Reduction:
-    """A command split around its source keys. It cannot fail if they are all of these `kinds`."""
+    """Describes how to run a multi-key command as partial results per shard and a final command.
+
+    The command cannot fail if the type of every source key is in `kinds`.
+    """
 
     kinds: frozenset[int]
     store: Args
@@ -57,7 +60,10 @@ class Reduction:
     """How a shard may combine the copies of its sources for a batch: see protocol/probes."""
 
     def partials(self, scratch: bytes, indexes: Sequence[int]) -> list[list[Args]]:
-        """Return, for each partial result of these sources, the commands that store it."""
+        """Return the commands that combine the sources at `indexes` into the key `scratch`.
+
+        There is one list of commands per partial result; most reductions need only one.
+        """
         count = [b"%d" % len(indexes)] if ZSET in self.kinds else []
         operands = [*count, *self._operands(indexes, ())]
         results = [[[*self.store, scratch, *operands]]]
@@ -68,7 +74,10 @@ class Reduction:
         return results
 
     def final(self, indexes: Sequence[int], partials: Container[int]) -> Args:
-        """Build the final command from these sources, some of which now hold partial results."""
+        """Return the command that computes the final result from the sources at `indexes`.
+
+        `partials` has the indexes of the sources that now hold partial results, which get weight 1.
+        """
         count = [b"%d" % len(indexes)] if self.is_counted else []
         return [*self.head, *count, *self._operands(indexes, partials), *self.tail]
 
@@ -80,7 +89,7 @@ class Reduction:
 
 
 def sketches(args: Args, first: int, store: bytes) -> Reduction:
-    """Reduce PFCOUNT or PFMERGE."""
+    """Return how to split PFCOUNT or PFMERGE by shard. Its source keys start at index `first`."""
     kinds = frozenset({MISSING, SKETCH})
     return Reduction(kinds, [store], args[:first], args[first:], fold=FOLD_REGISTERS)
 
@@ -102,7 +111,7 @@ def sets(args: Args, first: int, store: bytes, *, keeps_first: bool = False) -> 
 
 
 def common_count(args: Args, first: int, type: bytes) -> Reduction | None:
-    """Reduce SINTERCARD or ZINTERCARD."""
+    """Return how to split SINTERCARD or ZINTERCARD by shard, or None for invalid arguments."""
     if (parts := _counted(args, first)) is None:
         return None
     limit: int | None = 0
@@ -121,7 +130,10 @@ def scored_difference(args: Args, first: int) -> Reduction | None:
 
 
 def scored(args: Args, first: int, store: bytes) -> Reduction | None:
-    """Reduce a union or intersection of sorted sets."""
+    """Return how to split a union or intersection of sorted sets by shard.
+
+    Return None if the arguments are invalid, or if regrouping the sources could change a score.
+    """
     if (parts := _counted(args, first)) is None:
         return None
     head, sources, rest = parts
@@ -156,7 +168,10 @@ def scored(args: Args, first: int, store: bytes) -> Reduction | None:
 
 
 def _counted(args: Args, first: int) -> tuple[Args, Args, Args] | None:
-    """The arguments before the number of sources, the sources, and the arguments after them."""
+    """Split `args` into those before numkeys, the source keys, and those after the keys.
+
+    The keys start at index `first`. Return None if numkeys is invalid.
+    """
     end = first + (parse_int64(args[first - 1]) or 0)
     return (args[: first - 1], args[first:end], args[end:]) if first < end <= len(args) else None
 

@@ -9,7 +9,7 @@ from typing import Any
 def enforced_maxmemory(values: Mapping[str, Any]) -> int:
     """Return the maxmemory that triggers eviction and OOM errors, or 0 for no limit.
 
-    By default a replica has no limit, and leaves both to its primary.
+    By default a replica has no limit, and leaves eviction and OOM errors to its primary.
     """
     if values["replicaof"] and values["replica-ignore-maxmemory"]:
         return 0
@@ -17,6 +17,9 @@ def enforced_maxmemory(values: Mapping[str, Any]) -> int:
 
 
 def has_fence(settings: Mapping[str, Any]) -> bool:
-    """Whether the settings call for pausing writes that a failover could discard."""
+    """Return whether the server is configured to pause writes that a failover could discard.
+
+    That takes sentinel-group, or min-replicas-to-write together with min-replicas-max-lag.
+    """
     wants_replicas = settings["min-replicas-to-write"] and settings["min-replicas-max-lag"]
     return bool(wants_replicas or settings["sentinel-group"])

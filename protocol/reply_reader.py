@@ -12,7 +12,10 @@ NOT_RESP: Final = "the reply is not RESP"
 
 @dataclass(slots=True)
 class ReplyReader:
-    """Parses replies. `string` and `error` convert those types, and both nulls become None."""
+    """Parses RESP2 replies incrementally. Null strings and null arrays become None.
+
+    The `string` and `error` callbacks convert the bytes of string and error replies.
+    """
 
     string: Callable[[bytes], Any]
     error: Callable[[bytes], Any]
@@ -23,7 +26,10 @@ class ReplyReader:
     _reply_bytes: int = 0  # consumed by the unfinished arrays
 
     def feed(self, data: bytes) -> list[Any]:
-        """The replies that `data` completes. After a ValueError, the reader is unusable."""
+        """Buffer `data`, and return the replies that are now complete.
+
+        Raises ValueError for invalid or oversized input, after which the reader is unusable.
+        """
         buffer, arrays, replies = self._buffer, self._arrays, []
         buffer += data
         while buffer:

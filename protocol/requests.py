@@ -14,7 +14,7 @@ def encode(words: Sequence[bytes]) -> bytes:
 
 
 def decode(request: bytes) -> list[bytes]:
-    """The words of one valid request."""
+    """Decode one RESP request, which must be valid, into its arguments."""
     words, at = [], request.index(b"\n") + 1
     while at < len(request):
         start = request.index(b"\n", at) + 1

@@ -1,4 +1,4 @@
-"""The search-* directives that queries follow, in every process that parses one."""
+"""Holds the values of the search-* directives in every process that parses search queries."""
 
 from __future__ import annotations
 

@@ -48,10 +48,10 @@ class Response(Enum):
 
 @dataclass(frozen=True, slots=True)
 class PerKey:
-    """The keys are independent, so each shard runs the command on its own (MGET, DEL).
+    """The strategy for independent keys: each shard runs the command for its own keys (MGET, DEL).
 
-    The arguments are keys or their values. A read may have more after its last key, which every
-    shard gets (JSON.MGET). The default merge lists the replies in key order.
+    The arguments are keys or their values. A read may have more arguments after its last key, which
+    every shard gets (JSON.MGET). The default merge lists the replies in key order.
     """
 
     merge: Response = Response.DEFAULT
@@ -59,9 +59,10 @@ class PerKey:
 
 @dataclass(frozen=True, slots=True)
 class Validated:
-    """Like PerKey, but an error about any key prevents all writes (JSON.MSET).
+    """The strategy in which each shard writes its own keys, once all pass a check (JSON.MSET).
 
-    The reply is OK, unless a shard replies otherwise, in which case the first such reply wins.
+    An error about any key prevents all writes. The reply is OK, unless a shard replies otherwise,
+    in which case the first such reply wins.
     """
 
     check: bytes
@@ -130,9 +131,10 @@ class Selection(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """Answers a read without locks or copies. Its arguments are keys, which it looks up in order.
+    """Answers a multi-key read by merging a summary from each shard, without locks or key copies.
 
-    Only the replies tell at which key it fails, if any. So a second round counts the lookups.
+    The command's arguments are keys, which it looks up in order. Only the shards' replies show at
+    which key it fails, if any, so a second round trip records the lookups in the statistics.
     """
 
     partial: bytes
@@ -175,12 +177,15 @@ class Compute:
 
 @dataclass(frozen=True, slots=True)
 class PerStream:
-    """Reads each stream with a command of its own, and has the syntax of XREAD or XREADGROUP."""
+    """The strategy for XREAD and XREADGROUP syntax: each stream is read by a separate command."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rounds:
-    """Replaces a FanOut's single round with any number, under one lock, even in a MULTI block."""
+    """Lets a FanOut command exchange any number of requests and replies with the shards.
+
+    All of these round trips run under one lock, even in a MULTI block.
+    """
 
     when: Predicate
     start: Callable[[Args, int], Exchange]
@@ -189,9 +194,10 @@ class Rounds:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """A first round that lets the shards of a FanOut return less. It must not change the reply.
+    """A preliminary query to all shards, whose replies let them return less data for a FanOut.
 
-    Both rounds run under one lock. A MULTI block that needs no such lock skips the survey.
+    It must not change the client's reply. The survey and the main query run under one lock. A MULTI
+    block that needs no such lock skips the survey.
     """
 
     when: Predicate
@@ -204,9 +210,10 @@ class Survey:
 
 @dataclass(frozen=True, slots=True)
 class FanOut:
-    """Has no keys, and runs on every shard at one position in the global order (DBSIZE).
+    """The strategy for a keyless command that runs on every shard (DBSIZE).
 
-    Unless it writes, it takes no locks.
+    All shards run it at the same position in the global transaction order. Unless it writes, it
+    takes no locks.
     """
 
     merge: Response | Callable[[Args, list[bytes]], bytes]
@@ -259,9 +266,10 @@ class InPlace:
 
 @dataclass(frozen=True, slots=True)
 class Stepwise:
-    """Never runs speculatively.
+    """Marks a command that must run on the real key, never speculatively on a copy in a batch.
 
-    It reaches another database or server (MOVE, MIGRATE), or is a read with a lasting effect.
+    Such a command reaches another database or server (MOVE, MIGRATE), or is a read with a lasting
+    effect.
     """
 
 
@@ -283,7 +291,10 @@ Strategy = (
 
 
 def with_keys(command: Any, args: Args, first: int, count: int, keys: Args) -> Args:
-    """Return a `FirstNonEmpty` command with its `count` keys at `first` replaced by `keys`."""
+    """Return `args` with the `count` keys at index `first` replaced by `keys`, and numkeys updated.
+
+    `command` must have the FirstNonEmpty strategy.
+    """
     head = args[:first]
     if command.keys[0].count_at:
         head[command.keys[0].count_at] = b"%d" % len(keys)

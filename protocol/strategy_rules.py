@@ -25,7 +25,10 @@ def check_strategy(command: Command) -> None:
 
 
 def check_references(command: Command, table: Mapping[str, Command]) -> None:
-    """Raise DeclarationError unless the commands that its strategy names exist and fit."""
+    """Check that the commands named by `command`'s strategy are in `table`, with suitable flags.
+
+    Raises DeclarationError.
+    """
     _enforce(command, _references(command, table))
 
 

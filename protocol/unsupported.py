@@ -33,7 +33,10 @@ CATEGORIES: Final = frozenset({"array"})
 
 
 def data_type(command: str) -> str | None:
-    """The unsupported data that an unknown command works on, such as "an array"."""
+    """Describe the unsupported data type that an unknown command works on, such as "an array".
+
+    Return None if the name suggests no such type.
+    """
     if module_of(command.upper()) is not None:
         return None
     command = command.lower()

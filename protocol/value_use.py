@@ -28,7 +28,11 @@ VALUELESS: Final = frozenset(
 
 @lru_cache(maxsize=4)
 def value_rules(table: CommandTable) -> bytes:
-    """Return the value-use rule of each command ID, for `reads_value` in value_checks.pxd."""
+    """Return one byte per command ID that says which keys' values the command does not read.
+
+    Each is a READS_* constant or the position of one key. `reads_value` in value_checks.pxd uses
+    them.
+    """
     return bytes(map(_rule_of, table.by_id))
 
 

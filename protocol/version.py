@@ -28,7 +28,10 @@ REPORTED: Final = Reported()
 
 
 def version_number(text: str) -> int:
-    """One byte for each part of major.minor.patch, as in REDIS_VERSION_NUM. Raises ValueError."""
+    """Pack major.minor.patch into an integer, one byte per part, as in REDIS_VERSION_NUM.
+
+    Raises ValueError.
+    """
     if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){2}", text):
         raise ValueError(text)
     return int.from_bytes(bytes(map(int, text.split("."))), "big")
