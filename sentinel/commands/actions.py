@@ -1,4 +1,4 @@
-"""The commands that drive the core: membership, votes, hellos and manual failover."""
+"""Sentinel commands that change the monitored primaries, vote, accept hellos or fail over."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def reset(service: Service, caller: Caller, args: list[bytes], reply: Repl
 
 @subcommand("FAILOVER", -3)
 async def force_failover(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Fail over now: without an election, or with COORDINATED without losing a write."""
+    """Start a failover now, without an election; with COORDINATED, one that loses no writes."""
     if len(args) > 4:
         raise error("wrong number of arguments for 'sentinel|failover' command")
     group, coordinated = group_named(service.state, args[2]), len(args) == 4
@@ -133,7 +133,7 @@ async def simulate_failure(
     group="pubsub",
 )
 async def publish(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Accept a hello that a peer sends directly."""
+    """Accept a hello message that another sentinel has sent directly with PUBLISH."""
     if text_of(args[1]) != HELLO_CHANNEL:
         raise error("Only HELLO messages are accepted by Sentinel instances.")
     gossip.receive(service.state, text_of(args[2]))

@@ -45,7 +45,10 @@ async def flushconfig(service: Service, caller: Caller, args: list[bytes], reply
 
 @subcommand("SET", -5)
 async def set_(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Change a primary's settings. As in Redis, those before an invalid one take effect."""
+    """Change a monitored primary's options.
+
+    As in Redis, the options that precede an invalid one still take effect.
+    """
     state = service.state
     group, words = group_named(state, args[2]), deque(map(text_of, args[3:]))
     while words:

@@ -69,7 +69,11 @@ async def primary_address(
 
 @subcommand("LEADER-EPOCH", 3)
 async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Return the last epoch voted in, the number of sentinels, and why this one cannot fence."""
+    """Reply with the last epoch voted in, the number of sentinels, and an error text.
+
+    The text is empty unless a server refuses SHARDIS ELECT from this sentinel, which failovers with
+    min-sync-replicas need.
+    """
     group = group_named(service.state, args[2])
     reply.array(3)
     reply.integer(max(group.vote.epoch, group.config_epoch))

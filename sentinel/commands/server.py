@@ -19,7 +19,7 @@ from sessions.host.barriers import Unanswerable
 
 
 def hello(session: Session, args: list[bytes], reply: Reply) -> None:
-    """The server's reply, with the mode `sentinel` and without a role."""
+    """Handle HELLO as the server does, but reply with the mode `sentinel` and without a role."""
     connection.hello(session, args, reply)
     raw = elements(reply.take()) or []
     fields = dict(zip(raw[::2], raw[1::2], strict=True))

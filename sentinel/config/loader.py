@@ -35,7 +35,10 @@ class SentinelConfig(Config):
 
 
 def load(state: State, path: str, overrides: str = "") -> Config:
-    """Load the file into `state`, and change to its `dir`. Raises ConfigError, OSError."""
+    """Load sentinel.conf into `state`, change to its `dir`, and return the server directives.
+
+    `overrides` holds extra config lines. Raises ConfigError, OSError.
+    """
     path, directory = os.path.realpath(path), os.getcwd()
     text = f"{read_text(path)}\n{overrides}"
     # The server's reader skips whatever follows a NUL. Here that could be a vote.

@@ -1,4 +1,7 @@
-"""Converts between the state and `sentinel ...` lines, each given as the words that follow."""
+"""Converts between a sentinel's state and the `sentinel ...` lines of its config file.
+
+A line is represented by its words after `sentinel`.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ class StatementError(Exception):
 
 
 def restore(state: State, lines: Sequence[Sequence[str]]) -> None:
-    """Load lines, which may be in any order. Raises StatementError."""
+    """Apply the config file's `sentinel` lines, in any order, to `state`. Raises StatementError."""
 
     def phase(index: int) -> int:
         name = lines[index][0].lower()

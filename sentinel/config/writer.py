@@ -1,4 +1,4 @@
-"""Rewrites sentinel.conf atomically. Lines are updated in place, and all others stay untouched."""
+"""Rewrites sentinel.conf atomically, updating the sentinel's own lines and keeping the rest."""
 
 from __future__ import annotations
 
@@ -69,7 +69,10 @@ def merge(old: str, statements: Iterable[Statement], directives: Directives) -> 
 
 
 def _key(words: Sequence[str]) -> tuple[str, ...]:
-    """Identify the setting of a line: its directive, and for `sentinel` the option and group."""
+    """Return a key for the setting that a config line sets.
+
+    The key is the directive, plus the option and any group name for a `sentinel` line.
+    """
     match words[0].lower(), *words[1:]:
         case "sentinel", option, _:
             return "sentinel", option.lower()

@@ -17,7 +17,7 @@ class Address:
     ip: str  # the latest resolution of `host`; "" if there is none yet
 
     def matches(self, other: Address | None) -> bool:
-        """Whether both name the same endpoint, by IP address or by hostname."""
+        """Return whether `other` has the same port, and the same IP address or hostname."""
         if other is None or self.port != other.port:
             return False
         return (bool(self.ip) and self.ip == other.ip) or self.host.lower() == other.host.lower()
@@ -25,7 +25,7 @@ class Address:
 
 @lru_cache(maxsize=1024)
 def literal_ip(host: str) -> str:
-    """The canonical form of an IP address; "" for anything else."""
+    """Return `host` in canonical form if it is an IP address, and otherwise ""."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:

@@ -24,7 +24,10 @@ def observe_epoch(state: State, group: Group, epoch: int) -> None:
 
 
 def cast_vote(state: State, group: Group, vote: Vote) -> bool:
-    """Cast a vote, unless the epoch is stale or already used, or the vote cannot be saved."""
+    """Record and save this sentinel's vote, and return whether the vote was cast.
+
+    It is not cast if its epoch is stale or already voted in, or if the save fails.
+    """
     if not group.vote.epoch < vote.epoch <= EPOCH_MAX or vote.epoch < state.epoch:
         return False
     epoch, previous = state.epoch, group.vote
@@ -43,7 +46,11 @@ def announce_vote(state: State, group: Group) -> None:
 
 
 def answer(state: State, host: str, port: int, wanted: Vote) -> tuple[int, str, int]:
-    """The reply to IS-MASTER-DOWN-BY-ADDR: whether it is down, and our latest vote."""
+    """Answer IS-MASTER-DOWN-BY-ADDR, first casting the `wanted` vote if possible.
+
+    Return (1 if the primary is down else 0, leader, epoch). The leader and epoch are those of our
+    latest vote, or "*" and 0 if no vote was requested or the primary is unknown.
+    """
     address = state.address(host, port)
     for group in state.groups.values():
         if group.primary.address.matches(address):
@@ -57,7 +64,11 @@ def answer(state: State, host: str, port: int, wanted: Vote) -> tuple[int, str, 
 
 
 def canvass(state: State, group: Group, on_answer: Callable[[], None]) -> None:
-    """While the primary is down, ask the peers for their view; as a candidate, for their vote."""
+    """Ask the other sentinels if the primary is down, and for their vote if we are a candidate.
+
+    Does nothing unless we see the primary as down, or need votes for a coordinated failover.
+    `on_answer` is called after each reply.
+    """
     primary, failover = group.primary, group.failover
     is_planned = failover and failover.coordinated and failover.stage is Stage.ELECTION
     if not (primary.is_down or is_planned):
@@ -98,7 +109,10 @@ def update_odown(state: State, group: Group) -> None:
 
 
 def has_won(state: State, group: Group, epoch: int) -> bool:
-    """Return whether we won this epoch. A candidate that voted in a later epoch has conceded."""
+    """Return whether this sentinel has enough votes to lead the failover in `epoch`.
+
+    Return False if it has since voted in a later epoch.
+    """
     ours = Vote(state.id, epoch)
     votes = 1 + sum(peer.vote == ours for peer in group.peers.values())
     return group.vote == ours and votes >= max(group.majority, group.policy.quorum)

@@ -31,7 +31,7 @@ class Receiver(Protocol):
     def received(self, value: Value) -> None: ...
 
     def lost(self) -> None:
-        """The connection broke or could not be established."""
+        """Handle a connection that broke or could not be established."""
 
 
 class Environment(Protocol):
@@ -42,10 +42,10 @@ class Environment(Protocol):
     def connect(self, ip: str, port: int, receiver: Receiver) -> Connection: ...
 
     def resolve(self, host: str) -> str:
-        """The last known IP address of a hostname, or "". Refreshes it in the background."""
+        """Return the last known IP address of `host`, or "", and refresh it in the background."""
 
     def save(self) -> bool:
-        """Write and fsync the persistent state; False if that failed."""
+        """Write and fsync the persistent state, and return whether that succeeded."""
 
     def log(self, level: int, text: str) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Events: logged, published on the channel of their name, and passed to scripts."""
+"""Emits sentinel events: logs them, publishes each on its own channel, and runs scripts."""
 
 from __future__ import annotations
 

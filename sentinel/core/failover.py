@@ -42,9 +42,11 @@ def is_due(state: State, group: Group) -> bool:
 
 
 def start(state: State, group: Group, *, forced: bool, coordinated: bool = False) -> bool:
-    """Claim the next epoch; False if it cannot be saved. A forced failover needs no votes.
+    """Start a failover attempt by voting for ourselves in the next epoch.
 
-    With min-sync-replicas it does, because a restarted member learns its promise from the votes.
+    Return False if the vote cannot be saved. A `forced` failover needs no other votes, except with
+    min-sync-replicas, where a restarted server learns from the votes which epoch it has promised. A
+    `coordinated` failover hands over the primary role without losing writes.
     """
     if fenced := fencing.applies(state, group):
         forced, coordinated = False, coordinated or forced

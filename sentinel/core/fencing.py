@@ -1,7 +1,8 @@
-"""The failover of a group with min-sync-replicas: fence the members, then compare their ballots.
+"""Fails over a group with min-sync-replicas: stops (fences) its servers, then picks a primary.
 
-The leader asks each member to promise its epoch. A member replies with its ballot once it has
-stopped writing and acknowledging. See replication/election for the rules.
+The leading sentinel asks each server to promise the leader's epoch. Once a server has stopped
+writing and acknowledging, it replies with a ballot, which describes its replication state. The
+leader compares the ballots. See replication/election for the rules.
 """
 
 from __future__ import annotations
@@ -29,23 +30,28 @@ RETRY_MS: Final = 50
 
 
 def applies(state: State, group: Group) -> bool:
-    """Return whether the failover must be fenced, because the members would refuse any other.
+    """Return whether the group's servers enforce min-sync-replicas, and so need a fenced failover.
 
-    Only members that answer count, or all members if none answers.
+    A fenced failover stops the servers before it picks a primary; they would refuse any other kind.
+    Only servers that answer are considered, or all servers if none answers.
     """
     modes = [one.ballot and one.ballot.mode for one in _answering(state, group) or group.servers]
     return Mode.ENFORCING in modes or set(modes) == {Mode.DECIDING}
 
 
 def can_succeed(state: State, group: Group) -> bool:
-    """Whether the ballots in INFO give a winner. Otherwise a fence would only stop the group."""
+    """Return whether the servers' states (ballots) in INFO would let an election pick a primary.
+
+    If not, starting a failover would only stop the group.
+    """
     return _winner(group, _shown(state, group), planned=False) is not None
 
 
 def is_stuck(state: State, group: Group) -> bool:
-    """Whether the primary answers, but only an election can make the group whole again.
+    """Return whether the primary answers, but the group has needed an election for STUCK_MS_MAX.
 
-    It has restarted or stepped down, or a member has promised a later epoch and cannot follow it.
+    That happens if the primary has restarted or stepped down, or if another server has promised a
+    later epoch and so cannot follow it. Updates `group.stuck_since`.
     """
     ballots = _shown(state, group)
     own = ballots.get(group.primary)
@@ -64,7 +70,10 @@ def is_stuck(state: State, group: Group) -> bool:
 
 
 def check_permission(state: State, group: Group, server: Server) -> None:
-    """Find out early if an ACL rule or rename-command would make the election fail."""
+    """Periodically test whether `server` accepts SHARDIS ELECT, and set `server.refusal` if not.
+
+    This reveals an ACL rule or rename-command before it makes an election fail.
+    """
     is_due = server.refusal or state.now - server.checked_at >= state.timings.info_period
     if server.ballot is None or not is_due or not server.link.ready:
         return
@@ -80,10 +89,11 @@ def check_permission(state: State, group: Group, server: Server) -> None:
 def collect(
     state: State, group: Group, failover: Failover, on_ballot: Callable[[], None]
 ) -> Server | None:
-    """Ask the members for their promise, and return the winner once there is one.
+    """Ask the servers to stop and report their state (ballot), and return the one to promote.
 
-    A healthy primary is asked first, so that its replicas can get its last writes. One that does
-    not answer may serve reads until its lease ends, so its successor waits for that.
+    Return None while there is no winner yet; `on_ballot` is called for each ballot that arrives. A
+    healthy primary is asked first, so that its replicas can get its last writes. A primary that
+    does not answer may serve reads until its lease ends, so no winner is returned before then.
     """
     ballots, primary = failover.ballots, group.primary
     is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
@@ -108,7 +118,10 @@ def collect(
 def promote(
     state: State, group: Group, failover: Failover, on_reply: Callable[[Value], None]
 ) -> bool:
-    """Tell the winner to become primary, once per connection. Return whether this call did."""
+    """Tell `failover.chosen` to become primary, and return whether this call sent the command.
+
+    The command is sent at most once per connection.
+    """
     chosen, ballots = failover.chosen, failover.ballots
     assert chosen is not None
     if not _is_unasked(failover, chosen):
@@ -153,10 +166,10 @@ def _is_unasked(failover: Failover, server: Server) -> bool:
 
 
 def _answering(state: State, group: Group) -> list[Server]:
-    """Return the members that have reported recently on their current connection.
+    """Return the servers with sentinel-group that answered INFO recently, on their current link.
 
-    Being down says nothing here, as a member without a role answers PING with an error. A report on
-    an earlier connection may be from before a restart.
+    SDOWN is ignored, because a server without a role answers PING with an error. A reply on an
+    earlier connection may be from before a restart.
     """
     return [
         one
@@ -175,6 +188,6 @@ def _winner(group: Group, ballots: Mapping[Server, Ballot], *, planned: bool) ->
 
 
 def _distinct(group: Group, ballots: Mapping[Server, Ballot]) -> dict[Server, Ballot]:
-    """Return one ballot per process, so that a member with two addresses counts once."""
+    """Return `ballots` with one entry per run ID, so a server with two addresses counts once."""
     by_process = {one.endpoint.run_id: one for one in reversed(group.servers) if one in ballots}
     return {one: ballots[one] for one in by_process.values()}

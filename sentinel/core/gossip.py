@@ -30,9 +30,9 @@ def greet(state: State, group: Group, node: Node) -> None:
 
 
 def _pauses_writes(group: Group, node: Node) -> bool:
-    """Return whether writes are paused.
+    """Return whether `node` may have paused writes for a failover.
 
-    PUBLISH would then block the link, and any FAILOVER ABORT.
+    A PUBLISH sent to it would then block the connection, and any FAILOVER ABORT queued behind.
     """
     failover = group.failover
     if node is group.primary and failover and (failover.coordinated or failover.flushes):
@@ -56,7 +56,11 @@ def receive(state: State, text: str) -> None:
 
 
 def _meet(state: State, group: Group, id: str, address: Address) -> Peer | None:
-    """Find or add the sender. A group holds each ID and each address once."""
+    """Return the sentinel that sent a hello, adding it or updating its address as needed.
+
+    Any other sentinel at that address is removed. Return None if the sender is new, but its address
+    is unresolved or the group is full.
+    """
     peer = group.peers.get(id)
     if not address.ip or (peer and peer.address.matches(address)):
         return peer

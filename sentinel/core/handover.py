@@ -19,7 +19,7 @@ PAUSE_MS_MIN: Final = 3000
 
 
 def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
-    """Send FAILOVER once, then watch both servers closely."""
+    """Send the primary FAILOVER TO `chosen`, unless already sent, and poll both servers again."""
     primary = group.primary
     for server in (primary, chosen):
         if server.answered_at is not None:
@@ -52,14 +52,20 @@ def has_failed(group: Group, failover: Failover) -> bool:
 
 
 def cancel(group: Group) -> None:
-    """Send FAILOVER ABORT. FAILOVER's timeout does not cover a target that fails once caught up."""
+    """Send FAILOVER ABORT to the primary.
+
+    FAILOVER's own timeout does not cover a target replica that fails after it has caught up.
+    """
     if group.primary.link.is_open:
         group.primary.link.send(group.command(group.primary, "FAILOVER", "ABORT"))
         group.primary.polled_at = NEVER
 
 
 def finish(group: Group, chosen: Server) -> None:
-    """Save both roles, and make the old primary's clients ask for the new one."""
+    """Run CONFIG REWRITE on the old and the new primary, and disconnect the old primary's clients.
+
+    The clients then ask a sentinel for the new primary.
+    """
     for server, kills in ((chosen, ()), (group.primary, roles.KILL_CLIENTS)):
         if server.link.is_open:
             for words in (*kills, ("CONFIG", "REWRITE")):

@@ -50,7 +50,11 @@ def log_error(state: State, group: Group, node: Node, command: str, reply: Value
 
 
 def _is_unfit_primary(state: State, group: Group) -> bool:
-    """Return whether the primary responds, but has been a replica or loading for too long."""
+    """Return whether the primary should count as down although it responds.
+
+    That is so if it has been a replica, loading after a restart, or in need of an election for too
+    long.
+    """
     primary, policy = group.primary, group.policy
     if primary.ballot is not None and fencing.is_stuck(state, group):
         return True

@@ -1,4 +1,4 @@
-"""The periodic tick that drives the core, and TILT mode, in which it observes but does not act."""
+"""The sentinel's periodic tick, and TILT mode, in which the sentinel observes but does not act."""
 
 from __future__ import annotations
 

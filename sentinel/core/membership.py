@@ -29,7 +29,7 @@ def remove_group(state: State, group: Group) -> None:
 
 
 def reset_group(state: State, group: Group) -> None:
-    """Forget everything that can be discovered again. Epochs and the vote remain."""
+    """Forget the group's replicas, sentinels and failover state. Keep its epochs and our vote."""
     for peer in list(group.peers.values()):
         remove_peer(state, group, peer)
     _restart_monitoring(state, group, group.advertised.address)
@@ -50,7 +50,7 @@ def switch_primary(state: State, group: Group, address: Address) -> None:
 
 
 def add_replica(state: State, group: Group, address: Address) -> Server | None:
-    """Add a replica. Return None if the group already has a server at this address."""
+    """Add and return a replica, or return None if the group already has a server at `address`."""
     if any(address.matches(server.address) for server in group.servers):
         return None
     group.replicas.append(_server(state, address, "slave"))
@@ -59,7 +59,10 @@ def add_replica(state: State, group: Group, address: Address) -> Server | None:
 
 
 def add_peer(state: State, group: Group, id: str, address: Address) -> Peer:
-    """Add a peer. One that another group already knows keeps its link and address."""
+    """Add another sentinel to the group, and return it.
+
+    If a different group already knows that sentinel, its connection and address are reused.
+    """
     if id in state.endpoints:
         state.endpoints[id].link.groups += 1
     else:
@@ -78,7 +81,10 @@ def remove_peer(state: State, group: Group, peer: Peer) -> None:
 
 
 def _restart_monitoring(state: State, group: Group, primary: Address) -> None:
-    """Discard all observations, so that none is mistaken for one of the new configuration."""
+    """Reset the group to a new `primary` without replicas, discarding all monitoring state.
+
+    Old observations could otherwise be mistaken for observations of the new configuration.
+    """
     for server in group.servers:
         server.disconnect()
     for peer in group.peers.values():

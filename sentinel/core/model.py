@@ -20,7 +20,10 @@ class Vote(NamedTuple):
 
 
 class Endpoint:
-    """A remote process and its PING history. All groups share the endpoint of a peer."""
+    """The address, connection and PING history of a server or another sentinel.
+
+    A sentinel that monitors several of our groups has one endpoint, shared by those groups.
+    """
 
     def __init__(self, environment: Environment, address: Address, run_id: str = "") -> None:
         now = environment.now()
@@ -37,7 +40,7 @@ class Endpoint:
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """A member of one group."""
+    """A server or another sentinel, as seen within one monitored group."""
 
     endpoint: Endpoint
     down_since: int | None = None  # SDOWN
@@ -128,7 +131,7 @@ class Sync(Enum):
 
 @dataclass(slots=True)
 class Failover:
-    """One attempt by this sentinel. Dropping the object aborts it."""
+    """The state of one failover attempt led by this sentinel. Dropping the object aborts it."""
 
     epoch: int
     forced: bool
@@ -179,9 +182,10 @@ class Group:
 
     @property
     def advertised(self) -> Server:
-        """Return the primary to advertise with `config_epoch`.
+        """The primary to report to clients and other sentinels, along with `config_epoch`.
 
-        On the leader, `primary` is out of date until the failover ends.
+        Once this sentinel has promoted a replica, that replica is returned, although `primary`
+        stays the old primary until the failover ends.
         """
         failover = self.failover
         if failover and failover.chosen and failover.stage is Stage.RECONFIGURATION:
@@ -194,5 +198,5 @@ class Group:
         return "master" if node is self.primary else "slave"
 
     def command(self, node: Node, name: str, *arguments: str) -> list[str]:
-        """A command for a node, with `sentinel rename-command` applied for servers."""
+        """Build a command for `node`, applying `sentinel rename-command` if `node` is a server."""
         return [name if isinstance(node, Peer) else self.policy.renames.get(name, name), *arguments]

@@ -15,10 +15,10 @@ KILL_CLIENTS: Final = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", 
 
 
 def assign(state: State, group: Group, server: Server, primary: Server | None) -> bool:
-    """Make a server replicate `primary`, or promote it. False if nothing could be sent.
+    """Tell `server` to replicate `primary`, or to become a primary itself if `primary` is None.
 
-    Only a later INFO confirms the change. Clients are disconnected so that they ask a sentinel
-    for the primary again.
+    Return whether the commands were sent; only a later INFO confirms the change. The server's
+    clients are disconnected, so that they ask a sentinel for the primary again.
     """
     if not server.link.ready:
         return False
@@ -48,12 +48,12 @@ def follows(state: State, replica: Server, primary: Server) -> bool:
 
 
 def is_alias(server: Server, other: Server) -> bool:
-    """Whether both addresses lead to one process, which must never replicate itself."""
+    """Return whether two servers are the same process (run ID), which must not replicate itself."""
     return bool(server.endpoint.run_id) and server.endpoint.run_id == other.endpoint.run_id
 
 
 def repair(state: State, group: Group, server: Server) -> None:
-    """Point a server that has just reported another role or primary back at ours.
+    """Make `server` replicate the group's primary if it reports a different role or primary.
 
     Our configuration may be the stale one, so the disagreement must outlast a grace period: long
     enough for a newer configuration to arrive, or for a leader to work through parallel-syncs.

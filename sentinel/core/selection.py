@@ -16,10 +16,11 @@ LINK_DOWN_FACTOR: Final = 10
 
 
 def best_replica(state: State, group: Group) -> Server | None:
-    """The eligible replica with the lowest priority, then highest offset, then lowest run ID.
+    """Return the replica to promote, or None if none is eligible.
 
-    A restarted primary counts from a lower offset again. So a replica that holds one of the
-    primary's earlier histories ranks behind the others if any of them holds a later one.
+    The lowest priority number wins, then the highest offset, then the lowest run ID. Offsets start
+    lower again when a primary restarts, so among equal priorities, replicas with an older
+    replication ID of the primary rank behind those with its newest.
     """
     candidates = [replica for replica in group.replicas if _is_eligible(state, group, replica)]
     for one in candidates:  # a handover whose leader has failed: the target is taking writes

@@ -41,18 +41,21 @@ class State:
 
     @property
     def is_tilted(self) -> bool:
-        """Whether timeouts are unreliable. Holds right after a stall, before the next tick."""
+        """Whether the sentinel is in TILT mode, in which its timeouts are unreliable.
+
+        This is also true right after a stall, before the next tick has entered TILT mode.
+        """
         return self.tilt_since is not None or self.has_stalled
 
     def save(self) -> bool:
-        """Make the state durable now. After a failure, ticks keep retrying."""
+        """Save the state now, and return whether that succeeded. Ticks retry a failed save."""
         self.dirty = not self.environment.save()
         if self.dirty:
             self.save_failed_at = self.now
         return not self.dirty
 
     def address(self, host: str, port: int) -> Address | None:
-        """Return the address, or None for a hostname while `resolve-hostnames` is off."""
+        """Return an Address, or None if `host` is a hostname and resolve-hostnames is off."""
         if ip := literal_ip(host):
             return Address(host, port, ip)
         if host and self.settings.resolve_hostnames:
@@ -60,7 +63,10 @@ class State:
         return None
 
     def announced(self, address: Address) -> str:
-        """The form of an address that clients, servers and peers are given."""
+        """Return the hostname or IP address to give to clients, servers and other sentinels.
+
+        The IP address is preferred unless `announce-hostnames` is on.
+        """
         return address.host if self.settings.announce_hostnames else address.ip or address.host
 
     def words(self, address: Address) -> tuple[str, str]:

@@ -40,7 +40,7 @@ class LocalDispatcher(Dispatcher):
 
 
 class Service(Barriers):
-    """The host of all sessions, and the first argument of ADMIN command handlers.
+    """Hosts the sentinel's client sessions, and is passed to ADMIN command handlers.
 
     It stands in for the components that the server's ACL and CLIENT handlers use.
     """

@@ -1,4 +1,4 @@
-"""The core's `Environment` on a real machine."""
+"""Implements the sentinel state machine's `Environment` with real clocks, sockets and files."""
 
 from __future__ import annotations
 
