@@ -129,7 +129,11 @@ class Host(Barriers):
         self.linked_appends = LinkedAppends(self.services)
 
     def _copy_bytes_max(self, grows: bool) -> int:
-        """This worker's share, rounded up, of transit-memory-budget or of the room for growth."""
+        """Return how many bytes this worker may be copying between shards, or 0 for no limit.
+
+        This is its share of transit-memory-budget, rounded up. If a copy `grows` the dataset, the
+        total is also capped by the memory left below maxmemory.
+        """
         budget = transit_budget(self.settings)
         if grows and (room := self.bytes_until_oom()) is not None:
             budget = min(budget, max(room, 1))
@@ -158,7 +162,7 @@ class Host(Barriers):
         """Handle a client's disconnection."""
 
     def connect(self, shard: int, epoch: int) -> tuple[Any, Any]:
-        """Open the main and bulk links to this incarnation of a shard."""
+        """Open and return the main and bulk links to a shard. `epoch` identifies its process."""
         raise NotImplementedError
 
     def disconnect(self, link: Any) -> None:
@@ -210,7 +214,11 @@ class Host(Barriers):
         self.dispatcher.set_shard_count(count)
 
     def set_open_slots(self, states: Sequence[Sequence[int]]) -> None:
-        """Apply CLUSTER SETSLOT states. A slot is open once both source and target agree."""
+        """Record which slots are migrating between shards by CLUSTER SETSLOT.
+
+        Each state is (shard, slot, peer, is migrating). A slot counts as open once its source is
+        migrating it and its target is importing it.
+        """
         taken = {(node, slot): peer for node, slot, peer, gives in states if not gives}
         self.dispatcher.open_slots = {
             slot: peer
@@ -225,7 +233,7 @@ class Host(Barriers):
         self.leave(shard)
 
     def leave(self, shard: int) -> None:
-        """Resolve the requests that this shard will never answer, and close its links."""
+        """Disconnect from a shard, and resolve the requests that it will now never answer."""
         self.blocked.lose(shard)
         self.dispatcher.send_kept()  # a commit needs its position before a debt is noted for it
         self.transactions.pool.shard_down(shard)
@@ -234,7 +242,7 @@ class Host(Barriers):
         self.schedule_flush()
 
     def flush_later(self) -> None:
-        """Schedule a flush for a batch that is waiting for more clients, which may never send."""
+        """Schedule a delayed flush, so that a batch does not wait forever for more commands."""
         if self.late_flush is None:
             self.late_flush = self.loop.call_later(LATE_FLUSH_SECONDS, self._flush_late)
 
@@ -289,7 +297,7 @@ class Host(Barriers):
         )
 
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Start a barrier command without batching it with others."""
+        """Start a command that needs the router or several shards, without batching it."""
         answer = self.answer_barrier
         if F.BLOCKING in command.flags and command.place is Place.SHARD:
             if self.clients.released is not None:
@@ -372,7 +380,10 @@ class Host(Barriers):
     async def _try_stepwise(
         self, session: Session, command: Command, args: list[bytes]
     ) -> tuple[bytes, list[bytes]]:
-        """Run a blocking command without blocking; its reply, and the arguments for a retry."""
+        """Try a blocking command once, without blocking.
+
+        Return its raw reply, and the arguments to use for a retry.
+        """
         shards = Shards(self.services, session)
         shards.retry_args = args
         return await run_multi_shard(shards, command, args), shards.retry_args
@@ -380,7 +391,10 @@ class Host(Barriers):
     def wait_again(
         self, session: Session, command: Command, args: list[bytes], queued_ns: int
     ) -> None:
-        """Take over a blocked command that its shard has returned, with its place in line."""
+        """Block a command in this worker, after the shard where it was blocked has handed it back.
+
+        `queued_ns` is when it first blocked, so it keeps its place among the waiting clients.
+        """
         self.handover.redirect([self.blocked.take_over(session, command, args, queued_ns)])
 
     def end_waiting(self, session: Session, reply: bytes) -> None:

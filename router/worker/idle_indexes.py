@@ -1,4 +1,4 @@
-"""Drops the TEMPORARY search indexes that no shard has used for their whole time.
+"""Drops the TEMPORARY search indexes that have been idle on all shards for their timeout.
 
 The first shard keeps reporting that it has candidates, so a failed attempt needs no retry here.
 """

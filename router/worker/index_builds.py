@@ -24,7 +24,10 @@ POLL_SECONDS: Final = 0.002
 
 
 def is_building(mask: int, needs: list[int]) -> bool:
-    """Whether the Bloom filter has any of these entries."""
+    """Whether any index or field in `needs` may be under construction.
+
+    `mask` is the Bloom filter of the running builds, and each item of `needs` is one entry's bits.
+    """
     return any(mask & bits == bits for bits in needs)
 
 
@@ -53,7 +56,10 @@ class IndexBuilds:
         self._is_polling = False
 
     def holds(self, session: Session, command_id: int, args: list[bytes], page: SharedPage) -> bool:
-        """Whether the session must wait with this command. O(shards + arguments)"""
+        """Delay a search query if an index that it needs is being built. Return True if delayed.
+
+        O(shards + arguments)
+        """
         if command_id not in self._queries:
             return False
         try:
@@ -76,7 +82,8 @@ class IndexBuilds:
     def is_overdue(self, session: Session) -> bool:
         """Whether the session's query has timed out waiting for an index build.
 
-        It must then become a barrier, so that `fail_if_overdue` can answer it.
+        The query must then run in the worker instead of a shard, so that `fail_if_overdue` can
+        reply with the error.
         """
         return session in self._overdue
 

@@ -1,4 +1,7 @@
-"""A worker's part of a `cluster-member server` node: follows the view and empties lost slots."""
+"""A worker's duties under `cluster-member server`.
+
+It follows changes of the cluster view, and deletes the keys of slots that this node has lost.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,10 @@ class WorkerNode:
         return True
 
     async def _step(self, step: Callable[[], Awaitable[bool]]) -> bool:
-        """Run a step as a client's command would run, so that slot moves wait for it."""
+        """Run `step` and return its result, synchronized with slot moves like a client's command.
+
+        It waits for a move in progress, and a new move waits for it.
+        """
 
         async def admitted() -> bool:
             await self._host.clients.slots_released()

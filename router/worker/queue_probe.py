@@ -16,7 +16,10 @@ WAIT_SECONDS_MAX: Final = 0.1
 
 
 class QueueProbe:
-    """Sends a no-op along the path of clients' commands, at most one per shard at a time."""
+    """Measures shard queueing delay by sending no-ops along the same path as clients' commands.
+
+    At most one no-op per shard is in flight.
+    """
 
     def __init__(self, shard_client: ShardClient) -> None:
         self._shard_client = shard_client

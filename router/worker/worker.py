@@ -397,7 +397,10 @@ class Worker(Host):
         raise ValueError(f"unknown control operation {message['op']!r}")
 
     async def _resolve(self, host: str) -> list[str]:
-        """A DNS lookup for the router, which must not start threads. IPv4 comes first."""
+        """Return a host's IP addresses, IPv4 first, or [] if the lookup fails.
+
+        The worker does this for the router, which must not start threads.
+        """
         try:
             found = await self.loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
         except (OSError, ValueError):
@@ -424,10 +427,10 @@ class Worker(Host):
             self.guard.refresh()
 
     async def _shut_down(self, at_once: bool) -> None:
-        """Stop accepting, finish the admitted commands, and exit.
+        """Stop accepting connections, finish the admitted commands, and exit.
 
-        Blocked clients and commands that wait for the router, such as the SHUTDOWN itself, are not
-        waited for. `at_once`: the dataset has been saved, so unanswered commands are dropped.
+        Do not wait for blocked clients, or for commands that wait for the router, such as SHUTDOWN
+        itself. With `at_once`, drop unanswered commands too: the dataset has already been saved.
         """
         self.connections.listen(())
         if not at_once:
@@ -444,7 +447,7 @@ class Worker(Host):
         self.loop.call_soon(os._exit, 0)
 
     async def _leave(self, seconds: float) -> None:
-        """Exit with the last client, because this worker is being removed.
+        """Exit once the last client has disconnected, because this worker is being removed.
 
         Clients that remain after `seconds` are disconnected between two commands.
         """

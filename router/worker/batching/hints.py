@@ -14,7 +14,7 @@ V = TypeVar("V")
 
 
 def remember(notes: OrderedDict[int, V], name: bytes, value: V) -> None:
-    """Store a value, evicting the oldest beyond REMEMBERED_MAX."""
+    """Store `value` under the hash of `name`, evicting the oldest entry beyond REMEMBERED_MAX."""
     notes[hash(name)] = value
     notes.move_to_end(hash(name))
     if len(notes) > REMEMBERED_MAX:
@@ -45,7 +45,7 @@ class Hints:
         self.streak += 1
 
     def back_off(self, name: bytes) -> None:
-        """Record that a request could not run in a batch, so that the next ones do not try."""
+        """Record that a request could not be batched, so the next ones with `name` do not try."""
         remember(self.backoff, name, BACKOFF_RUNS)
         self.ready.pop(hash(name), None)
         self.streak = 0
@@ -55,7 +55,7 @@ class Hints:
         return count_down(self.backoff, name)
 
     def found_costly(self, script: bytes) -> None:
-        """Record that a batch has copied more than is worthwhile for this script alone."""
+        """Record that running this script alone in a batch copied too much data between shards."""
         remember(self.costly, script, BACKOFF_RUNS)
 
     def is_costly(self, script: bytes) -> bool:
@@ -68,9 +68,9 @@ class Hints:
             remember(self.contended, script, (keys, CONTENDED_BATCHES))
 
     def take_contended(self, script: bytes) -> set[bytes]:
-        """Return the undeclared keys that a batch should lock from the start.
+        """Return the undeclared keys that a batch should lock up front for this script.
 
-        Each call counts towards the hint's expiry.
+        The keys are forgotten after CONTENDED_BATCHES calls.
         """
         keys, left = self.contended.pop(hash(script), (set(), 0))
         if left > 1:

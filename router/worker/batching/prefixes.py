@@ -49,7 +49,7 @@ class PrefixCounts:
         self._total = 0
 
     def note(self, keys: Collection[bytes], requests: int) -> None:
-        """Count the keys of one sample, which represents `requests` requests."""
+        """Count the common key prefix of one sample, which stands for `requests` requests."""
         names = {key[:KEY_BYTES_MAX] for key in keys}
         if len(names) < 2 or any(NO_GROUPS.hashed_part(name) != name for name in names):
             return  # a rule does not override hash tags
@@ -79,7 +79,10 @@ class PrefixCounts:
         return [(round(self._total / len(self._key_sets)), keys) for keys in self._key_sets]
 
     def note_exec(self, keys: list[bytes]) -> int:
-        """Count an EXEC of the native coordinator, and return how many to skip after it."""
+        """Sample the keys of an EXEC that the native coordinator runs.
+
+        Return how many EXECs to skip before the next sample.
+        """
         self.note(keys, self._interval)
         self.execs += self._interval
         second, self._second = self._second, int(self._clock())
@@ -88,9 +91,9 @@ class PrefixCounts:
         return self._interval - 1
 
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
-        """Count a script's declared keys with the most similar undeclared key of its batch.
+        """Sample a script's keys: those it declared, plus the most similar key in `undeclared`.
 
-        The remaining undeclared keys may belong to other scripts.
+        `undeclared` covers the script's whole batch, so its other keys may belong to other scripts.
         """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
@@ -99,7 +102,10 @@ class PrefixCounts:
         self.note([*declared, *candidates], requests)
 
     def top(self) -> list[tuple[bytes, int, int]]:
-        """The prefix, number of colons and estimated requests of the most useful rules."""
+        """Return the key group rules that would keep the most requests on one shard.
+
+        Each is (key prefix, number of colons, estimated requests).
+        """
         return [
             (self._prefixes[candidate] + b":", candidate[1], requests)
             for candidate, requests in self._requests.most_common(REPORTED_MAX)

@@ -1,4 +1,7 @@
-"""Samples the keys of dependent cross-shard requests, for INFO crosskeys and auto-unite."""
+"""Samples the keys of cross-shard requests that cannot be split into independent parts.
+
+The samples feed INFO crosskeys and auto-unite, which co-locates keys that are used together.
+"""
 
 from __future__ import annotations
 

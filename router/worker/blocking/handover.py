@@ -73,7 +73,10 @@ class Handover:
         return [len(keys), sum(keys)]
 
     def redirect(self, waits: Iterable[Wait]) -> None:
-        """On a cluster node, stop the returned waits whose commands must be rerouted."""
+        """On a cluster node, reroute the blocked commands in `waits` that it no longer serves.
+
+        This applies only to commands that were blocked in a shard, which handed them back.
+        """
         gate = self._context.dispatcher.gate
         if gate is None:
             return

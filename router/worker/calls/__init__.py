@@ -1,1 +1,1 @@
-"""Sends the calls of a script or EXEC that fits no batch to the shards, in bulk."""
+"""Sends the commands of a script or EXEC to the shards in bulk, if it cannot join a batch."""

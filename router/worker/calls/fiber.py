@@ -43,9 +43,10 @@ def wait(awaitable: Awaitable[T]) -> T:
 
 
 async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object) -> T:
-    """Run a function in a fiber, awaiting whatever it waits for, and return its result.
+    """Run `function` in a fiber (a greenlet), and return its result.
 
-    The fiber may also switch out with a Transaction, whose last reply resumes it directly.
+    When the fiber calls `wait`, await the object on its behalf. The fiber may also switch out with
+    a Transaction, and is then resumed directly by that transaction's last reply.
     """
     fiber = Fiber(function)
     request = fiber.run_until_it_waits(*args)
@@ -63,9 +64,9 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 
 
 class RoundTrips:
-    """Resumes a fiber from the reactor each time its transaction is answered.
+    """Resumes a fiber directly from the reactor whenever the shards answer its transaction.
 
-    `done` receives the fiber's first request of any other kind.
+    The future `done` resolves once the fiber waits for something else, with that object.
     """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:

@@ -166,9 +166,9 @@ class Block:
         return time_reply(shards.read_time()) if command.name == "TIME" else reply
 
     async def _tell_wanted(self) -> None:
-        """Send the tracking state to all shards, inside this EXEC's transaction.
+        """Tell all shards which invalidations our clients need, within this EXEC's transaction.
 
-        The messages of `TrackingSync.tell_wanted` would block on this EXEC's locks.
+        `TrackingSync.tell_wanted` cannot be used: its messages would block on this EXEC's locks.
         """
         tracking = self._shards.services.tracking
         tracking.told_inside += 1
@@ -179,7 +179,7 @@ class Block:
 
 
 def is_pipelined(command: Command) -> bool:
-    """Whether the rest of the block can be queued before this command has run."""
+    """Whether an EXEC can queue its later commands without waiting for this command's reply."""
     if command.place is Place.FANOUT:
         return F.READONLY in command.flags
     return command.place is Place.SHARD and is_reversible(command) and not is_script(command)

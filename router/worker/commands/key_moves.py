@@ -104,7 +104,11 @@ async def migrate_inside(
 async def gather_slot(
     context: TransactionContext, slot: int, source: int, target: int, most: int | None
 ) -> None:
-    """Move a slot's keys to the target shard. If the target has a key already, its copy wins."""
+    """Move a slot's keys from shard `source` to shard `target`, in batches.
+
+    Stop once at least `most` keys have moved; None moves all. If the target already has a key, its
+    copy wins.
+    """
     moved = 0
     while most is None or moved < most:
         command = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % KEYS_AT_ONCE]

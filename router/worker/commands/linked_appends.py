@@ -1,4 +1,7 @@
-"""Runs the appends to linked keys that arrive together as one transaction, to share its cost."""
+"""Runs concurrent appends to linked keys as one transaction, so that they share its cost.
+
+A linked key is a time series with compaction rules, or a rule's destination (protocol/links.pxd).
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,10 @@ Group = list[Member]
 
 
 class LinkedAppends:
-    """Groups appends to linked keys. A group gathers members while the previous one runs."""
+    """Groups appends to linked keys (time series with compaction rules) into transactions.
+
+    Each group collects new commands while the previous group runs.
+    """
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -52,7 +58,11 @@ class LinkedAppends:
         self._latest: asyncio.Task[None] | None = None
 
     def take(self, session: Session, command: Command, args: list[bytes]) -> bool:
-        """Take over a barrier command on a linked key, if it is an append."""
+        """Add an append on a linked key to a group that will run it, and return True.
+
+        Return False if the command is not an append, or if the session uses CLIENT TRACKING or is
+        pinned to a shard. The caller must then run the command.
+        """
         table = self._services.native_table
         if not appends(table, command.id) or session.tracks or session.pinned >= 0:
             return False

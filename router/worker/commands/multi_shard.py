@@ -53,7 +53,10 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
 
 
 async def run_nested(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Run a command of an EXEC or a script. An error is its reply. Raises ShardLost."""
+    """Run one command inside an EXEC or a script, and return its raw reply.
+
+    A CommandError is returned as an error reply. Raises ShardLost.
+    """
     shards.act_for(command)
     shards.note_command(command)
     try:
@@ -86,7 +89,7 @@ async def run_keyed(shards: Shards, command: Command, args: list[bytes]) -> byte
 
 
 def home_of(shards: Shards, command: Command, args: list[bytes]) -> int | None:
-    """The shard that can run a command as it is, if there is one."""
+    """Return the one shard that has all of a command's keys and can run it unchanged, or None."""
     if command.place is not Place.SHARD or command.name in TAKE_OWN_LOCKS:
         return None
     homes = set(map(shards.of, shards.keys(command, args)))
@@ -94,7 +97,10 @@ def home_of(shards: Shards, command: Command, args: list[bytes]) -> int | None:
 
 
 async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Run a command on every shard, under locks: a write, or one inside an EXEC or a script."""
+    """Run a fan-out command on the shards under locks, and return their merged reply.
+
+    This is used for writes, and for any fan-out command inside an EXEC or a script.
+    """
     strategy = command.cross
     assert isinstance(strategy, FanOut)
     if (rounds := strategy.rounds) is not None and rounds.when(args):
@@ -123,15 +129,19 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
 
 
 async def run_merge(shards: Shards, merge: Callable[[], T], size: int) -> T:
-    """Process `size` bytes of replies, even if the client leaves: a script may need the result."""
+    """Call `merge` and return its result, in time slices if the replies' `size` in bytes is large.
+
+    The merge finishes even if the client disconnects, because a script may need the result.
+    """
     merges = shards.services.long_merges
     return await merges.run(merge) if merges.is_long(size) else merge()
 
 
 async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
-    """Run a fan-out's rounds until it has its reply, or a shard returns an error.
+    """Run a fan-out that takes several round trips, and return its reply or a shard's error.
 
-    Only the last round may write, because a write commits.
+    `exchange` yields each request and receives the shards' replies. Only the last request may
+    write, because a write commits the transaction.
     """
     outcome, size = next_round(exchange, None), 0
     while not isinstance(outcome, bytes):
@@ -146,7 +156,10 @@ async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
 
 
 def next_round(exchange: Exchange, replies: list[bytes] | None) -> tuple[list[bytes], bool] | bytes:
-    """Pass replies to a fan-out. Return its next request, or the client's reply if it is done."""
+    """Send the shards' `replies` to the generator `exchange`, or start it if they are None.
+
+    Return (next request, whether only the first shard gets it), or the client's reply when done.
+    """
     try:
         return next(exchange) if replies is None else exchange.send(replies)
     except StopIteration as stop:

@@ -37,7 +37,11 @@ LOCKED_KEYS_MAX: Final = 1024
 
 
 async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
-    """Run the step that completes a command. Replicas get `args`, or with None its result."""
+    """Run `step`, the final shard request of a command, and return its raw reply.
+
+    If the command is a write that replicates verbatim, replicas get `args`. Otherwise, or if `args`
+    is None, they get the step's own writes.
+    """
     if args is None or not command.verbatim or F.WRITE not in command.flags:
         return (await shards.execute(command, [step]))[0]
     return (await write_as(shards, args, [step], shards.keys(command, args)))[0]
@@ -112,7 +116,10 @@ async def duplicate(
 def operands(
     shards: Shards, command: Command, args: list[bytes]
 ) -> tuple[list[bytes], bytes | None]:
-    """The sources, and the destination. Of two destinations the last one counts (GEORADIUS)."""
+    """Return a command's source keys, and its destination key or None if it has none.
+
+    If it names two destinations, as GEORADIUS can, the last one counts.
+    """
     positions = shards.positions(command, args)
     if F.WRITE not in command.flags:
         return [args[at] for at in positions], None
@@ -123,7 +130,10 @@ def operands(
 
 
 def pattern_fields(shards: Shards, command: Command, args: list[bytes]) -> set[bytes | None]:
-    """The hash field that each pattern of a SORT reads, or None if it reads a string."""
+    """Return the hash fields that SORT's BY and GET patterns read.
+
+    The set contains None if a pattern reads a string key.
+    """
     if names_all_keys(command, args):
         return set()
     positions = shards.positions(command, args)
@@ -139,7 +149,11 @@ async def run_at(
     sources: list[bytes],
     found: set[bytes],
 ) -> bytes | list[bytes]:
-    """Run a command on the shard `home`. Return its reply, or the further keys that it needs."""
+    """Copy a command's remote keys to the shard `home`, run it there, and return its raw reply.
+
+    `found` holds the keys that SORT's patterns are known to refer to. If the command needs further
+    keys, return a list of those instead.
+    """
     transaction = shards.transaction
     await shards.locate(found)
     named = list(dict.fromkeys(shards.keys(command, args)))
@@ -181,7 +195,10 @@ async def run_at(
 
 
 def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
-    """Give the originals the LRU clocks or LFU counters of their copies."""
+    """Update the LRU or LFU data of keys from their temporary copies, except for the key `but`.
+
+    `usage` is a raw array that alternates key names and their LRU or LFU values.
+    """
     words = [bulk(word) for word in items(usage)]
     pairs = [(key, used) for key, used in zip(words[::2], words[1::2], strict=True) if key != but]
     shards.transaction.tell([(shards.of(pair[0]), [b"SHARDIS.USED", b"", *pair]) for pair in pairs])
@@ -194,7 +211,11 @@ def reduction_of(
     sizes: dict[bytes, Operand],
     target: bytes | None,
 ) -> Reduction | None:
-    """Return a call's reduction, or None if it may fail: only the handler knows the error order."""
+    """Return the Reduction by which shards can combine their own sources first, if there is one.
+
+    Return None too if the command may fail: only its ordinary handler checks for errors in the
+    right order.
+    """
     reduction = strategy.reduce(args, command.keys[-1].first) if strategy.reduce else None
     if reduction is None:
         return None

@@ -38,9 +38,10 @@ class PatternKeys:
         ]
 
     async def copy(self, replies: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Continue from the replies to the first requests.
+        """Copy the keys to SORT's shard, a page at a time. `replies` answer the first `requests()`.
 
-        Returns the last pages, which go with the command, and the keys that fit no page.
+        Return the final pages, which the caller sends with the command, and the keys that are too
+        large for a page.
         """
         transaction = self._transaction
         large: list[bytes] = []

@@ -75,7 +75,11 @@ def run_plan(shards: Shards, command: Command, args: list[bytes]) -> Awaitable[b
 def split_keys(
     shards: Shards, command: Command, args: list[bytes]
 ) -> list[tuple[int, list[bytes]]]:
-    """Each shard's keys and their values; in several runs if writes must stay in order."""
+    """Split a command's keys, each with its values, into (shard, arguments) pairs.
+
+    Normally each shard gets one pair. If writes must stay in order for replicas or keyspace events,
+    each run of consecutive keys on one shard gets its own pair.
+    """
     step, positions = command.keys[0].step, shards.positions(command, args)
     if positions[-1] + step > len(args):
         raise wrong_count(command.name.encode())
@@ -183,7 +187,10 @@ async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
 
 
 async def move(shards: Shards, command: Command, args: list[bytes], strategy: Move) -> bytes:
-    """Read the element, then write to the target and the source."""
+    """Move an element between keys on different shards, as LMOVE or SMOVE does.
+
+    Read the element first, then write to both keys. Return the raw reply.
+    """
     source, target = args[1:3]
     take, give = strategy.take(args), strategy.give(args)
     if blocks := F.BLOCKING in command.flags:
@@ -209,7 +216,7 @@ async def move(shards: Shards, command: Command, args: list[bytes], strategy: Mo
 
 
 async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Run the command on the first key that exists."""
+    """Run a multi-key pop such as LMPOP on the first key that exists, and return its raw reply."""
     positions, count_at = shards.positions(command, args), command.keys[0].count_at
     keys, options = args[positions[0] : positions[-1] + 1], args[positions[-1] + 1 :]
     if positions[0] + 1 + len(options) < abs(command.arity):  # too short with a single key
@@ -222,7 +229,7 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
 
 
 def per_stream(shards: Shards, command: Command, args: list[bytes]) -> list[list[bytes]]:
-    """An XREAD or XREADGROUP for each stream. Each ends with its key and id."""
+    """Split an XREAD or XREADGROUP into one command per stream, each ending with key and ID."""
     positions = shards.positions(command, args)
     return [[*args[: positions[0]], args[at], args[at + len(positions)]] for at in positions]
 
@@ -254,7 +261,7 @@ async def read_streams(shards: Shards, command: Command, args: list[bytes]) -> b
 
 
 async def read_group(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """XREADGROUP: read the streams once all are known to have the group."""
+    """Run XREADGROUP across shards, after checking that every stream has the consumer group."""
     calls, group = per_stream(shards, command, args), option(args, b"GROUP") or b""
     keys = [call[-2] for call in calls]
     found = await shards.look(*([b"SHARDIS.LASTID", key, group] for key in keys))

@@ -62,7 +62,11 @@ async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, Operand]:
 
 
 def request(scratch: bytes, partials: Partials) -> Args:
-    """The command that computes partial results. `scratch` is a key of another shard."""
+    """Build the command that makes a shard compute partial results from its own source keys.
+
+    `partials` maps each result's name to the commands that compute it. They write to the temporary
+    key `scratch`, whose name must belong to another shard.
+    """
     args = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
     for key, calls in partials.items():
         for call in calls:
@@ -76,7 +80,11 @@ def results_of(answer: bytes) -> list[bytes]:
 
 
 class Sources:
-    """The sources of one call. `reduction` is None unless the call is certain to succeed."""
+    """The source keys of one command such as SINTER or ZUNION, to be gathered on one shard.
+
+    `reduction` says how shards can combine their own sources first. It is None unless the command
+    is certain to succeed.
+    """
 
     def __init__(
         self,
@@ -99,7 +107,10 @@ class Sources:
         self.emptied: set[bytes] = set()  # keys whose partial results are empty
 
     async def reaches_limit(self) -> bool:
-        """Whether samples of the smallest source already have LIMIT members that all share."""
+        """Whether random samples already prove that the intersection has at least LIMIT members.
+
+        The samples are drawn from the smallest source. Return False if there is no LIMIT.
+        """
         limit = self.reduction.limit if self.reduction else 0
         look, bound = self.shards.look, self.operands[self.bound]
         others = [key for key in self.operands if key != self.bound]
@@ -143,7 +154,11 @@ class Sources:
         return self.reduction.final(kept, self.folded) if self.reduction and self.dropped else args
 
     def settle(self, home: int, misses: int) -> None:
-        """After the command has run with `misses` misses, replay the key lookups it skipped."""
+        """Correct keyspace stats and lazy expiry, as if the command had read the original keys.
+
+        Call this after the rewritten command has run on shard `home`, with `misses` keyspace
+        misses.
+        """
         spared = [self.keys[at] for at in sorted(self.dropped)]
         kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]
         missed = [key for key in kept if key in self.emptied or not self.operands[key].size]
@@ -154,7 +169,11 @@ class Sources:
         self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
 
     def _trims(self, indexes: list[int], scratch: bytes) -> Partials:
-        """Trim one shard's sources, if that is worth copying the bound there."""
+        """Return commands that shrink one shard's sources (at `indexes`) before they are copied.
+
+        They keep only members of the bound: the source that contains the whole result. Return {} if
+        that is impossible, or not worth copying the bound to that shard.
+        """
         strategy, operands, bound = self.strategy, self.operands, self.bound
         kinds = KINDS.get(strategy.type)
         if not kinds or scratch == bound:
@@ -189,9 +208,10 @@ class Sources:
         return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
 
     async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
-        """Copy the bound to these shards, each given with one of its keys.
+        """Copy the bound, the source that contains the whole result, to the shards in `targets`.
 
-        A difference first removes the members of the sources `beside` it.
+        `targets` maps each shard to one of its keys, used as a scratch name. `beside` lists the
+        sources on the bound's shard, which a large difference subtracts from the bound first.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]

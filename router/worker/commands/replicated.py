@@ -1,4 +1,4 @@
-"""Sends a cross-shard command to the replicas as itself, instead of as its writes."""
+"""Replicates a cross-shard command as the original command, instead of its per-shard writes."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ from router.worker.transactions.scope import Shards
 async def write_as(
     shards: Shards, whole: list[bytes] | None, writes: list[Step], sources: Sequence[bytes] = ()
 ) -> list[bytes]:
-    """Run the writes of the command `whole`, of which the first counts its changes.
+    """Run `writes`, the per-shard parts of the command `whole`, and return their replies.
 
-    Replicas get the command if that write has changed anything, or with None the writes. Any of the
-    `sources` that has expired is removed first, so the clock must have stood still since they were
-    read.
+    Replicas get `whole` if the first write, which counts the changes, has changed anything. If
+    `whole` is None, they get the individual writes.
+
+    Expired keys among `sources` are deleted first, so the transaction's time must not have changed
+    since they were read.
     """
     if whole is None or not shards.context.coordinator.replicated:
         return await write_in_order(shards, writes)
@@ -34,7 +36,7 @@ async def write_as(
 
 
 async def write_in_order(shards: Shards, writes: list[Step]) -> list[bytes]:
-    """Run writes that replicas must get in this order, and not grouped by shard."""
+    """Run `writes` and return their replies. Replicas get them in this order, not by shard."""
     coordinator = shards.context.coordinator
     if not coordinator.replicated or (len(writes) == 1 and not coordinator.orders_events):
         return await shards.transaction.write(writes)

@@ -1,4 +1,4 @@
-"""INFO for one choice of sections, from cached text and live counters."""
+"""Builds the INFO reply for one set of sections, from cached text and live counters."""
 
 from __future__ import annotations
 
@@ -58,7 +58,11 @@ class InfoView:
         self._errors = self._health = self._other_calls = -1
 
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
-        """Whether `text` is fresh enough for a client last active before `active_at`."""
+        """Whether `text()` can answer a client's INFO now, without a `refresh`.
+
+        The client was last active before `active_at`, and the stats must include that activity.
+        `may_lag` allows slightly outdated stats.
+        """
         if not self._are_stats_ready(now, active_at, may_lag):
             return False
         if self._has_keyspace:
@@ -86,7 +90,10 @@ class InfoView:
         return counters["processed"]() - counters["info_calls"]() == self._other_calls
 
     def set_status(self, status: Status) -> bool:
-        """Give the next `text` its Replication section; False if the router has to be asked."""
+        """Build the Replication section from `status`, for the next call of `text()`.
+
+        Return False if the role is not published, so that the router has to answer instead.
+        """
         role = self._sources.role
         if (state := role.state) is not None:
             self._replication = role.section(state, status)
@@ -96,7 +103,10 @@ class InfoView:
         return self._template.fill()
 
     async def refresh(self, active_at: int, may_lag: bool) -> None:
-        """Refresh the data of `text` for all polls so far. Raises ControlClosed, ControlFailure."""
+        """Fetch the stats and key counts that `text()` needs for the INFO calls received so far.
+
+        The arguments are as for `is_ready`. Raises ControlClosed, ControlFailure.
+        """
         await self._refresh_stats(active_at, may_lag)
         if self._has_keyspace:
             if (section := await self._sources.keyspace.section()) is None:

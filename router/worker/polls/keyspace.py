@@ -1,4 +1,4 @@
-"""INFO's Keyspace section, which shows all of a transaction or none of it."""
+"""Builds INFO's Keyspace section, whose key counts never include only part of a transaction."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class KeyspaceView:
 
 
 def replace_section(info: bytes, section: bytes) -> bytes:
-    """The text of an INFO reply, with another Keyspace section."""
+    """Return the INFO text `info` with its Keyspace section replaced by `section`."""
     parts = info.split(b"\r\n\r\n")
     for at, part in enumerate(parts):
         if part.startswith(TITLE.rstrip()):

@@ -41,7 +41,7 @@ class Poll(NamedTuple):
 
 @dataclass(slots=True)
 class Topic:
-    """The polls with the same arguments. Those that wait share one refresh."""
+    """The waiting INFO or ROLE calls that have the same arguments, and so share one refresh."""
 
     view: InfoView | None  # None for ROLE
     waiting: list[Poll] = field(default_factory=list)
@@ -77,7 +77,7 @@ class Polls:
         self._may_lag = False
 
     def start(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Run a barrier that is one of `ids`."""
+        """Answer an INFO, ROLE or CONFIG GET: at once, after a refresh, or through the router."""
         now = time.monotonic_ns()
         if command.id == self._config_id:
             reply = self._config.reply(args, session.resp)
@@ -140,9 +140,9 @@ class Polls:
         return topic
 
     def _note(self, session: Session, now: int) -> int:
-        """Count an INFO call, and return a time by which the client was last active (`active_at`).
+        """Count an INFO call, and return an upper bound on when the client was last active.
 
-        Return 0 if none of its commands has ever left the worker.
+        A client is active when one of its commands leaves the worker. Return 0 if none ever has.
         """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0

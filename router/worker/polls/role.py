@@ -29,9 +29,9 @@ def facts_of(status: Status) -> object:
 
 
 class RoleView:
-    """A worker's view of the server's role.
+    """A worker's view of the server's replication role, read without asking the router.
 
-    Needs no router. Only `status` waits, and only while there is a replicator.
+    Only `status` can wait, and only while a replicator process is running.
     """
 
     def __init__(self, boot: Boot) -> None:
@@ -74,9 +74,10 @@ class RoleView:
         return self._section
 
     async def status(self) -> Status:
-        """Return the status. Its offset covers all acknowledged writes, unless a process stalls.
+        """Return the replication status, asking the replicator process if there is one.
 
-        Raises OSError or ControlFailure if the router has to be asked.
+        Its offset covers all acknowledged writes, unless a process stalls. Raises OSError or
+        ControlFailure if the router has to answer instead.
         """
         before = self.state
         status = await self._ask(before) if before is not None and before.replicator else None
@@ -96,7 +97,8 @@ class RoleView:
     async def _let_router_act(self, status: Status) -> None:
         """Wait briefly until the router has published this replication status.
 
-        A client that sees a link go up or down expects the refusals that follow from that.
+        A client that sees a replication link go up or down expects the server to accept or refuse
+        commands accordingly, and the router decides that.
         """
         facts = facts_of(status)
         for _ in range(ROUTER_LOOKS_MAX):

@@ -1,1 +1,1 @@
-"""`primary-port`: served by a primary, and relayed to it by a replica."""
+"""The `primary-port` listener: a primary serves its clients, and a replica relays them there."""

@@ -20,14 +20,20 @@ class RelayingMembers:
         self._seen_at: dict[str, float] = {}  # by relay ID
 
     def add(self, relay_id: str, now: float) -> bool:
-        """Record that a replica has relayed a client. Return whether its loss will be reported."""
+        """Record that the replica `relay_id` has relayed a client to this server.
+
+        Return whether the replica is tracked, so that `take_lost` will report its loss.
+        """
         has_room = relay_id in self._seen_at or len(self._seen_at) < MEMBERS_MAX
         if relay_id and has_room:
             self._seen_at[relay_id] = now
         return relay_id in self._seen_at
 
     def take_lost(self, present: Collection[str], now: float) -> set[str]:
-        """Return the relays that were lost since the last call. O(members)"""
+        """Forget and return the IDs of relaying replicas that have been absent for ABSENT_SECONDS.
+
+        `present` holds the IDs of the replicas that are connected now. O(members)
+        """
         self._seen_at.update((one, now) for one in present if one in self._seen_at)
         lost = {one for one, seen_at in self._seen_at.items() if now - seen_at > ABSENT_SECONDS}
         for one in lost:

@@ -92,16 +92,19 @@ class PrimaryPort:
         return bool(self._pump or self._waiting)
 
     def disconnect(self) -> None:
-        """Close waiting connections, and relays after their replies in flight.
+        """Close waiting connections now, and relayed ones once their pending replies are delivered.
 
-        They get no error reply, which clients would raise instead of reconnecting elsewhere.
+        Send no error: clients would raise it instead of reconnecting elsewhere.
         """
         for task in self._waiting:
             task.cancel()
         self._close_relays()
 
     async def drain(self) -> None:
-        """Disconnect, and wait for the relays to close. The listeners must be closed."""
+        """Disconnect waiting and relayed clients, and wait up to DRAIN_SECONDS for them to close.
+
+        The caller must have closed the listeners.
+        """
         self.disconnect()
         deadline = time.monotonic() + DRAIN_SECONDS
         while self._pump and time.monotonic() < deadline:  # noqa: ASYNC110
@@ -110,9 +113,10 @@ class PrimaryPort:
     # Following the role
 
     def refresh(self) -> None:
-        """Apply the current role.
+        """Apply the server's current role: close outdated connections, and wake the waiting ones.
 
-        Must run before any client can see a new refusal. O(1) unless something has changed.
+        After a role change, this must run before any client's command is refused because of it.
+        O(1) unless something has changed.
         """
         if (role := self._role()) is None:
             return
@@ -225,7 +229,11 @@ class PrimaryPort:
         return Origin(0, address_of(client.family, peer))
 
     async def _find_primary(self, client: socket.socket, peer: Any, origin: Origin) -> bytes | None:
-        """Serve or relay the client, or return the error for it. Raises OSError if it has left."""
+        """Serve the client here or relay it to the primary, and return None.
+
+        If neither is possible, return the error to send. Raises OSError if the client has
+        disconnected.
+        """
         deadline = time.monotonic() + self._settings["primary-port-timeout"]
         # A client that gives up waiting may retry elsewhere, so its commands must not run late.
         # One that half-closes right after sending them, as netcat does, is served.
@@ -276,9 +284,10 @@ class PrimaryPort:
         deadline: float,
         is_present: Callable[[], bool],
     ) -> bytes:
-        """Relay a client upstream, and return the reply or b"".
+        """Ask the server at `route` to take this client, and start relaying if it accepts.
 
-        If accepted, the pump takes over.
+        Return that server's handshake reply, or b"" if none arrives in time, the route changes or
+        the client leaves.
         """
 
         def is_wanted() -> bool:
@@ -311,7 +320,10 @@ class PrimaryPort:
     def _open(
         self, client: socket.socket, peer: Any, origin: Origin, refusal: bytes | None
     ) -> None:
-        """Start a session, or send the refusal in a form that the client can read."""
+        """Start a session for the client, or send it the error `refusal` if that is set.
+
+        With TLS, the handshake comes first, so that the client can read the error.
+        """
         if self._settings["tls-port"]:
             self._admission.release()  # the acceptor counts it again
             moved = socket.socket(fileno=client.detach())

@@ -1,4 +1,7 @@
-"""Runs a script in one transaction, and again until it has seen only real replies."""
+"""Runs a script in one transaction, guessing its calls' replies to save round trips.
+
+The script is rerun until every reply that it has seen matches the real one.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,10 @@ FUNCTION: Final = 4
 
 
 def begin_script(shards: Shards, declared: int) -> CallLog:
-    """Set up the transaction of a script outside EXEC. Its first calls take the locks."""
+    """Prepare the transaction for a script outside EXEC, and return a new log for its calls.
+
+    No locks are taken yet: they are requested along with the script's first calls.
+    """
     transaction = shards.transaction
     transaction.begin_block()
     transaction.begin_undo()
@@ -40,7 +46,10 @@ def begin_script(shards: Shards, declared: int) -> CallLog:
 
 
 class Attempt:
-    """The runs of a script in the current transaction of `shards`. Use it in a fiber."""
+    """Runs a script in the current transaction of `shards`, rerunning it after a wrong guess.
+
+    The guesses are of its calls' replies. Use this class only inside a fiber.
+    """
 
     def __init__(self, shards: Shards, log: CallLog, scripts: HostedScripts) -> None:
         self.shards = shards
@@ -54,9 +63,9 @@ class Attempt:
     def run(
         self, command: Command, group: list[list[bytes]], habits: dict[int, bytes | None]
     ) -> list[bytes]:
-        """Run a group of script calls, and return their replies.
+        """Run one script for each argument list in `group`, and return the raw replies.
 
-        Raises Ungroup, NeedsMore, CommandError, ShardLost.
+        Raises Ungroup if they must run separately, and NeedsMore, CommandError, ShardLost.
         """
         shards, scripts = self.shards, self.scripts
         self.is_group = len(group) > 1
@@ -96,9 +105,9 @@ class Attempt:
         return replies
 
     def _run_once(self, guesser: Guesser, group: list[list[bytes]], how: int) -> list[bytes]:
-        """Run each call of the group once, and return the replies.
+        """Evaluate the script once for each argument list in `group`, and return the replies.
 
-        An empty reply means that the run has guessed wrong, and ends it.
+        If a reply from the shards was guessed wrongly, stop early, with b"" as the last item.
         """
         session, accounts = self.shards.session, self.shards.dispatcher.accounts
         guesser.begin_run()
@@ -112,7 +121,11 @@ class Attempt:
         return replies
 
     def _admit(self, command: Command, args: list[bytes]) -> LockedRoute | None:
-        """Take the locks now, unless they can go with the first calls; check cluster routing."""
+        """Take the script's locks now, unless they can be requested along with its first calls.
+
+        On a cluster node, also check that the script may run here, and return the route that checks
+        its calls. Otherwise return None.
+        """
         shards, gate = self.shards, self.shards.dispatcher.gate
         in_exec = shards.transaction.is_granted
         if gate is not None or shards.needs.mode == EXCLUSIVE or shards.dispatcher.is_full:
@@ -138,7 +151,7 @@ class Attempt:
         wait(asyncio.sleep(0))
 
     def refusal(self, id: int, args: list[bytes]) -> bytes | None:
-        """The error for a call that this cluster node does not serve."""
+        """Return the error for a script's call that this cluster node may not serve, or None."""
         route, command = self.route, self.table.by_id[id]
         assert route is not None
         if route.has_open_slots:
@@ -146,7 +159,10 @@ class Attempt:
         return wait(route.refuse_call(command, args, crosses_slots=self.scripts.crosses_slots))
 
     def run_locally(self, id: int, args: list[bytes], resp: int) -> tuple[bytes, int]:
-        """Run a command such as PING, SELECT or TIME; its reply and the nanoseconds it took."""
+        """Run a script's call that needs no shard, such as PING, SELECT or TIME.
+
+        Return its raw reply, and its duration in nanoseconds.
+        """
         command, reply = self.table.by_id[id], Reply(resp)
         if command.name == "TIME" and not self.session.now_us:
             if self.is_group:  # scripts use the time as a unique ID

@@ -92,7 +92,11 @@ class Conversation:
         return words
 
     def _number(self, kind: bytes, at: int, most: int) -> tuple[int, int]:
-        """Parse a RESP length line. Return its number (0 if incomplete) and the next offset."""
+        """Parse the RESP length line at offset `at`, which must start with the marker `kind`.
+
+        Return (number, next offset), or (0, at) if the line is incomplete. Raises CommandError if
+        it is malformed, or the number is not between 1 and `most`.
+        """
         end = self.input.find(b"\r\n", at)
         if end < 0:
             return 0, at

@@ -25,7 +25,11 @@ class Declarations:
         self._found: dict[Name, int | None] = {}  # only while their session is being resumed
 
     def of_block(self, session: Session, calls: list[list[bytes]]) -> int | None:
-        """Return the flags that a MULTI block's scripts declare; see `Barriers.declared_flags`."""
+        """Return the combined flags of the scripts in `calls`; see `Barriers.declared_flags`.
+
+        Return None if the shards must be asked first. The session is resumed once they have
+        answered.
+        """
         names: set[Name] = set()
 
         def look_up(how: bytes, name: bytes) -> int | None:

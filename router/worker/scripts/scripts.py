@@ -72,7 +72,7 @@ class Profile:
 
 
 class StaleSource(Exception):
-    """A script was flushed or a library replaced since its profile was made."""
+    """A script's cached source is outdated: the script was flushed, or its library replaced."""
 
 
 class ScriptHost:
@@ -96,11 +96,17 @@ class ScriptHost:
         return sum(one.used for one in self.interpreters)
 
     def beats_copies(self, command: Command, args: list[bytes]) -> bool:
-        """Whether a script is probably cheaper here than alone in a batch."""
+        """Whether a script is probably cheaper to run in this worker than in a batch of its own.
+
+        The worker pays for round trips, whereas a batch pays for copying the keys to one shard.
+        """
         return self._profile(name_of(command, args)).beats_copies
 
     def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
-        """Record the cost of a batch's copies, and return `beats_copies`."""
+        """Record what it cost, in round trips, to copy this script's keys to one shard for a batch.
+
+        Return whether the script is now probably cheaper to run in this worker.
+        """
         profile = self._profile(name_of(command, args))
         profile.copy_cost = cost
         profile.round_trips = max(profile.round_trips - TRIPS_DECAY, TRIPS_MIN)
@@ -200,9 +206,10 @@ class ScriptHost:
     def run_in_block(
         self, shards: Shards, log: CallLog, command: Command, args: list[bytes]
     ) -> bytes:
-        """Like `run`, inside the fiber of an EXEC.
+        """Run a script that is part of an EXEC, in that EXEC's fiber, and return its raw reply.
 
-        It takes none of the `places`, whose holders may be waiting for its locks.
+        Unlike `run`, this skips the interpreter semaphore `places`, because scripts that hold it
+        may be waiting for the EXEC's locks.
         """
         name = name_of(command, args)
         if name not in log.sources:
@@ -256,7 +263,10 @@ class ScriptHost:
             self.idle.append(scripts)
 
     async def find(self, digest: bytes) -> tuple[bytes | None, set[int]]:
-        """A script's text, and the available shards that have it."""
+        """Return the source of the script with this SHA1, or None, and the shards that have it.
+
+        Only available shards are asked.
+        """
         client, ask = self.shard_client, [b"SHARDIS.SCRIPT", b"EVALSHA", digest]
         absence_of = client.dispatcher.absence_of
         shards = [one for one in range(len(client.epochs)) if not absence_of([one])]
@@ -269,7 +279,10 @@ class ScriptHost:
         return found[1] if found else None, holders
 
     async def flags_of(self, how: bytes, name: bytes) -> int | None:
-        """The ScriptFlags of a script or function; None: no available shard knows it."""
+        """Return the ScriptFlags of a script or function, or None if no available shard knows it.
+
+        `how` is b"EVALSHA" if `name` is a script's digest, or b"FCALL" if it is a function's name.
+        """
         client, ask = self.shard_client, [b"SHARDIS.SCRIPT", how, name, b"FLAGS"]
         shards = range(len(client.epochs))
         calls = [client.call(one, ask) for one in shards if not client.dispatcher.absence_of([one])]
@@ -281,7 +294,10 @@ class ScriptHost:
 
 
 def note_conflict(shards: Shards, profile: Profile) -> None:
-    """After a conflict, also lock the keys of earlier ones, instead of restarting for each."""
+    """Record a script's keys after a lock conflict, so that its next runs lock them up front.
+
+    The retry also locks the keys of earlier conflicts, instead of restarting for each.
+    """
     profile.contended.update(shards.needs.keys)
     if sum(map(len, profile.contended)) > CONTENDED_BYTES_MAX:
         profile.contended.clear()

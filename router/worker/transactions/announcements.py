@@ -1,4 +1,7 @@
-"""Announces the keys whose links or windows a transaction may change (protocol/link_windows)."""
+"""Announces to all workers which time series a transaction may relink or move to a new bucket.
+
+Appends to an announced key then run as transactions too. See protocol/link_windows.pxd.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ POLL_SECONDS: Final = 0.001
 
 
 def needs_announcement(needs: Needs) -> bool:
-    """Whether a transaction must announce its keys before it requests its locks.
+    """Whether a transaction must call `announce` for linked time series before requesting locks.
 
     A transaction that locks the whole server cannot restart, so it announces all keys.
     """
@@ -24,7 +27,11 @@ def needs_announcement(needs: Needs) -> bool:
 
 
 async def announce(needs: Needs, host: Barriers) -> Announcement:
-    """Announce a transaction's keys, and wait out the grace period. Call before locking."""
+    """Make all workers run appends to the keys in `needs.announced` as transactions.
+
+    Wait until they have sent the commands that they had already routed, and return the
+    announcement, which the caller must retract. Call this before locking.
+    """
     announcement = Announcement(None if needs.mode == EXCLUSIVE else needs.announced)
     grace, polls = GracePeriod(), 0
     try:

@@ -66,10 +66,9 @@ class ClientGone(Unanswerable):
 class Transaction:
     """A cross-shard transaction whose requests can be awaited.
 
-    Requests raise ShardAbsent if a shard is unavailable and nothing has happened.
-
-    They raise ShardLost during the commit, and in a block (`begin_block`), whose commands may have
-    had effects outside the shards.
+    If a shard is unavailable, a request raises ShardAbsent provided that nothing has taken effect.
+    It raises ShardLost during the commit, and in an EXEC or a script (`begin_block`), whose
+    commands may have had effects outside the shards.
     """
 
     def __init__(
@@ -81,7 +80,10 @@ class Transaction:
         *,
         granted: native.Transaction | None = None,
     ) -> None:
-        """`granted` is a transaction to continue, which already holds these locks."""
+        """Begin a transaction. `locks` is {shard: {key: is exclusive}}.
+
+        If `granted` is given, continue that native transaction, which already holds these locks.
+        """
         self.context = context
         self.locks = locks
         self.mode = mode
@@ -143,7 +145,10 @@ class Transaction:
 
     @contextmanager
     def at_time(self, time_ms: int) -> Iterator[None]:
-        """Run these commands at another time. The locks must have been granted."""
+        """Run the commands inside the `with` block as if the time were `time_ms`.
+
+        The locks must have been granted.
+        """
         before, flag = self._native.time_ms, self.flags & MULTI
         self._native.time_ms = time_ms
         self.flags |= MULTI
@@ -158,19 +163,28 @@ class Transaction:
     # Requests
 
     async def look(self, steps: Sequence[Step] = ()) -> list[bytes]:
-        """Read without side effects: no stats, no LRU update, no expiry."""
+        """Run (shard, command) reads without side effects, and return their raw replies in order.
+
+        They update no stats or LRU data, and delete no expired keys.
+        """
         flags = QUIET | NO_TOUCH | self.flags & MULTI
         return in_order(steps, await self._request(by_shard(steps), flags))
 
     async def look_once(self, command: Command) -> list[bytes]:
-        """Read on every participant, which holds its locks only while it executes the command."""
+        """Run a read on every shard of the transaction, and return the raw replies.
+
+        Each shard holds the transaction's locks only while it executes the command.
+        """
         with self._asking(self.locks):
             parts = {shard: [*lock, command] for shard, lock in self._lock_requests().items()}
             self._send(parts, LOCKS | RELEASE | QUIET | NO_TOUCH)
             return [some[-1] for some in checked(await self._replies(parts)).values()]
 
     async def run(self, steps: Sequence[Step], flags: int = 0) -> list[bytes]:
-        """Run reads, or in undo mode any commands."""
+        """Run (shard, command) steps, and return their raw replies in order.
+
+        The commands must be reads, unless `begin_undo` has made it possible to roll writes back.
+        """
         return in_order(steps, await self._request(by_shard(steps), self.flags | flags))
 
     def tell(self, steps: Sequence[Step]) -> None:
@@ -180,11 +194,12 @@ class Transaction:
     async def borrow(
         self, key: bytes, to: int, lent: bytes, source: int, name: bytes, *, stores: bool = False
     ) -> None:
-        """Copy the value that shard `source` has under `name` to shard `to`, as `key`.
+        """Copy the value of key `name` on shard `source` to shard `to`, where it is called `key`.
 
-        `lent` is the source's reply to SHARDIS.LEND. A large value goes piece by piece, so that
-        other clients are served in between. If the shard `stores` it as it is, the pieces go to its
-        AOF too (persistence/migration/staging).
+        `lent` is the source's reply to SHARDIS.LEND: the serialized value, or its size if it is
+        large. A large value is sent in pieces, so that other clients are served in between.
+        `stores` means that the target will keep the value unchanged, so the pieces may also go to
+        its AOF (persistence/migration/staging).
         """
         is_large = lent.startswith(b":")
         size = integer(lent) if is_large else len(lent)
@@ -206,7 +221,10 @@ class Transaction:
                 self.give(to, [b"SHARDIS.BORROW", key, bulk(piece)])
 
     async def _reserve_disk_space(self, shard: int, key: bytes, size: int) -> None:
-        """Fail before the commit if the shard could not log the value. Raises CommandError."""
+        """Reserve AOF space on a shard for a value of `size` bytes, if the AOF is on.
+
+        Raises CommandError if there is no room, so that the command fails before its commit.
+        """
         if self.context.coordinator.logged:
             (reply,) = await self.look([(shard, [b"SHARDIS.RESERVE", key, b"%d" % size])])
             if reply.startswith(b"-"):
@@ -224,7 +242,10 @@ class Transaction:
             raise self.oom_error()  # other writes have committed since it was admitted
 
     def give(self, shard: int, command: Command) -> None:
-        """Send copies that a later command needs. A failure shows in the next request."""
+        """Send a shard a command with copies of other shards' keys, without awaiting a reply.
+
+        If the command fails, the transaction's next request reports that.
+        """
         self._borrowers.add(shard)
         self._send({shard: [command]}, NO_TOUCH | REPLY_OFF)
         if self.flags & UNDO and self.context.coordinator.logged:
@@ -266,8 +287,9 @@ class Transaction:
     async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
         """Take the locks, run the transaction's first commands, and return their replies.
 
-        The transaction's time is only known after the last grant. Quiet reads go with the locks,
-        and are repeated on the shards that granted them earlier.
+        The transaction's time is known only after the last shard has granted its locks. Reads with
+        the QUIET flag are sent along with the lock requests, and are repeated on any shard that
+        granted its locks at an earlier time.
         """
         early = parts if flags & QUIET else {}
         replies = await self._round_trip(early, partial(self._send, early, flags))
@@ -297,27 +319,34 @@ class Transaction:
     # Locks
 
     async def lock(self, send: Callable[[], object]) -> Replies:
-        """Take the locks, and run the commands of `send` at the time of each shard's grant."""
+        """Take the locks, and return the replies to the commands that calling `send` queues.
+
+        Each shard runs those commands as soon as it grants its locks, at its own time.
+        """
         return await self._round_trip((), send)
 
     @property
     def waited_ms(self) -> int:
-        """The time from the first lock grant, by the expiry clock, to the last, by wall time."""
+        """The milliseconds between the first and the last shard granting its locks.
+
+        The first time is read from the expiry clock, and the last from the wall clock.
+        """
         first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
         return wall_time(self.time_ms) - first_ms
 
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
-        """Whether a shard granted its locks at `time_ms`, so that what ran then is still valid.
+        """Whether a shard granted its locks at the transaction's final time, `time_ms`.
 
-        With `is_timeless`, the same tick of the LRU clock is enough.
+        If so, the commands that it ran at the grant need not be repeated. `is_timeless` says that
+        they do not depend on the exact time, so the same tick of the LRU clock is enough.
         """
         tick_ms = LRU_TICK_MS if is_timeless else 1
         return self._granted_ms[shard] // tick_ms == self._native.time_ms // tick_ms
 
     async def _acquire(self, send: Callable[[], object]) -> Replies:
-        """Request all locks, with the commands of `send` right behind them.
+        """Request all locks, call `send` to queue commands behind them, and return the replies.
 
-        Shards see all requests in one order, so waiting cannot deadlock.
+        All shards see lock requests in the same order, so waiting cannot deadlock.
         """
         extras: list[Command] = [[b"SHARDIS.ANCHOR"]] if self.locks_late else []
         if self.precheck:
@@ -365,7 +394,10 @@ class Transaction:
 
     @contextmanager
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:
-        """Fail if a shard is or becomes unavailable: others may be waiting for our locks."""
+        """Make the `with` block fail if one of `shards` is or becomes unavailable.
+
+        Waiting for the shard instead would stall other transactions that need our locks.
+        """
         self.context.shard_client.require(shards)
         self.context.asking.add(self)
         try:
@@ -379,7 +411,7 @@ class Transaction:
             self._answered.set_exception(ShardAbsent(absence))
 
     def release(self) -> None:
-        """Release the locks without waiting; whatever is sent later finds them gone."""
+        """Release the locks without waiting. Commands sent afterwards run after the release."""
         self.context.copy_budget.release(self)
         if self._native.participants:
             self._native.release()
@@ -389,9 +421,10 @@ class Transaction:
     # The commit
 
     async def write(self, steps: Sequence[Step]) -> list[bytes]:
-        """Run commands atomically. In undo mode they take effect at `commit`.
+        """Run (shard, command) steps atomically, and return their raw replies in order.
 
-        Where their keyspace events have to stay in order, the lowest shard publishes them all.
+        This commits, unless `begin_undo` was called: then the writes take effect at `commit`. If
+        their keyspace events must stay in order, the lowest shard publishes them all.
         """
         is_ordered = self.flags & UNDO or len({shard for shard, _ in steps}) > 1
         if not (is_ordered and self.context.coordinator.orders_events):
@@ -405,9 +438,10 @@ class Transaction:
         return [answer[0] for answer in answers]
 
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
-        """Run the writes, and commit them unless in undo mode. Return their replies.
+        """Run the writes, commit them unless in undo mode, and return their replies.
 
-        A shard that has borrowed a value could not redo its writes, so it is the leader.
+        The first step's shard leads the commit if it is the only writer, or if it uses values
+        copied from other shards, since it could not redo such writes after a crash.
         """
         parts = by_shard(steps)
         first = next(iter(parts), -1)
@@ -444,7 +478,10 @@ class Transaction:
         return {shard: cut_up(raw) for shard, raw in replies.items()}
 
     def forgo_redo(self, shard: int) -> None:
-        """Keep no redo commands for this shard. A crash during the commit leaves it in doubt."""
+        """Stop keeping the commands that would replay this shard's writes after a crash.
+
+        If the shard then crashes during the commit, the outcome is in doubt.
+        """
         self._native.forgo_redo(shard)
 
     def _check_repeatable(self, parts: Mapping[int, Commands]) -> None:

@@ -47,7 +47,10 @@ class TransactionContext:
 
     @contextmanager
     def committing(self) -> Iterator[None]:
-        """Mark a commit as in flight, until its outcome is recorded for any crashed shard."""
+        """Mark a commit as in flight during the `with` block, so that `end_commits` waits for it.
+
+        The block must last until the outcome is recorded for any shard that has crashed.
+        """
         ended = self.host.loop.create_future()
         self.commits.add(ended)
         try:

@@ -7,9 +7,10 @@ from collections.abc import Callable, Hashable
 
 
 class CopyBudget:
-    """A FIFO semaphore of bytes. `limit` returns the budget, or 0 if there is none.
+    """A FIFO semaphore for the bytes that transactions copy between shards.
 
-    The argument of `limit` says whether the copy may be stored, and so grow the dataset.
+    `limit(grows)` returns the budget, or 0 for unlimited. `grows` says whether the copy may be
+    stored, and so grow the dataset.
 
     A transaction waits only while it has no reservation, and only for transactions that already
     hold all their locks, so this cannot deadlock. A value that exceeds the budget is copied alone.
@@ -23,7 +24,7 @@ class CopyBudget:
 
     @property
     def is_near_oom(self) -> bool:
-        """Whether less memory is left than the budget would allow."""
+        """Whether the memory left below maxmemory is less than the configured copy budget."""
         return self._limit(True) < self._limit(False)
 
     async def reserve(self, owner: Hashable, size: int, *, grows: bool) -> None:

@@ -32,7 +32,10 @@ ONE: Final = b"*1\r\n"
 
 
 def follows_links(shards: Shards, command: Command, args: Args) -> bool:
-    """Whether a command needs this plan. On a cluster node, linked keys share a slot."""
+    """Whether a command may reach other shards through compaction rules, and needs `run_linked`.
+
+    It never does on a cluster node, where keys linked by a rule share a slot.
+    """
     return (
         F.LINKED in command.flags
         and shards.count > 1
@@ -44,7 +47,10 @@ def follows_links(shards: Shards, command: Command, args: Args) -> bool:
 async def run_linked(
     shards: Shards, command: Command, args: Args, run_plain: Callable[[], Awaitable[bytes]]
 ) -> bytes:
-    """Run one command. `run_plain` runs it as if it had no links."""
+    """Run a command on keys that compaction rules link to other keys, and return its raw reply.
+
+    `run_plain` runs the command as if its keys had no links. Only renames use it.
+    """
     if F.WRITE not in command.flags:
         return await _run(shards, READ, args)
     shards.transaction.begin_undo()
@@ -68,7 +74,11 @@ def single_key_calls(command: Command, args: Args) -> list[Args]:
 
 
 async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
-    """Run appends in one round trip, and their outputs in another. They ask for no links."""
+    """Run time series appends, and return the raw reply of each call.
+
+    Normally the appends take one round trip, and the writes that they cause in compaction
+    destinations take another. Appends never need to read the links of other keys.
+    """
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]
     await shards.locate(keys := {args[1] for args in flat})
@@ -92,9 +102,10 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
 
 
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
-    """Return the keys that hold a time series.
+    """Return the subset of `keys` that hold a time series.
 
-    Return None if one is the destination of another, so that the order of appends matters.
+    Return None if one of the keys is a compaction destination of another, because the order of the
+    appends then matters.
     """
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
@@ -136,7 +147,10 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
 
 
 class _Steps:
-    """Collects commands that begin with a key, and merges them as far as their order allows."""
+    """Builds a list of (shard, command) steps, merging commands as far as their order allows.
+
+    Each command is routed by its first argument, which is a key.
+    """
 
     def __init__(self, shards: Shards) -> None:
         self.all: list[tuple[int, Args]] = []
@@ -154,7 +168,10 @@ class _Steps:
         return len(self.all) - 1
 
     def merge(self, head: Args, arguments: Args) -> int:
-        """Add arguments to the shard's latest step if that has this head too."""
+        """Append `arguments` to their shard's latest step, and return that step's index.
+
+        If that step cannot be extended, add a new one that starts with the command prefix `head`.
+        """
         shard = self._shard_of(arguments[0])
         if (place := self._open.get(shard)) is None:
             place = self._open[shard] = self.add(head + arguments)
@@ -164,9 +181,9 @@ class _Steps:
 
 
 async def _deliveries(shards: Shards, outputs: Args) -> list[Step]:
-    """Return the steps that deliver `outputs`, which alternates keys and packed commands.
+    """Return the steps that apply writes to linked keys, such as compaction destinations.
 
-    Raises NeedsMore if the keys are not locked yet.
+    `outputs` alternates keys and packed commands. Raises NeedsMore if the keys are not locked yet.
     """
     keys = dict.fromkeys(outputs[::2], True)
     shards.needs.require(keys)
@@ -193,9 +210,12 @@ def _marks(homes: Iterable[int], sequence: int) -> list[Step]:
 
 
 async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
-    """Run a command on its key's shard, supplying the links that it asks for.
+    """Run a time series command on its key's shard, and return its raw reply.
 
-    Replicas run the command itself, so marks keep its place among the writes to its peers.
+    `wrapper` is READ or WRITE. If the shard asks for the links (compaction rules) of other keys,
+    fetch them and try again. Then apply the command's writes to those keys.
+
+    Replicas run the command itself, so SHARDIS.PART markers order it among other shards' writes.
     """
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])
@@ -231,7 +251,10 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
 
 
 async def _rename(shards: Shards, args: Args, run_plain: Callable[[], Awaitable[bytes]]) -> bytes:
-    """Rename the key without its links, then put them back and tell its peers."""
+    """Rename a key that may have compaction rules, and return the raw reply.
+
+    Detach the rules, call `run_plain` to rename, then reattach them and update the linked keys.
+    """
     _, old, new = args
     await shards.locate([old, new])
     links = bulk((await shards.write([b"SHARDIS.DETACH", old]))[0])

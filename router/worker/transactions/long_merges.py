@@ -34,13 +34,14 @@ class LongMerges:
         self._turn = Lock()
 
     def is_long(self, reply_bytes: int) -> bool:
-        """Whether a merge is worth a fiber."""
+        """Whether replies of this total size are large enough to be merged in time slices."""
         return reply_bytes > INLINE_BYTES_MAX
 
     async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
         """Run `merge` in time slices, and return its result.
 
-        It pauses at its checkpoints, which raise once `client` has disconnected.
+        `merge` can be paused only where it calls a checkpoint. If `client` has disconnected, the
+        checkpoint raises instead.
         """
         async with self._turn:
             fiber = greenlet(_in_slices)

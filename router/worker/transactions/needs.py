@@ -12,9 +12,9 @@ from router.worker.transactions.shard_client import ShardClient
 
 
 class NeedsMore(Exception):
-    """A command needs more locks: these keys, or if None the whole server.
+    """A command needs locks that its transaction lacks: on `keys`, or the whole server if None.
 
-    Waiting for them could deadlock, so its transaction is rolled back and retried.
+    Waiting for them could deadlock, so the transaction is rolled back and retried.
     """
 
     def __init__(self, keys: Mapping[bytes, bool] | None) -> None:
@@ -74,21 +74,30 @@ class Needs:
         self.mode = EXCLUSIVE if exclusive or self.mode == EXCLUSIVE else SHARED
 
     def require(self, keys: Mapping[bytes, bool] | None) -> None:
-        """Raise NeedsMore unless these keys, or if None all keys, are among the needs."""
+        """Raise NeedsMore unless the transaction already locks `keys` ({key: is exclusive}).
+
+        None requires an exclusive lock on the whole server.
+        """
         if self.mode != EXCLUSIVE and (
             keys is None or any(self.keys.get(key, -1) < how for key, how in keys.items())
         ):
             raise NeedsMore(keys)
 
     def require_announced(self, keys: set[bytes]) -> None:
-        """Raise NeedsMore unless these keys were announced before the locks were requested."""
+        """Add time series keys to those that are announced to other workers before locking.
+
+        Raises NeedsMore if any is new, so that the transaction restarts. See announcements.py.
+        """
         is_missing = not keys <= self.announced
         self.announced |= keys
         if is_missing and self.mode != EXCLUSIVE and has_joined():
             raise NeedsMore({})
 
     def by_shard(self, client: ShardClient) -> dict[int, dict[bytes, bool]]:
-        """The keys to lock in each shard. A key of a migrating slot may be in either of two."""
+        """Return the locks as {shard: {key: is exclusive}}.
+
+        A key of a migrating slot is locked on both source and target, as it may be on either.
+        """
         shards = self.shards if self.mode == KEYS_ONLY else range(len(client.epochs))
         locks: dict[int, dict[bytes, bool]] = {shard: {} for shard in shards}
         shard_of, open_slots = client.dispatcher.shard_of, client.dispatcher.open_slots or {}

@@ -1,7 +1,7 @@
 """Cluster redirections for requests that a worker coordinates.
 
-Shards do not check a transaction's runs, so the worker decides once it holds the locks. Its view
-is recent enough: keys leave only after SETSLOT MIGRATING has been published.
+Shards do not check slot ownership for a transaction's commands, so the worker does once it holds
+the locks. Its view is recent enough: keys leave only after SETSLOT MIGRATING has been published.
 """
 
 from __future__ import annotations
@@ -34,13 +34,16 @@ class LockedRoute:
 
     @property
     def has_open_slots(self) -> bool:
-        """Whether a refusal can depend on which keys exist."""
+        """Whether any slot is migrating or importing, so routing depends on which keys exist."""
         return bool(self._routes.migrating or self._routes.importing)
 
     async def admit_exec(
         self, queued: list[tuple[int, list[bytes]]], locked: Iterable[bytes]
     ) -> None:
-        """Raise Rejected unless the block may run. `locked` includes the watched keys."""
+        """Raise Rejected unless this cluster node may run the `queued` commands of an EXEC.
+
+        `locked` holds all keys that the transaction has locked, including the watched ones.
+        """
         request = self._gate.request(queued, self._client, True)
         await self._admit(request)
         # A watch does not see changes on the node that its key has migrated to.

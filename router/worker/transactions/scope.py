@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """The services shared by all of a worker's scopes."""
+    """The worker-wide objects that every cross-shard request (`Shards`) uses."""
 
     host: Barriers
     native_table: NativeTable
@@ -50,7 +50,7 @@ class Services:
 
 
 class Shards(Caller):
-    """The shards as one session's request sees them."""
+    """Gives one session's request access to the shards, to lock keys and run commands."""
 
     def __init__(self, services: Services, session: Session) -> None:
         self.services = services
@@ -122,9 +122,10 @@ class Shards(Caller):
         raise AssertionError("a command needs more than the whole server")
 
     def _publish_windows(self) -> None:
-        """Make the shards publish the announced keys' link windows (protocol/link_windows).
+        """Make the shards publish the open compaction bucket of each announced time series.
 
-        Call this after the commit, while the keys are still locked.
+        Appends within that bucket need no transaction (protocol/link_windows.pxd). Call this after
+        the commit, while the keys are still locked.
         """
         needs = self.needs
         keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
@@ -140,15 +141,19 @@ class Shards(Caller):
         return self.time_us
 
     def check_grants(self) -> None:
-        """Restart, once, if the locks took so long that the transaction's time is outdated."""
+        """Raise NeedsMore to restart the transaction if slow locking has made its time stale.
+
+        Only a request's first attempt is checked.
+        """
         is_first, self._was_granted = not self._was_granted, True
         if is_first and self.transaction.waited_ms > LOCK_WAIT_MS_MAX:
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """Restart, once, if a late lock took so long that the transaction's time is outdated.
+        """Raise NeedsMore if a lock requested mid-transaction, at `asked_at`, took too long.
 
-        The next attempt takes that lock from the start.
+        The transaction's time is then stale, so it restarts and takes that lock up front. This
+        happens at most once per request.
         """
         waited_ms = (self.host.loop.time() - asked_at) * 1000
         if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
@@ -164,7 +169,11 @@ class Shards(Caller):
             self.transaction.oom_error = partial(NeedsMore, {})
 
     def note_command(self, command: Command) -> None:
-        """Prepare for a command of an EXEC or a script, ruling out reruns if it is irreversible."""
+        """Prepare to run `command` inside an EXEC or a script.
+
+        If a rollback cannot undo the command, make sure that the transaction will not need a retry.
+        For a script, that means raising NeedsMore unless the whole server is locked.
+        """
         if not is_reversible(command):
             if self.in_script:
                 self.needs.require(None)  # it may find more keys, and cannot restart for them
@@ -183,7 +192,7 @@ class Shards(Caller):
     # Keys
 
     def positions(self, command: Command, args: list[bytes]) -> list[int]:
-        """Return the positions of a command's keys, as the hot path finds them."""
+        """Return the indexes in `args` of a command's keys, from the native command table."""
         return self.services.native_table.keys(command.id, args) or []
 
     def keys(self, command: Command, args: list[bytes]) -> list[bytes]:
@@ -203,10 +212,10 @@ class Shards(Caller):
         return groups
 
     async def locate(self, keys: Iterable[bytes]) -> None:
-        """Find the shard of each locked key in a migrating slot, so that `of` can return it.
+        """Find the shard of each of `keys` whose slot is migrating, and remember it for `of`.
 
-        Such a key is at the source if that has it, and otherwise at the target
-        (router/control/topology/shard_ports).
+        The keys must be locked. A key belongs to the source shard if it exists there, and otherwise
+        to the target (router/control/topology/shard_ports).
         """
         unknown = {
             key: target
@@ -233,7 +242,10 @@ class Shards(Caller):
         return await self.transaction.write(self._steps(commands))
 
     def touch(self, name: bytes, keys: Iterable[bytes]) -> None:
-        """Send the command `name` for each key, to cause the lookup effects that `look` avoids."""
+        """Send the read command `name` for each key, only for its effects on stats, LRU and expiry.
+
+        This makes up for reads by `look`, which has no such effects.
+        """
         self.transaction.tell([(self.of(key), [name, key]) for key in keys])
 
     def expire(self, keys: Iterable[bytes]) -> None:
@@ -244,7 +256,10 @@ class Shards(Caller):
     # Commands for given shards
 
     async def execute(self, command: Command, steps: Sequence[Step]) -> list[bytes]:
-        """Run the subtransactions of a command."""
+        """Run the (shard, arguments) steps of `command`, and return their raw replies.
+
+        They run through `Transaction.write` if `command` is a write, and otherwise as reads.
+        """
         transaction = self.transaction
         return await (transaction.write if F.WRITE in command.flags else transaction.run)(steps)
 
@@ -254,14 +269,20 @@ class Shards(Caller):
         return asyncio.Lock()
 
     async def run(self, shard: int, args: Sequence[bytes]) -> bytes:
-        """The raw reply of one command, inside the transaction once that has its locks."""
+        """Run one command on a shard, and return its raw reply.
+
+        It runs inside the transaction if that holds its locks, and otherwise on its own.
+        """
         if self.transaction.is_granted:
             async with self._one_request:
                 return (await self.transaction.run([(shard, args)]))[0]
         return await self.shard_client.call(shard, args, self)
 
     async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
-        """Run a command on each shard. Return the first error or reply. Raises CommandError."""
+        """Run `args[i]` on each shard i. Return the first error, or else the first reply.
+
+        Raises CommandError.
+        """
         if self.transaction.is_granted:  # without `require`, or a busy script would refuse itself
             return merge(Response.ALL_SUCCEEDED, await self.transaction.run(list(enumerate(args))))
         self.shard_client.require(range(self.count))

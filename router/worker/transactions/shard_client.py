@@ -45,7 +45,10 @@ WORKER: Final = Caller()
 
 
 class ShardClient:
-    """Calls to single shards. The host keeps `epochs` and `ranges` in step with the topology."""
+    """Sends commands to individual shards, outside transactions.
+
+    The worker's Host keeps `epochs` and `ranges` in step with the topology.
+    """
 
     def __init__(self, host: Barriers, dispatcher: WorkerDispatcher) -> None:
         self.host = host
@@ -58,7 +61,7 @@ class ShardClient:
         return self.dispatcher.shard_of(key_slot(key))
 
     def taker_of(self, key: bytes) -> int | None:
-        """The shard that is importing a key's slot, and so may have the key instead."""
+        """Return the shard that is importing a key's slot and may already have the key, or None."""
         open_slots = self.dispatcher.open_slots
         return None if open_slots is None else open_slots.get(key_slot(key))
 
@@ -69,7 +72,7 @@ class ShardClient:
             raise ShardAbsent(absence)
 
     def call(self, shard: int, command: Command, caller: Caller = WORKER) -> asyncio.Future[bytes]:
-        """Run a command on one shard, outside any transaction; its raw reply.
+        """Send a command to one shard, outside any transaction. Return a future of its raw reply.
 
         If the shard dies, a read gets a LOADING error for its reply, and a write raises ShardLost.
         """
@@ -93,7 +96,7 @@ class ShardClient:
             self.host.loop.call_soon(self.send_unwatch, session.id, shard)
 
     def send_unwatch(self, client_id: int, shard: int) -> None:
-        """Send what `unwatch` has put off, if anything."""
+        """Send a shard the UNWATCH that `unwatch` deferred for this client, if still pending."""
         if (client_id, shard) not in self.dispatcher.unwatches:
             return  # it was sent ahead of the client's next WATCH
         self.dispatcher.unwatches.remove((client_id, shard))
@@ -101,7 +104,7 @@ class ShardClient:
 
 
 class Call:
-    """The driver of the internal session that runs a single command."""
+    """Collects the reply of an internal session that runs a single command, into a future."""
 
     def __init__(self, reply: asyncio.Future[bytes]) -> None:
         self.reply = reply

@@ -10,7 +10,10 @@ from sessions.host.barriers import Barriers
 
 
 class TrackingSync:
-    """Keeps every shard's copy of `Trackers.wanted` current, also across shard restarts."""
+    """Keeps every shard informed of the invalidations that this worker's tracking clients need.
+
+    It sends `Trackers.wanted`, also to shards that have restarted.
+    """
 
     def __init__(self, host: Barriers, shard_client: ShardClient) -> None:
         self.host = host

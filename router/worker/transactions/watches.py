@@ -45,7 +45,10 @@ async def watch_in_target(shards: ShardClient, slots: bytes, target: int) -> Non
 
 
 def follow_moved_keys(shards: ShardClient) -> None:
-    """Update watches after the cutover, or EXEC would treat a moved key as changed."""
+    """Point the watches on moved keys at their new shards, after a slot move's cutover.
+
+    Otherwise EXEC would treat a moved key as changed.
+    """
     for session in sessions_of(shards.dispatcher):
         if not session.watched:
             continue
@@ -56,9 +59,10 @@ def follow_moved_keys(shards: ShardClient) -> None:
 
 
 async def leave_shard(shards: ShardClient, shard: int) -> None:
-    """Stop asking a shard that has lost its slots and will be removed. Raises ShardLost.
+    """Drop clients' leftover watches on a shard that has lost its slots and will be removed.
 
-    A client for which it saw a change keeps it, so that the removal fails its EXEC.
+    If the shard saw a watched key change, that client's watches stay, so that removing the shard
+    fails its EXEC. Raises ShardLost.
     """
     sessions = [
         session
