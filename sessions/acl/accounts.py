@@ -92,7 +92,7 @@ class Accounts:
         return not (self.default.nopass and self.default.enabled)
 
     def may_listen(self, session: ClientInfo, left: list[bytes]) -> bool:
-        """Whether all of a client's subscriptions are within the channels still allowed, `left`."""
+        """Whether the channel patterns in `left` permit all of a client's current subscriptions."""
         if session.subscribed is None:
             return True
         allowed = Permissions(self.table, 0, b"")
@@ -104,7 +104,11 @@ class Accounts:
         )
 
     def apply(self, message: ChangeUsers) -> dict[int, list[bytes]]:
-        """Apply an update from the router. Return the remaining channels of users who lost any."""
+        """Apply the router's changes to the ACL users.
+
+        Return {user number: channels still allowed} for the users who have lost channel
+        permissions.
+        """
         for number in message["removed"]:
             account = self.by_number.pop(number)
             del self.by_name[account.permissions.name]
@@ -200,9 +204,9 @@ class Accounts:
         session: ClientInfo | None,
         caller: int,
     ) -> bytes:
-        """Log the denial of a script's call, and return the error.
+        """Log that the ACL denied a script's call of command `id`, and return the error message.
 
-        `caller` is EVAL's command ID.
+        `caller` is the ID of the command that started the script, such as EVAL.
         """
         command = self.table.table.by_id[id]
         if verdict == DENIED_COMMAND:

@@ -58,7 +58,10 @@ class Denial:
 
 
 def add(entries: list[Denial], new: Denial, most: int) -> bool:
-    """Append an entry, or merge it into a similar one and move that last. True if it is new."""
+    """Add `new` to an ACL log of at most `most` entries, and return whether it was appended.
+
+    If a recent entry is similar, merge `new` into it, move it to the end, and return False.
+    """
     for at in range(len(entries) - 1, max(-1, len(entries) - 1 - LOOKED_AT), -1):
         known = entries[at]
         if known.resembles(new):

@@ -10,7 +10,10 @@ def is_local(address: str, local_address: str) -> bool:
 
 
 def allowed(setting: str, address: str, local_address: str, *, is_relayed: bool = False) -> bool:
-    """Whether the value of such a directive (no, yes, local) allows this client."""
+    """Whether a client may use a feature whose directive is set to `setting`: no, yes or local.
+
+    A client that a replica has relayed here never counts as local.
+    """
     return setting == "yes" or (
         setting == "local" and not is_relayed and is_local(address, local_address)
     )

@@ -19,7 +19,10 @@ class RenameError(Exception):
 
 
 def renames_of(lines: Sequence[Sequence[str]], table: CommandTable) -> Renames:
-    """Apply rename-command lines in order, and return the changed names. Raises RenameError."""
+    """Apply rename-command lines in order, and return {name that clients use: original name}.
+
+    Only changed names are included, and one that no longer works maps to b"". Raises RenameError.
+    """
     originals = {
         command.name: command.name
         for command in table
@@ -42,7 +45,7 @@ def renames_of(lines: Sequence[Sequence[str]], table: CommandTable) -> Renames:
 
 
 def use_renames(table: NativeTable, renames: Mapping[bytes, bytes]) -> Renames | None:
-    """Mark the renamed commands in the table. Return the map for a dispatcher, or None if empty."""
+    """Mark the renamed commands in the table. Return a copy of `renames`, or None if empty."""
     names = {name.decode() for pair in renames.items() for name in pair}
     table.set_renamed(name for name in names if name in table.table)
     return dict(renames) or None

@@ -76,7 +76,10 @@ class Cluster:
 
     @classmethod
     def of_server(cls, settings: Mapping[str, Any]) -> Cluster:
-        """Create an empty Cluster for `cluster-member server`, where the bus has the topology."""
+        """Create a Cluster without nodes, for `cluster-member server`.
+
+        In that mode the cluster bus keeps the topology instead.
+        """
         return cls((), settings, is_node=True)
 
     # State
@@ -87,7 +90,10 @@ class Cluster:
         self.by_id = {node.id.encode(): index for index, node in enumerate(self.nodes)}
 
     def set_open(self, states: Iterable[Sequence[int]]) -> None:
-        """Set this node's migrating and importing slots: router/control/topology/shard_ports."""
+        """Record this node's migrating and importing slots (router/control/topology/shard_ports).
+
+        Each state is (node, slot, peer, is migrating). Those of other nodes are ignored.
+        """
         self.open = sorted(
             (slot, peer, bool(gives)) for node, slot, peer, gives in states if node == self.myself
         )

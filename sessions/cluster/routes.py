@@ -1,4 +1,4 @@
-"""Redis Cluster's rules for serving or redirecting a request, applied to one view."""
+"""Redis Cluster's rules for serving or redirecting a request, given a snapshot of the topology."""
 
 from __future__ import annotations
 
@@ -40,13 +40,16 @@ def _script_errors_74(command: str) -> dict[bytes, bytes]:
 
 
 def script_error(refusal: bytes, command: str) -> bytes:
-    """Return the error that a script gets instead of a redirection. The result is never freed."""
+    """Return the error that a script's call gets in place of the cluster error `refusal`.
+
+    The returned bytes object is never freed.
+    """
     errors = _script_errors_74(command) if REPORTED.has_74 else _SCRIPT_ERRORS
     return errors.get(refusal, SCRIPT_NOT_LOCAL)
 
 
 class SlotState(IntEnum):
-    """How this node serves a slot, as far as that is independent of the request's keys."""
+    """What this node serves in a slot. With UNDECIDED, each request must be checked separately."""
 
     UNDECIDED = 0
     OWNED = 1  # serves everything
@@ -89,16 +92,17 @@ class Routes:
         return bytes(states)
 
     def foreign(self) -> bytes:
-        """A byte for each slot: 1 unless this node owns or imports it."""
+        """Return a mask with one byte per slot: 0 if this node owns or imports the slot, else 1."""
         mask = self.view.mask({self.view.myself: 0}, 1)
         for slot in self.importing:
             mask[slot] = 0
         return bytes(mask)
 
     def reassigned_since(self, before: ClusterView) -> bytes:
-        """A byte for each slot: 1 if the node that owned it before no longer does.
+        """Return a mask with one byte per slot: 1 if the slot's owner in `before` has lost it.
 
-        Since Redis 7.4, a replica that changes its primary also loses the old one's slots.
+        Since Redis 7.4, if this replica has changed its primary, all slots that the new primary
+        does not own are marked too.
         """
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)
@@ -118,10 +122,11 @@ class Routes:
     def refusal(
         self, request: Request, leased: bool, exists: Callable[[bytes], bool] | None = None
     ) -> bytes | None:
-        """The error for a request that this node must not serve. O(keys)
+        """Return the redirection or error for a request, or None if this node may serve it. O(keys)
 
-        Without `exists`, all keys are assumed to be here, and the caller must ask again with the
-        keys locked.
+        If `leased` is false, the node's lease has expired and the cluster counts as down. `exists`
+        tells whether a key is here. Without it, all keys are assumed to be, and the caller must ask
+        again with the keys locked.
         """
         keys, view = request.keys, self.view
         if not keys:

@@ -26,7 +26,10 @@ VIEW_BYTES_MAX: Final = 16 << 20
 
 
 class SharedView:
-    """The shared cluster view, created before the first fork. `version[0]` changes with it."""
+    """The cluster view in shared memory. Create it before the first fork.
+
+    `version[0]` changes whenever a view is published.
+    """
 
     def __init__(self) -> None:
         self._bulletin = Bulletin(VIEW_BYTES_MAX)
@@ -41,7 +44,7 @@ class SharedView:
         self._cached = self.version[0], view
 
     def read(self) -> tuple[int, ClusterView]:
-        """The version and the view. O(1) unless it has changed since the last call."""
+        """Return (version, current view). O(1) unless the view has changed since the last call."""
         if self._cached[0] != self.version[0]:
             version, fields = self._bulletin.read()
             self._cached = version, ClusterView.decode(fields)

@@ -130,7 +130,7 @@ class Source(Protocol):
     async def read(self, keys: Sequence[bytes], older: bool) -> list[Value]:
         """Serialize the keys that exist. With `older`, use a format that Redis 7.0 reads.
 
-        From the first call on, the keys stay unchanged, unless MIGRATE only copies them.
+        The source must keep the keys unchanged from the first call on, unless MIGRATE has COPY.
         """
 
     async def delete(self, keys: Sequence[bytes]) -> None:
@@ -307,7 +307,7 @@ class Targets:
         self.idle: list[Target] = []  # least recently used first
 
     def find(self, migration: Migration) -> Target | None:
-        """The idle connection that `take` would give. O(connections)"""
+        """Return an idle connection to the target without taking it, or None. O(connections)"""
         address = migration.host, migration.port
         return next((one for one in reversed(self.idle) if one.address == address), None)
 

@@ -9,7 +9,7 @@ UNASSIGNED: Final = -1
 
 
 def owner_code(node: int) -> str:
-    """The character that stands for a node, or UNASSIGNED, in `ClusterView.owners`."""
+    """Return the character that encodes a node index, or UNASSIGNED, in `ClusterView.owners`."""
     return chr(node + 1)
 
 
@@ -38,12 +38,18 @@ class ClusterView(NamedTuple):
         return ord(self.owners[slot]) - 1
 
     def is_shared(self) -> bool:
-        """Whether some keys belong to other nodes than this one, or the one that it replicates."""
+        """Whether another node may hold some keys: it owns slots, or a slot is migrating to it.
+
+        On a replica, the slots of its own primary do not count.
+        """
         own = owner_code(self.myself if self.primary == UNASSIGNED else self.primary)
         return bool(self.migrating or self.owners.strip(own + owner_code(UNASSIGNED)))
 
     def mask(self, by_owner: Mapping[int, int], default: int = 0) -> bytearray:
-        """A byte for each slot, chosen by its owner. Unassigned slots get the default."""
+        """Return one byte per slot: `by_owner[node]` for the node that owns the slot.
+
+        Unassigned slots, and those of nodes not in `by_owner`, get `default`.
+        """
         values = [default, *(by_owner.get(node, default) for node in range(len(self.nodes)))]
         return bytearray(self.owners.translate(values), "latin-1")
 

@@ -186,7 +186,10 @@ def _describe_all(session: Session, reply: Reply) -> None:
 
 
 def _public(session: Session, name: bytes) -> Command | None:
-    """The command or subcommand ("config|get") that clients know by this name."""
+    """Return the command or subcommand ("config|get") that clients call `name`, or None.
+
+    This follows rename-command, and hides internal commands.
+    """
     called, bar, rest = name.upper().partition(b"|")
     known = (session.renames or {}).get(called, called)
     declared = session.table.by_name.get((known + bar + rest).decode("latin-1"))
@@ -214,7 +217,10 @@ def _filter(kind: bytes, value: bytes) -> Callable[[Command], bool]:
 
 
 def _called(session: Session, call: list[bytes]) -> Command | None:
-    """Resolve a call to its command. A container alone resolves, but "config|get" does not."""
+    """Return the command or subcommand that the arguments `call` would run, or None if unknown.
+
+    A container such as CONFIG resolves by itself, but the spelling "config|get" does not.
+    """
     if b"|" in call[0]:
         return None
     declared = _public(session, call[0])
@@ -224,7 +230,7 @@ def _called(session: Session, call: list[bytes]) -> Command | None:
 
 
 def _keys_of(session: Session, call: list[bytes]) -> list[Any]:
-    """Index and spec of each key of a call. Raises CommandError."""
+    """Return (argument index, key spec) for each key in the command `call`. Raises CommandError."""
     declared = _called(session, call)
     if declared is None:
         raise CommandError(INVALID_COMMAND)

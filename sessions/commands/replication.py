@@ -24,7 +24,7 @@ NOT_A_FLAG: Final = b"ERR value is out of range, value must between 0 and 1"
 
 @dataclass(slots=True)
 class Handshake:
-    """`Session.handshake`: what a peer has declared, by REPLCONF or by using primary-port."""
+    """A connection's replication options, as set by REPLCONF or by connecting to primary-port."""
 
     ip: str = ""
     port: int = 0

@@ -23,7 +23,10 @@ Some clients put one in every MULTI block.
 
 
 class Grant(TypedDict):
-    """The router's answer to BEGIN. With neither field set, EXEC has to be admitted again."""
+    """The router's answer to an EXEC that asks for exclusive use of the server.
+
+    If it is neither granted nor an error, the EXEC must go through admission again.
+    """
 
     granted: bool
     error: bytes
@@ -33,9 +36,9 @@ class Grant(TypedDict):
 async def isolated(
     router: ControlLink[ToRouter] | None, clients: ClientControl, session: Session
 ) -> AsyncIterator[None]:
-    """Get exclusive use of the server if the queued commands need it.
+    """Keep other clients paused during the `with` block, if the EXEC's admin commands require it.
 
-    Raises CommandError, Readmit.
+    Raises CommandError if the router refuses, or Readmit if the EXEC must be admitted again.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:

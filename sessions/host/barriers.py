@@ -51,7 +51,10 @@ class Rejected(CommandError):
 
 
 class Barriers:
-    """Runs barrier commands. Subclasses set `dispatcher`, `reactor`, `monitors` and `control`."""
+    """Runs barrier commands: those that need the router or several shards, while the client waits.
+
+    Subclasses set `dispatcher`, `reactor`, `monitors` and `control`.
+    """
 
     dispatcher: Dispatcher
     reactor: Reactor
@@ -103,7 +106,10 @@ class Barriers:
         return reply
 
     def begin_wait(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Start a WAIT. The router is only asked for errors, and to find the replicator."""
+        """Start a WAIT, bypassing the router if possible.
+
+        The router is needed only to produce errors, and to locate the replicator process.
+        """
         if not session.settings.get("replicaof") and self.acks.bypass_router(session, args):
             self.dispatcher.count_call(session, command.id, 0, args, b"")
         else:
@@ -115,11 +121,14 @@ class Barriers:
         return str(await self.control.request({"op": "locate-replicator"}))
 
     async def serve_replica(self, session: Session, args: list[bytes], path: str) -> bytes:
-        """Relay an accepted SYNC or PSYNC until the connection ends. Return b"" or an error."""
+        """Relay replication traffic for an accepted SYNC or PSYNC, until the connection ends.
+
+        `path` is the replicator's socket. Return b"", or an error reply for the client.
+        """
         raise NotImplementedError
 
     async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        """Run any other barrier command; return its raw reply.
+        """Run a command that needs the shards rather than the router, and return its raw reply.
 
         Raises CommandError, Unanswerable.
         """
@@ -145,7 +154,7 @@ class Barriers:
         return self.clients.mode == FENCE
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Start a command; the session waits until it is answered."""
+        """Start a command that needs the router or several shards, while its session waits."""
         if command.name == "WAIT":
             self.begin_wait(session, command, args)
         elif F.PUBSUB in command.flags and command.place is Place.HOST:
@@ -195,7 +204,10 @@ class Barriers:
         return task
 
     async def answer_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Run a barrier command to completion, and resume its session even if it fails."""
+        """Run a command that needs the router or several shards, and give the session its reply.
+
+        The session is resumed even if the command fails.
+        """
         started = time.perf_counter_ns()
         try:
             if command.name == "MONITOR":
@@ -253,7 +265,10 @@ class Barriers:
     def fail_barrier(
         self, session: Session, command: Command, args: list[bytes], error: Exception
     ) -> None:
-        """Finish a barrier command that raised `error`."""
+        """Reply to a command that raised `error`, and resume its waiting session.
+
+        If the command's outcome is unknown (Unanswerable), close the connection instead.
+        """
         if isinstance(error, Unanswerable):
             # As when redis-server dies, a write may or may not have happened. No reply would be
             # accurate, and the rest of the pipeline must not run.
@@ -284,7 +299,7 @@ class Barriers:
     ) -> bytes:
         """Run CLIENT TRACKING, and return its raw reply once the shards have been updated.
 
-        `tell` replaces `tell_wanted` for that update.
+        If `tell` is given, it is called to update the shards instead of `tell_wanted`.
         """
         trackers = self.dispatcher.trackers
         routes = {client: await self.route_to(client, session.id) for client in redirections(args)}
@@ -313,19 +328,22 @@ class Barriers:
             source.cancel()
 
     async def tell_wanted(self) -> None:
-        """Send all shards what our tracking clients subscribe to: `Trackers.wanted`."""
+        """Tell all shards which invalidations this process's clients need (`Trackers.wanted`)."""
         raise NotImplementedError
 
     def tracking_ended(self, gone: int, wanted: bool) -> None:
-        """Handle the end of a client's tracking.
+        """Update the shards after a client has stopped using CLIENT TRACKING.
 
-        `gone` is its ID if it has disconnected, else 0. `wanted` means that `Trackers.wanted`
-        changed.
+        `gone` is the client's ID if it has disconnected, else 0. `wanted` is true if the set of
+        invalidations that this process needs (`Trackers.wanted`) has changed.
         """
         raise NotImplementedError
 
     async def route_to(self, client: int, origin: int) -> Send | None:
-        """Return a sender of `origin`'s invalidations to `client`, or None if that is unknown."""
+        """Return a function that sends invalidations for client `origin` to its REDIRECT `client`.
+
+        Return None if `client` does not exist or cannot be reached.
+        """
         trackers = self.dispatcher.trackers
         for target in sessions_of(self.dispatcher):
             if target.id == client:
@@ -349,7 +367,10 @@ class Barriers:
         self.schedule_flush()
 
     def schedule_flush(self) -> None:
-        """Flush output queued outside a tick, once, at the end of this loop iteration."""
+        """Schedule one flush of queued output, at the end of this event loop iteration.
+
+        This is for output that was queued outside the reactor's own cycle.
+        """
         if not self.flush_due:
             self.flush_due = True
             self.loop.call_soon(self._flush)

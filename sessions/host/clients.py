@@ -42,11 +42,14 @@ FACTS: Final[dict[str, Callable[[Session], Any]]] = {
 
 
 class Readmit(Exception):
-    """A command has not started, and must be admitted again because conditions may change first."""
+    """A command has not started, and must go through the admission checks again.
+
+    The conditions under which it was admitted, such as a client pause, may have changed.
+    """
 
 
 def holds_only_writes(slots: bytes | None) -> bool:
-    """Whether a mask of held slots pauses only writes, and still allows reads."""
+    """Whether a slot mask for `ClientControl.hold` pauses only writes, and allows reads."""
     return slots is not None and WRITES_HELD in slots
 
 
@@ -82,7 +85,10 @@ async def describe_clients(
 
 
 def kill_clients(dispatcher: Dispatcher, filters: dict[str, Any], caller: int) -> int:
-    """Close the clients that match all filters, and count them. The caller gets its reply first."""
+    """Close the clients that match all CLIENT KILL filters, and return their number.
+
+    If the client with ID `caller` matches, it is closed only after it has received its reply.
+    """
     killed = 0
     for session in list(sessions_of(dispatcher)):
         if not _matches(session, filters, caller):
@@ -126,9 +132,10 @@ def send_here(trackers: Trackers, target: Session, payload: bytes | None) -> boo
 
 
 class ClientControl:
-    """Handles control messages about clients. `flush` sends output queued outside a tick.
+    """Handles the router's messages about this process's clients, such as list, kill and pause.
 
-    `barriers` returns the tasks that are currently running client commands on other processes.
+    `flush` sends output that was queued outside the reactor. `barriers` returns the tasks that are
+    currently running client commands on other processes.
     """
 
     def __init__(
@@ -165,7 +172,7 @@ class ClientControl:
         self.on_handover: Callable[[HandoverStep], Any] = lambda message: None
 
     def answer(self, message: Clients) -> Any:
-        """Return the reply, or an awaitable of it."""
+        """Handle a message from the router, and return the reply or an awaitable that yields it."""
         match message["op"]:
             case "clients":
                 self.dispatcher.evict_clients()  # so that evicted clients are not listed
@@ -238,7 +245,10 @@ class ClientControl:
         return done
 
     def set_pause(self, mode: str, until: float) -> None:
-        """Pause commands until `until` (time.monotonic). This process ends the pause itself."""
+        """Pause the commands that `mode` selects until `until` (time.monotonic), or unpause for "".
+
+        `mode` is one of PAUSE_MODES. A local timer ends the pause, without the router.
+        """
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -260,10 +270,10 @@ class ClientControl:
         self.flush()
 
     def _still_paused(self) -> frozenset[Session]:
-        """Return the sessions that stay paused after an admin block.
+        """Return the sessions that stay paused when an EXEC with admin commands ends its own pause.
 
-        As in Redis, a postponed command is not retried, or even refused, until its pause is
-        relaxed.
+        They were postponed by an earlier pause that is still in force. As in Redis, a postponed
+        command is not retried, or even refused, until its pause is relaxed.
         """
         mode, queue, sessions = self._before_block
         self._before_block = "", [], frozenset()
@@ -272,7 +282,10 @@ class ClientControl:
 
     @property
     def stats(self) -> dict[str, int]:
-        """Return INFO overrides that leave out the clients paused by a running admin block."""
+        """Return INFO's `paused_clients` while an EXEC with admin commands runs, or else {}.
+
+        Clients that are paused only because of that EXEC are not counted.
+        """
         if self.mode != EXCLUSIVE:
             return {}
         return {"paused_clients": sum(one.paused for one in self._before_block[2])}
@@ -286,7 +299,7 @@ class ClientControl:
     # Slot migration
 
     def hold(self, slots: bytes | None) -> None:
-        """Postpone the commands that may need keys in this slot mask. None releases them."""
+        """Postpone commands that may need keys in the slot mask `slots`. None resumes them."""
         released, self.released = self.released, None
         self.held = slots
         only_writes = holds_only_writes(slots)
@@ -304,16 +317,17 @@ class ClientControl:
         return slots is None or holds_only_writes(slots) or await self.settle(shard)
 
     async def admit(self) -> None:
-        """Wait until a multi-shard command may start, since it might need held slots.
+        """Wait until a multi-shard command may start, which is when no slots are paused for a move.
 
-        Raises Readmit if it waited during a pause, because `settle` did not wait for it.
+        Raises Readmit if clients were paused meanwhile, because that pause (see `settle`) did not
+        wait for this command.
         """
         pauses_ended = self._pauses_ended
         if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):
             raise Readmit
 
     async def slots_released(self) -> bool:
-        """Wait while slots are held. Returns whether that was necessary."""
+        """Wait until `hold` no longer pauses any slots. Return whether this task had to wait."""
         task = asyncio.current_task()
         while self.released is not None and task not in self.begun:
             self.waiting.add(task)
@@ -327,10 +341,10 @@ class ClientControl:
             await asyncio.sleep(POLL_SECONDS)
 
     async def settle(self, shard: int = -1, ignored: Container[Any] = ()) -> bool:
-        """Wait until all commands now running have finished, except those blocked on keys.
+        """Wait until all running commands have finished, except those blocked on keys. Return True.
 
-        With `shard`, commands that run only on other shards are not waited for. Nor are the tasks
-        in `ignored`.
+        Do not wait for the tasks in `ignored`, or, if `shard` is given, for commands that run only
+        on other shards.
         """
         if self.released is None:  # otherwise what a shard returns has to wait in `admit`
             await self._all_answered(shard)  # a returned script or EXEC continues in this process

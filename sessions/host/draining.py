@@ -104,7 +104,7 @@ def _lasts(session: Session) -> bool:
 
 
 def _is_between(session: Session) -> bool:
-    """Whether the client is between requests, awaiting at most the replies to those read."""
+    """Whether the client is between requests, and can be closed after its pending replies."""
     return not (
         _lasts(session)
         or _is_new(session)

@@ -67,9 +67,10 @@ def _has_just_read(session: Session) -> bool:
 
 
 class Guard:
-    """Applies refusals to a process's scripts and to its clients, if it has a `reactor`.
+    """Makes a process refuse commands when the router orders that, or the server is unhealthy.
 
-    `settings` is the live configuration.
+    This applies to its scripts, and to its clients if it has a `reactor`. `settings` is the live
+    configuration.
     """
 
     def __init__(
@@ -97,7 +98,10 @@ class Guard:
 
     @property
     def is_fenced(self) -> bool:
-        """Whether writes are refused for a reason that sends clients to another server."""
+        """Whether writes are refused for a reason that should send clients to another server.
+
+        The reasons are FENCING_ERRORS, and having too few replicas.
+        """
         return bool(self._applied["writes"].startswith(FENCING_ERRORS)) or self._lacks_replicas()
 
     @property
@@ -144,9 +148,10 @@ class Guard:
         self.on_refresh()
 
     def _dismiss_clients(self, dispatcher: Dispatcher) -> None:
-        """Disconnect clients, because they ask the sentinels for the primary only on reconnect.
+        """Disconnect the clients that use data or await pushes, so that they find the new primary.
 
-        Sentinels disconnect a former primary's clients, but a stuck server may not execute that.
+        Clients ask the sentinels for the primary only when they reconnect. Sentinels tell a former
+        primary to disconnect its clients, but a stuck server may not execute that command.
         """
         self._dismiss_at = time.monotonic() + DISMISS_SECONDS
         is_replica = bool(self._settings["replicaof"])

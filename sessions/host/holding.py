@@ -24,7 +24,8 @@ logger = logging.getLogger("shardis")
 class Holding:
     """Holds a worker's replies until replicas confirm the writes, for min-sync-replicas.
 
-    `settings` is the live configuration. `on_change` must call `refresh` and apply refusals.
+    `settings` is the live configuration. The owner must set `on_change` to a callback that calls
+    `refresh` and updates which commands are refused.
     """
 
     def __init__(

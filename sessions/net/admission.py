@@ -87,7 +87,10 @@ class Admission:
         return None
 
     def admit(self, connection: socket.socket, *, is_main_port: bool = True) -> bytes | None:
-        """Count a new connection, or return the error to reject it with. Raises OSError."""
+        """Count a new connection towards maxclients and return None, or return the error if full.
+
+        Raises OSError.
+        """
         keep_alive(connection, int(self.settings["tcp-keepalive"]))
         if self._connect() > self.settings["maxclients"] and not (
             is_main_port and has_reserve(self.settings) and self._reserve.enter(connection)
@@ -98,7 +101,7 @@ class Admission:
         return None
 
     def evict_from_reserve(self, sessions: Iterable[Session | None]) -> None:
-        """Refuse the connections beyond maxclients that belong to no replica or sentinel."""
+        """Close connections admitted beyond maxclients, except those of replicas and sentinels."""
         if not self._reserve.is_used:
             return
         has_room = self._connect() - 1 <= self.settings["maxclients"]
@@ -128,9 +131,9 @@ class Admission:
         return None
 
     def register(self, connection: socket.socket, peer: Any, kind: str) -> tuple[int, str, str]:
-        """Assign a client ID to an admitted connection; also return its addresses.
+        """Register an admitted connection, and return (client ID, peer address, local address).
 
-        Raises OSError.
+        `kind` is its transport, such as "tcp" or "unix". Raises OSError.
         """
         family, local = connection.family, connection.getsockname()
         self.connections[kind] += 1

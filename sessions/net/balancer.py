@@ -74,10 +74,10 @@ class Watched:
 
 @dataclass(slots=True)
 class Churn:
-    """Lets a worker with a steady turnover of short-lived connections run a little ahead.
+    """Lets a worker whose connections are short-lived accept a few more than its fair share.
 
-    Exact placement gains nothing for those, and costs a wake-up each. Every accepted connection
-    uses up one unit of slack, which only a closed connection earns back.
+    Exact balancing gains nothing for such connections, and costs a wake-up each. Every accepted
+    connection uses up one unit of the allowance, and only a closed connection restores one.
     """
 
     load: int = 0  # after the last accept
@@ -101,7 +101,10 @@ class Churn:
 
 
 class Balancer:
-    """Accepts one worker's share. `loads()` returns the connection counts of all workers."""
+    """Accepts this worker's fair share of new connections.
+
+    `loads()` returns the connection counts of all workers.
+    """
 
     def __init__(
         self,
@@ -142,7 +145,10 @@ class Balancer:
         self._close_bell()
 
     def poll(self) -> None:
-        """Accept waiting connections. Call it periodically, as a woken worker may stop."""
+        """Accept waiting connections.
+
+        Call this periodically, because the worker that the kernel woke for them may have stalled.
+        """
         if self._deadlines[self._index] and not os.path.exists(self._bell_path(self._index)):
             self._close_bell()  # the socket directory was deleted
             self._bell = self._open_bell()
@@ -164,7 +170,7 @@ class Balancer:
         self._reactor.watch(watched.listener.fileno(), LISTENER_EVENTS, accept)
 
     def _accept(self, watched: Watched) -> None:
-        """Accept while the queue holds more than the less loaded workers need to catch up."""
+        """Accept connections from a listener, leaving some for less loaded workers to catch up."""
         for _ in range(ACCEPT_BATCH):
             loads = self._loads()
             own = loads[self._index]
@@ -196,7 +202,7 @@ class Balancer:
         watched.streak = 0
 
     def _available(self, loads: list[int], below: float = float("inf")) -> list[int]:
-        """The other workers that can be expected to accept, least loaded first."""
+        """Return responsive workers with fewer than `below` connections, least loaded first."""
         now, states, deadlines = self._clock_ns(), self._states, self._deadlines
         found = [
             index

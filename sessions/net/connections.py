@@ -119,9 +119,9 @@ class Connections:
     # Upkeep
 
     def sweep(self) -> None:
-        """Run the clients' cron.
+        """Do the periodic client housekeeping, such as idle timeouts and trimming buffers.
 
-        Call it several times a second to visit each client once a second.
+        Call this several times a second, so that each client is visited once a second.
         """
         now = time.monotonic()
         elapsed = now - self.swept_at

@@ -17,7 +17,10 @@ ORPHAN_SECONDS_MAX: Final = 60.0
 
 
 class Orphan:
-    """Replaces a session's driver, and discards the replies. `close` ends the session."""
+    """Stands in for a session's reset connection, so that its remaining commands still run.
+
+    Their replies are discarded. The callback `close` ends the session.
+    """
 
     def __init__(
         self, session: Session, loop: asyncio.AbstractEventLoop, close: Callable[[Session], object]

@@ -42,7 +42,7 @@ class Reserve:
         return bool(self._held)
 
     def enter(self, connection: socket.socket) -> bool:
-        """Give a connection a reserved place, and return whether there was one."""
+        """Give a connection a place reserved beyond maxclients. Return whether one was free."""
         if has_room := not self._is_full:
             self._entering.add(connection)
         return has_room
@@ -58,9 +58,10 @@ class Reserve:
         self._unproven.pop(client, None)
 
     def intruders(self, sessions: Iterable[Session | None], *, has_room: bool) -> list[Session]:
-        """Return the reserved sessions to close because they are no replica or sentinel.
+        """Return the sessions to close: all in reserved places except replicas and sentinels.
 
-        With `has_room` below maxclients, they become ordinary clients instead.
+        `has_room` means that the server is back within maxclients. All such sessions then become
+        ordinary clients instead.
         """
         if has_room:
             self._held.clear()

@@ -23,9 +23,11 @@ REVIEW_SECONDS: Final = 10.0
 
 
 def spin_microseconds(setting: int, cpus: int, quota: float, processes: int, peers: int) -> int:
-    """Return how long to busy-poll. `peers` of the `processes` share this one's CPU list.
+    """Return how many microseconds to busy-poll before sleeping, or 0 if no CPU is spare.
 
-    A quota also covers the router and all threads, and exceeding it stalls the whole server.
+    `setting` is the configured time, or AUTOMATIC. `peers` of the `processes` share this process's
+    CPU list. The CPU `quota` also covers the router and all threads, and exceeding it stalls the
+    whole server.
     """
     if setting != AUTOMATIC:
         return setting if has_spare_cpus(min(cpus, quota), processes, peers) else 0
@@ -34,7 +36,7 @@ def spin_microseconds(setting: int, cpus: int, quota: float, processes: int, pee
 
 
 class Spinning:
-    """Keeps a loop's polling in step with the process count and the available CPUs."""
+    """Adjusts an event loop's busy-poll time to the number of processes and the available CPUs."""
 
     def __init__(
         self,

@@ -29,7 +29,7 @@ logger = logging.getLogger("shardis")
 
 @dataclass(slots=True, eq=False)
 class Handshake:
-    """A connection that is either watched by the reactor or queued for its next step."""
+    """A TLS handshake in progress, either waiting for its socket or queued for its next step."""
 
     connection: socket.socket
     peer: Any
@@ -68,9 +68,10 @@ class TlsAcceptor:
         refusal: bytes | None = None,
         on_session: Callable[[Session], None] | None = None,
     ) -> None:
-        """Start a handshake at the next unread byte of a non-blocking socket. Raises OSError.
+        """Start a TLS handshake at the next unread byte of a non-blocking socket. Raises OSError.
 
-        After it, the client gets the `refusal`, or `on_session` runs before its first command.
+        After the handshake, send the client the error `refusal` if that is set. Otherwise call
+        `on_session` with the new session, before its first command runs.
         """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         is_main_port = on_session is None

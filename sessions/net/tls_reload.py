@@ -32,7 +32,10 @@ logger = logging.getLogger("shardis")
 
 
 def file_versions(settings: Settings) -> FileVersions:
-    """Identify the current contents of the TLS files that exist. Call it before loading them."""
+    """Return {path: (inode, size, ctime)} for the TLS files that exist, to detect changes.
+
+    Call this before loading the files.
+    """
     paths = [settings[name] for name in FILES if settings[name]]
     if directory := settings["tls-ca-cert-dir"]:
         with contextlib.suppress(OSError, ValueError):

@@ -25,10 +25,10 @@ logger = logging.getLogger("shardis")
 
 
 class Monitors:
-    """MONITOR state of one process.
+    """The MONITOR state of one process: its recorded commands and its monitor clients.
 
-    `flush` sends output that was queued outside a tick. A process without clients has no
-    dispatcher.
+    `flush` sends output that was queued outside the reactor. `dispatcher` is None in a process
+    without clients.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class Monitors:
         self._unshown: list[bytes] = []  # chunks received so far of an incomplete "feed-show"
 
     def tell_router(self, control: ControlLink[ToRouter]) -> None:
-        """Notify the router over this link whenever there are new lines."""
+        """Arrange to notify the router over `control` whenever there are new MONITOR lines."""
         self.feed.on_due = lambda: control.notify({"op": "feed-due"})
 
     def set_on(self, on: bool) -> None:
@@ -55,7 +55,10 @@ class Monitors:
         self.feed.on = on
 
     async def begin(self, session: Session, asked: Awaitable[bytes]) -> bytes:
-        """Run MONITOR, and return the router's raw reply."""
+        """Register the session as a monitor, and return the router's raw reply by awaiting `asked`.
+
+        Return b"" if the session is already a monitor.
+        """
         if session.monitoring is not None:
             return b""  # as in Redis
         # Register before the router is asked, so that the client misses no line.

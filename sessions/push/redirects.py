@@ -35,7 +35,11 @@ class Redirection(Op[Literal["redirected", "drain"]]):
 
 
 class RedirectListener:
-    """The receiving end. `deliver` returns the tracking clients whose target has gone."""
+    """Receives the invalidations that other processes redirect to this process's clients.
+
+    The callback `deliver` passes them on, and returns the IDs of the tracking clients whose
+    REDIRECT target has disconnected.
+    """
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, deliver: Callable[[list[Entry]], list[int]]
@@ -74,9 +78,10 @@ class RedirectListener:
 
 
 class RedirectLink:
-    """The sending end. A loop iteration's first invalidation leaves at once, the rest in batches.
+    """Sends redirected invalidations to one other process.
 
-    `on_broken` gets the IDs of the tracking clients whose target has gone.
+    The first in a loop iteration is sent at once, and the rest in batches. `on_broken` is called
+    with the IDs of the tracking clients whose REDIRECT target has disconnected.
     """
 
     def __init__(
@@ -96,7 +101,10 @@ class RedirectLink:
         self._is_batching = False
 
     def add(self, target: int, origin: int, payload: bytes) -> bool:
-        """Queue an invalidation. False: the target's process has gone."""
+        """Queue an invalidation for client `target`, redirected from the tracking client `origin`.
+
+        Return False if the connection to the target's process is closed.
+        """
         if self.link.closed:
             return False
         if self._size + len(payload) > BATCH_BYTES_MAX:
@@ -141,7 +149,7 @@ class RedirectLink:
 
 
 class RedirectLinks:
-    """A process's connections to the processes of its clients' targets."""
+    """This process's connections to the processes that serve its clients' REDIRECT targets."""
 
     def __init__(
         self,
@@ -156,7 +164,7 @@ class RedirectLinks:
         self._connecting = asyncio.Lock()
 
     async def connect(self, path: str) -> RedirectLink | None:
-        """The link to the process that listens there; None if it cannot be reached."""
+        """Return a link to the process listening at `path`, or None if it is unreachable."""
         async with self._connecting:
             self._links = {at: one for at, one in self._links.items() if not one.link.closed}
             if path not in self._links:

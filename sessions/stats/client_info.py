@@ -1,4 +1,7 @@
-"""A client as the ACL checks and log see it, for the modules that Session itself imports."""
+"""Protocols that describe a client to the ACL checks and the ACL log.
+
+Those modules cannot import Session, because Session imports them.
+"""
 
 from __future__ import annotations
 

@@ -128,7 +128,7 @@ class Monitor:
         return min(slow, late)
 
     def apply(self, settings: dict[str, Any]) -> None:
-        """Apply the current values of DIRECTIVES."""
+        """Apply the slow log and latency monitor directives from `settings`."""
         self.slower_than_us = int(settings["slowlog-log-slower-than"])
         self.threshold_ms = int(settings["latency-monitor-threshold"])
         length = int(settings["slowlog-max-len"])
