@@ -44,7 +44,7 @@ def _discard(future: asyncio.Future[Any]) -> None:
 
 
 class Barrier:
-    """Pauses all shards for the one operation that holds the scheduler's DATASET."""
+    """Pauses all shards at one point in time. The caller must hold Resource.DATASET."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
@@ -58,7 +58,7 @@ class Barrier:
 
     @property
     def epochs(self) -> list[int]:
-        """The shards' epochs. A shard's epoch changes when it dies."""
+        """Each shard's epoch, a counter that increases whenever the shard's process exits."""
         return [shard.epoch for shard in self._supervisor.shards]
 
     async def ask_while_paused(
@@ -67,11 +67,11 @@ class Barrier:
         alone: bool = False,
         epochs: Sequence[int] | None = None,
     ) -> list[Any]:
-        """Send requests to all shards while they are paused, and return the last replies.
+        """Pause all shards, send them each of `questions`, and return the replies to the last one.
 
-        A callable builds its request during the pause, from the replies to the previous one.
-        `alone` pauses reads too. `epochs` identifies the shards that were prepared for this; one
-        that has restarted since is neither prepared nor paused. Raises SaveError.
+        A question may be a function, which builds the request from the previous replies. With
+        `alone`, reads are paused too. Raises SaveError, also if a shard has restarted since
+        `epochs` was read, because its new process is neither prepared nor paused.
         """
         answers: list[Any] = []
         epochs = epochs or self.epochs
@@ -101,7 +101,10 @@ class Barrier:
         return answers
 
     async def hold(self, alone: bool) -> None:
-        """Hold all shards. The caller ends the `pause` that this begins. Raises SaveError."""
+        """Pause writes on all shards at one point in time; with `alone`, pause reads too.
+
+        The caller must call `release` and `pause(False)` afterwards. Raises SaveError.
+        """
         try:
             while not await self._try_hold(alone):
                 self.release()
@@ -130,7 +133,10 @@ class Barrier:
         return living == self._living
 
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
-        """Wait for `answers` while the shards progress through earlier work. Raises SaveError."""
+        """Wait for `answers` as long as the shards keep making progress on earlier requests.
+
+        Raises SaveError if they make none for HOLD_SECONDS_MAX.
+        """
         future = asyncio.ensure_future(answers)
         progress, stall = None, StallTimer(HOLD_SECONDS_MAX)
         try:
@@ -154,9 +160,10 @@ class Barrier:
         return [0 if replicator is None else replicator.epoch, *self.epochs]
 
     async def pause(self, paused: bool) -> None:
-        """Keep the dataset at its replication offset, or go back to what CLIENT PAUSE asks for.
+        """Pause or resume the dataset changes that do not come from clients.
 
-        A replica stops applying its primary's stream, and reads stop deleting expired keys.
+        While `paused`, a replica stops applying its primary's stream, and reads stop deleting
+        expired keys, so the replication offset stays fixed. Resuming leaves CLIENT PAUSE in effect.
         """
         supervisor, replicator = self._supervisor, self._supervisor.replicator
         if replicator is None and not self.client_pause.for_snapshot:

@@ -11,9 +11,10 @@ from actors.system.disk_queue import DATA_DISK
 
 
 def run_pinned(directory: Path, job: Callable[[Path], None]) -> asyncio.Future[None]:
-    """Queue a job, and pass it a path to `directory` that a rename does not affect.
+    """Queue a disk job, and pass it a path to `directory` that stays valid across a rename.
 
-    Only the working directory can be opened without waiting for the disk. Any other keeps its name.
+    This works only for the working directory, which alone can be opened without waiting for the
+    disk. For any other directory, the job receives the ordinary path.
     """
     try:
         descriptor = os.open(".", os.O_PATH) if directory == Path.cwd() else None

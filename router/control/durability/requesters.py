@@ -7,7 +7,10 @@ from __future__ import annotations
 
 
 class Requesters:
-    """The nodes that asked for the running job. None stands for the main port."""
+    """Tracks which cluster nodes requested the running BGSAVE or BGREWRITEAOF.
+
+    A `node` argument is a shard's index, or None for the main port.
+    """
 
     def __init__(self) -> None:
         self._nodes: set[int] = set()
@@ -16,7 +19,10 @@ class Requesters:
         self._nodes = set() if node is None else {node}
 
     def join(self, node: int | None) -> bool:
-        """Add a node to a job that another node started. Return False if it cannot join."""
+        """Let `node` share the running job that another node started, and return whether it may.
+
+        It may not if it has already asked, or if either request did not come from a shard's port.
+        """
         if node is None or not self._nodes or node in self._nodes:
             return False
         self._nodes.add(node)

@@ -19,7 +19,10 @@ from router.config import Config
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
-    """Finish interrupted changes to the data files; see `SnapshotFiles.settle`."""
+    """Finish interrupted changes to the data files, and validate the files that will be loaded.
+
+    `logs` is the AOF's directory. `logged` means that the AOF is loaded instead of a snapshot.
+    """
     directory, name = Path(config["dir"]), str(config["dbfilename"])
     log_layout.settle(logs)
     log = str(config["appendfilename"])
@@ -51,7 +54,7 @@ def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> N
 
 
 def saved_position(directory: Path, name: str) -> Position | None:
-    """The replication position of the snapshot, if all its files agree on one."""
+    """Return the snapshot's replication position, or None unless all its files agree on one."""
     try:
         with snapshot_set.open_snapshot(directory, name) as files:
             positions = {read_position(file.read(HEAD_BYTES)) for file in files}

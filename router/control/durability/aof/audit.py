@@ -1,4 +1,4 @@
-"""Detects that a shard's AOF lacks acknowledged writes, before its successor serves."""
+"""Detects acknowledged writes missing from a shard's AOF, before the restarted shard serves."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from router.control.supervisor.plan import Plan
 
 @dataclass(eq=False, repr=False)
 class AofAudit:
-    """Detects lost AOF data.
+    """Detects data lost from the AOF of a shard that exits and restarts.
 
-    `on_loss` receives the reason, and the shard if restoring its files would repair the loss. Once
-    that shard is up, `on_reload` is called with whether it loaded all its writes.
+    `on_loss` receives the reason, and the shard's index if restoring its files would repair the
+    loss (otherwise None). Once that shard is ready again, `on_reload` receives its index and
+    whether it loaded all its writes.
     """
 
     _config: Config
@@ -56,9 +57,10 @@ class AofAudit:
             self._check_reload(child)
 
     def _check_reload(self, child: Child) -> None:
-        """Check whether a restarted shard has loaded all its writes, and report the result.
+        """Check whether a restarted shard loaded all its writes, and call `on_reload` or `on_loss`.
 
-        Loading or a manual repair may have cut off a corrupt part, or a missing file may be back.
+        The AOF may have changed since the exit: loading or a manual repair may have cut off a
+        corrupt part, or a missing file may be back.
         """
         if (shard := child.index) not in self._written:
             return

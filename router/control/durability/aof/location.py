@@ -1,4 +1,4 @@
-"""Tracks the directory that holds the AOF, which is `dir` unless that has changed since.
+"""Tracks the directory that holds the AOF, which can differ from `dir` after CONFIG SET dir.
 
 As in Redis, CONFIG SET dir leaves the AOF where it is, and the next rewrite creates the new files
 in `dir`. Unlike Redis, the server still finds its AOF if it stops before the rewrite, or starts
@@ -49,7 +49,7 @@ TAKE_BACK_SECONDS_MAX: Final = 3.0
 
 
 class AofLocation:
-    """The directory that holds all shards' AOFs and their slot map."""
+    """Finds, locks and tracks the directory that holds all shards' AOFs and their slot map."""
 
     def __init__(self, config: Config, *, is_successor: bool = False) -> None:
         self._config = config
@@ -68,13 +68,16 @@ class AofLocation:
 
     @property
     def path(self) -> Path:
-        """The root of the AOF layout: `base`, or the nested root in it."""
+        """The directory under which the AOF files are stored.
+
+        This is `base`, or a directory inside appenddirname if the AOF uses the nested layout.
+        """
         base = self.base
         return log_layout.nested_root(base, self._name.folder) if base in self._nested else base
 
     @property
     def home(self) -> Path:
-        """The root in `dir`, to which a rewrite moves the AOF."""
+        """The directory under `dir` to which the next rewrite moves the AOF, as its new `path`."""
         directory = Path(self._config["dir"])
         if self._nested.isdisjoint((self.base, directory)):
             return directory
@@ -86,13 +89,16 @@ class AofLocation:
 
     @property
     def awaits_nesting(self) -> bool:
-        """Whether `nest` must run before several shards write an AOF."""
+        """Whether the AOF must still be moved inside appenddirname (see `nest`).
+
+        That must happen before several shards write an AOF.
+        """
         return has_mode() and self.base not in self._nested
 
     def nest(self) -> None:
-        """Move the AOF to the nested layout, if needed. Raises OSError.
+        """Move the AOF to the layout that keeps all shards' files inside appenddirname, if needed.
 
-        Run it as a disk job, and then send the new `path` to the shards.
+        Run this as a disk job, and then send the new `path` to the shards. Raises OSError.
         """
         base = self.base
         if self.awaits_nesting and nesting.can_nest(base, self._name):
@@ -103,7 +109,10 @@ class AofLocation:
             logger.info("The AOF files of all shards are now in %s", self.path)
 
     def unnest(self) -> None:
-        """Move a nested AOF back before a server's only shard starts. On failure, leave it."""
+        """Undo `nest`, before the shard of a single-shard server starts.
+
+        If that fails, the AOF stays in the nested layout.
+        """
         if self.is_loaded and (base := self.base) in self._nested:
             with contextlib.suppress(OSError):
                 nesting.unnest(base, self._name)
@@ -154,7 +163,10 @@ class AofLocation:
         return Patterns.exactly(*(changes.get(name, self._config[name]) for name in names))
 
     def hold(self) -> bool:
-        """Lock only `dir` and the AOF's directory. Return False if another process holds either."""
+        """Lock `dir` and the AOF's directory, and unlock all other directories.
+
+        Return False if another process has locked either of the two.
+        """
         directories = {Path(self._config["dir"]), self.base}
         locked = [self._locks.lock(one, exclusive=self._persists({})) for one in directories]
         self._locks.keep_only(directories)
@@ -165,7 +177,7 @@ class AofLocation:
         self._locks.keep_only()
 
     async def take_back(self) -> None:
-        """Lock the directories again after the successor has failed."""
+        """Lock the data directories again after the new server of an upgrade has failed."""
         deadline = time.monotonic() + TAKE_BACK_SECONDS_MAX
         while not self.hold():
             if time.monotonic() > deadline:
@@ -174,7 +186,10 @@ class AofLocation:
             await asyncio.sleep(POLL_SECONDS)
 
     def keep_start(self) -> None:
-        """Record that a restart would use the current `dir`, per the arguments or config file."""
+        """Remember the current `dir` as a directory in which the server may be restarted.
+
+        Call this when the command line or the config file names that directory.
+        """
         self._starts.add(Path(self._config["dir"]))
 
     def find(self) -> None:
@@ -202,7 +217,7 @@ class AofLocation:
 
     @property
     def unloaded(self) -> str:
-        """The kind of data ("rdb" or "aof") that was skipped at startup and is still on disk."""
+        """The kind of data ("rdb" or "aof") that startup skipped and is still on disk, or ""."""
         if self._unloaded is None:
             return ""
         files, fingerprint = self._unloaded
@@ -302,7 +317,7 @@ class AofLocation:
         return which_is_newer(*self._files())
 
     def _files(self) -> tuple[Path, str, str, Path, str]:
-        """Where the AOF and the snapshot are."""
+        """Return (AOF path, appenddirname, appendfilename, dir, dbfilename)."""
         folder, file, name = (
             str(self._config[one]) for one in ("appenddirname", "appendfilename", "dbfilename")
         )
@@ -318,7 +333,7 @@ class AofLocation:
             DATA_DISK.post(_note_place, directory, place)
 
     def _forget_note(self) -> None:
-        """Remove the pointer file from the current `dir`, unless a restart may need it."""
+        """Remove the file in `dir` that points to the AOF's location, unless a restart needs it."""
 
         def forget() -> None:
             if not self._has_logs(directory):
@@ -330,7 +345,10 @@ class AofLocation:
             DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
-        """Record that the AOF is being disabled. `is_whole`: it has every write so far."""
+        """Close out the AOF's files, because `appendonly` is being turned off.
+
+        `is_whole` says whether the AOF contains every write so far.
+        """
         self._forget_note()
         DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
         if is_whole:
@@ -353,7 +371,10 @@ class AofLocation:
             slot_files.keep_logged_map(place)
 
     def move(self, root: Path) -> None:
-        """Switch to the complete copy of the AOF in `root`, an earlier `home`. Raises OSError."""
+        """Make the complete AOF copy in `root` the current AOF. Raises OSError.
+
+        `root` is the value that `home` had when the rewrite began.
+        """
         before, directory = self.base, root
         if root.parts[-2:] == (self._name.folder, log_layout.NESTED):
             nesting.seal(directory := root.parent.parent, self._name)

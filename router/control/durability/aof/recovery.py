@@ -29,7 +29,7 @@ LEADER: Final = 0
 
 @dataclass(eq=False, repr=False)
 class Recovery:
-    """The state of one recovery, at server startup or after all shards have restarted."""
+    """Coordinates the shards' AOF recovery, at startup or after all shards have restarted."""
 
     shards: int  # the shard count
     settlement: InDoubtResolver | None = None  # None if no process can have died
@@ -51,7 +51,7 @@ class Recovery:
         self._serving = False
 
     def begin_serving(self) -> None:
-        """Mark the recovery as finished. From now on, a shard restarts alone."""
+        """Mark the joint recovery as finished. A shard that restarts later recovers on its own."""
         self._serving = True
         self._recovered.set()
 
@@ -137,7 +137,10 @@ class Step:
         self._all = asyncio.Event()
 
     async def done(self, index: int) -> None:
-        """Wait until all shards have finished the step. A restarted shard does not wait again."""
+        """Record that shard `index` has finished this step, and wait until all shards have.
+
+        Once all have finished, a restarted shard that repeats the step does not wait.
+        """
         self._missing.discard(index)
         if not self._missing:
             self._all.set()

@@ -1,4 +1,4 @@
-"""Which AOF a shard that is down has to load."""
+"""Tracks which AOF, if any, a shard that is down must load when it restarts."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from router.control.supervisor.child import Child
 
 
 class Respawns:
-    """Records how shards that are down must restart, by index, until they are ready again."""
+    """Records which down shards must load a particular AOF, and which may start empty.
+
+    A shard's entries are removed once it is ready again.
+    """
 
     def __init__(self) -> None:
         self.pinned: dict[int, Path] = {}  # the AOF has the only copy, though it is off by now
@@ -25,7 +28,10 @@ class Respawns:
                 self.pinned.setdefault(shard.index, place)
 
     def abandon(self, shards: Iterable[Child]) -> bool:
-        """Let the shards that cannot load their data start empty. Return whether there are any."""
+        """Allow the shards that cannot load their data to start empty.
+
+        Return whether any of `shards` is in that state.
+        """
         failing = {shard.index for shard in shards if shard.unloadable and not shard.ready}
         self.abandoned |= failing
         return bool(failing)

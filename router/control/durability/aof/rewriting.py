@@ -116,7 +116,10 @@ class Rewriter:
         self._wait_until = 0.0
 
     def settle(self) -> bool:
-        """Clean up at startup, and return whether to load the AOF."""
+        """Delete abandoned backups at startup, and return whether to load the AOF.
+
+        If the AOF is enabled but will not be loaded, schedule a rewrite to create it.
+        """
         for left in (self.place.base / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
             shutil.rmtree(left, ignore_errors=True)
         if self.is_on and not self.place.is_loaded:
@@ -152,12 +155,18 @@ class Rewriter:
         return self.started is not None
 
     async def start(self) -> None:
-        """Start a background rewrite, and return after the cut. Raises SaveError."""
+        """Start a background rewrite, and return once all shards have switched to new incr files.
+
+        Raises SaveError.
+        """
         await self._scheduler.begin(Operation.REWRITE)
         await self._begin()
 
     async def _begin(self) -> None:
-        """Like `start`, for a caller that has begun the operation. `_end` ends it."""
+        """Start a background rewrite. The caller must have begun Operation.REWRITE.
+
+        `_end` ends that operation when the rewrite finishes or fails.
+        """
         self.scheduled = False
         self.started = time.monotonic()
         self.rewrites += 1
@@ -187,14 +196,18 @@ class Rewriter:
     async def _cut(self, directory: Path, *, base: bool) -> list[int]:
         """Switch all AOFs to new incr files in `directory` at one point in time.
 
-        Return the epochs of the shards that took part. Raises SaveError.
+        With `base`, the shards also start writing new base files. Return each shard's epoch, which
+        shows later whether it has restarted. Raises SaveError.
         """
         return await (await self._prepare_cut(directory, base=base))()
 
     async def _prepare_cut(
         self, directory: Path, *, base: bool
     ) -> Callable[[], Awaitable[list[int]]]:
-        """Do the steps of `_cut` that need no pause, and return a function that does the rest."""
+        """Create the shards' next incr files, and return a function that switches to them.
+
+        Only the returned function pauses the shards. See `_cut` for the arguments.
+        """
         epochs, switched = self._barrier.epochs, self._switched
         await self._barrier.ask_all(
             {
@@ -234,10 +247,10 @@ class Rewriter:
             raise SaveError("appendonly was changed during the rewrite")
 
     async def nest(self, *, is_required: bool) -> None:
-        """Move the AOF to the nested layout of persistence/aof/nesting, before a split.
+        """Move the AOF to the layout that keeps all shards' files inside appenddirname.
 
-        The caller must hold Resource.DATASET. A failure raises SaveError if `is_required`, and is
-        otherwise only logged.
+        Call this before adding a shard, while holding Resource.DATASET. A failure raises SaveError
+        if `is_required`, and is otherwise only logged. See persistence/aof/nesting.
         """
         if not self.place.awaits_nesting:
             return
@@ -257,9 +270,10 @@ class Rewriter:
                 self._supervisor.notify(self._supervisor.shards, message)
 
     async def prepare_generation(self) -> Callable[[], Awaitable[None]]:
-        """Create the files of a new AOF generation, if the AOF is on, and return what starts it.
+        """Create the shards' next incr files, and return a function that switches to them.
 
-        Both steps need DATASET, and raise SaveError. Only the second pauses clients.
+        The switch starts a new AOF generation, and is the only step that pauses clients. Neither
+        step does anything if the AOF is off. Both need Resource.DATASET and raise SaveError.
         """
         switch = await self._prepare_cut(self._directory, base=False) if self.is_on else None
 
@@ -274,7 +288,10 @@ class Rewriter:
 
     @contextlib.asynccontextmanager
     async def when_complete(self, operation: Operation) -> AsyncIterator[None]:
-        """Run an operation once the AOF is complete or off. Raises SaveError."""
+        """Wait until the AOF has all writes or is off, then enter the `with` block.
+
+        The block holds the resources of `operation`. Raises SaveError.
+        """
         while True:
             async with self._scheduler.run(operation):
                 if self.is_whole.is_set():
@@ -321,7 +338,11 @@ class Rewriter:
         await DATA_DISK.run(write)
 
     async def _finish(self, switched: int, second: int, epochs: Sequence[int]) -> None:
-        """Wait for the base files, and commit them. No base is older than Unix time `second`."""
+        """Wait for the shards' new base files, commit them, and record the rewrite's result.
+
+        `switched`, `second` and `epochs` are the `_switched` counter, the Unix time and the shards'
+        epochs from the start of the rewrite.
+        """
         began = self.started or time.monotonic()
         counts = False  # whether some shards may have committed the new base
         try:
@@ -367,7 +388,10 @@ class Rewriter:
         self._end(time.monotonic() - began)
 
     async def _commit_detached(self) -> None:
-        """Commit all bases and their slot map at once, with `appendonly no`. Raises SaveError."""
+        """Commit a rewrite that ran with `appendonly no`. Raises SaveError.
+
+        All base files and their slot map take effect together.
+        """
         plan, shards = self._supervisor.plan, len(self._supervisor.shards)
         directory = self._directory
         began = plan.shards if shards != plan.shards else 0
@@ -495,7 +519,10 @@ class Rewriter:
             self.scheduled = True
 
     async def _mark_pending(self, directory: Path) -> None:
-        """Mark the AOF in `directory` as not yet valid, for the next start. Raises SaveError."""
+        """Write a marker that tells the next startup that the AOF in `directory` is unfinished.
+
+        Raises SaveError.
+        """
 
         def note(paths: list[Path], has_stale_aof: bool) -> None:
             if directory.name == log_layout.NESTED:
@@ -518,7 +545,10 @@ class Rewriter:
             raise SaveError(str(error)) from None
 
     async def require_loadable(self) -> None:
-        """Check the AOF before shards exit on purpose to reload it. Raises SaveError."""
+        """Raise SaveError if the AOF files fail validation.
+
+        Call this before stopping shards on purpose that will have to reload the AOF.
+        """
         names = Names.of(self._config.values)
         try:
             for log in self._logs(self._directory):
@@ -546,9 +576,9 @@ class Rewriter:
         return not failed and self.is_whole.is_set()
 
     async def begin_log(self, in_exec: bool) -> None:
-        """Enable the AOF by starting a rewrite. Writes are logged from the cut on.
+        """Enable the AOF by starting a rewrite. Writes are logged from its snapshot point on.
 
-        Inside an EXEC the rewrite is only scheduled, because the cut waits for all locks, including
+        Inside an EXEC the rewrite is only scheduled, because it would wait for all locks, including
         the EXEC's own. Raises SaveError.
         """
         if in_exec or self._scheduler.in_use(Resource.DATASET):
@@ -615,7 +645,7 @@ class Rewriter:
 
 
 async def _on_disk(job: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
-    """Run a disk job. Raises SaveError."""
+    """Run `job` on the data disk's queue, and turn an OSError into a SaveError."""
     try:
         await DATA_DISK.run(job, *args, **kwargs)
     except OSError as error:

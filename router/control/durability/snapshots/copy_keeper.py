@@ -1,7 +1,8 @@
-"""Keeps dir/dbfilename a complete copy of a multi-shard snapshot, or absent if that is turned off.
+"""Keeps dir/dbfilename up to date as a single-file copy of a multi-shard snapshot.
 
-The shards' files are the snapshot, so a failed merge loses nothing. It holds LASTSAVE back, and is
-retried from those files. persistence/files/merged_copy.py has the records that make this safe.
+With `rdb-merged-copy no`, that file is removed. The shards' files are the real snapshot, so a
+failed merge loses nothing: LASTSAVE does not advance, and the merge is retried from those files.
+persistence/files/merged_copy.py has the records that make this safe.
 """
 
 from __future__ import annotations
@@ -50,7 +51,10 @@ INTERRUPTED: Final = "interrupted"
 
 
 class CopyKeeper:
-    """Maintains the merged copy. At most one merge runs at a time: a save's, or a retry."""
+    """Maintains dir/dbfilename, the single RDB file merged from the shards' snapshot files.
+
+    At most one merge runs at a time, either as part of a save or as a retry.
+    """
 
     def __init__(self, config: Config, supervisor: Supervisor) -> None:
         self._config = config
@@ -68,7 +72,10 @@ class CopyKeeper:
         self.held_at: float | None = None  # LASTSAVE, while the copy is behind the snapshot
 
     def found(self, directory: Path, name: str) -> None:
-        """Record where the snapshot found at startup is. `tick` brings its copy up to date."""
+        """Record the location of the snapshot found at startup.
+
+        The next calls of `tick` bring its merged copy up to date.
+        """
         self.forget()
         self._place = directory, name
         self._is_on = None
@@ -86,7 +93,7 @@ class CopyKeeper:
         self._settled()
 
     def cancel(self) -> None:
-        """Stop merging. A copy that is due stays due."""
+        """Cancel the running merge, if any. An outdated merged copy is still retried later."""
         if self._task is not None:
             self._task.cancel()
         if self._job is not None:
@@ -94,7 +101,10 @@ class CopyKeeper:
         self._task = self._job = None
 
     def follow(self, directory: Path, name: str, paths: Sequence[Path]) -> None:
-        """Start merging files that the shards are writing. `publish` or `cancel` must follow."""
+        """Start merging the files at `paths` while the shards are still writing them.
+
+        The caller must call `publish` or `cancel` afterwards.
+        """
         self.cancel()
         if len(paths) > 1 and self._config[DIRECTIVE]:
             self._task = asyncio.create_task(self._start_early(directory, name, paths))
@@ -117,7 +127,10 @@ class CopyKeeper:
                 job.discard()
 
     async def publish(self, directory: Path, name: str, last_save: float) -> str:
-        """Bring the copy in line with the snapshot just committed. Return the error, if any."""
+        """Update the merged copy after a snapshot was committed. Return the error, or "".
+
+        LASTSAVE keeps reporting `last_save` until the merge succeeds.
+        """
         if self._task is not None:
             self._task.cancel()
         self._place = directory, name
@@ -131,7 +144,7 @@ class CopyKeeper:
         return (self.error or INTERRUPTED) if self._is_due else ""
 
     async def tick(self, *, may_merge: bool) -> None:
-        """Apply a change of the directive, and retry a copy that is due."""
+        """Apply a change of `rdb-merged-copy`, or retry an outstanding merge if `may_merge`."""
         has_waited = self._ticking.locked()  # a save may have begun meanwhile
         async with self._ticking:
             await self._tick(may_merge=may_merge and not has_waited)
@@ -161,9 +174,10 @@ class CopyKeeper:
         self._next_try, self._delay = 0.0, RETRY_SECONDS
 
     async def _merge(self, directory: Path, name: str, *, is_retry: bool) -> None:
-        """Merge the shards' files into the copy.
+        """Merge the shards' snapshot files into directory/name.
 
-        Only a save may overwrite a file that an operator has put there, as in Redis.
+        If an operator has put a file there, a retry (`is_retry`) leaves it alone. Only a save
+        overwrites it, as in Redis.
         """
         find = _snapshot_to_copy if is_retry else lambda directory, _: read_manifest(directory)
 
@@ -217,7 +231,10 @@ class CopyKeeper:
 
 
 def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
-    """Return whether a merge is due, and the time of an older copy. Raises LayoutError, OSError."""
+    """Return (whether the merged copy needs updating, its creation time).
+
+    The time is None unless the file is a copy of an older snapshot. Raises LayoutError, OSError.
+    """
     if (manifest := _snapshot_to_copy(directory, name)) is None:
         return False, None
     standing = merged_copy.standing(directory, name, manifest)
@@ -226,7 +243,10 @@ def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
 
 
 def _remove_copy(directory: Path, name: str) -> None:
-    """Delete our copy. An obsolete file that we did not merge is moved aside instead."""
+    """Delete the merged copy at directory/name.
+
+    An obsolete file there that this server did not create is moved aside instead.
+    """
     path = directory / name
     if (manifest := _snapshot_to_copy(directory, name)) is None:
         return
@@ -242,7 +262,10 @@ def _remove_copy(directory: Path, name: str) -> None:
 
 
 def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
-    """The manifest, if a start would load the shards' files. Raises LayoutError, OSError."""
+    """Return the snapshot's manifest if a restart would load the shards' files, otherwise None.
+
+    Raises LayoutError, OSError.
+    """
     manifest = read_manifest(directory)
     if manifest is None or not merged_copy.has_shard_files(directory, name, manifest):
         return None
@@ -251,7 +274,10 @@ def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
 
 
 def _require_space(target: Path, sources: Sequence[Path]) -> None:
-    """Raise OSError if the copy would take space needed by the AOF or the next snapshot."""
+    """Raise OSError if merging `sources` into `target` would leave too little disk space.
+
+    The AOF and the next snapshot need room too.
+    """
     size = total_bytes(sources)
     freed = target.stat().st_size if target.is_file() else 0
     needed = size + max(0, size - freed) + min(size, SPARE_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""Where the snapshot is stored, and how a new one replaces it."""
+"""Tracks where the snapshot files are stored, and replaces them when a save completes."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ class SnapshotFiles:
             self.loaded_position = startup.saved_position(*self.saved_in)
 
     async def loaded(self, *, skipped: bool = False) -> None:
-        """Finish up after the shards have loaded.
+        """Complete a pending restore and check the merged copy, after the shards have loaded.
 
-        `skipped`: leave the unloaded snapshot as it is.
+        `skipped` means that the snapshot on disk was not loaded, and must be left as it is.
         """
         if not skipped:
             self.copy.found(*self.saved_in)
@@ -99,7 +99,11 @@ class SnapshotFiles:
         return layout.shard_directory(self.target[0], shard.index, shards) / name
 
     async def prepare(self, pid: int) -> int:
-        """Choose the files of a new save, and return its number. Raises SaveError."""
+        """Choose the temporary file paths for a new save, and return the save's sequence number.
+
+        With a single shard, a nonzero `pid` replaces the shard's PID in the file name. Raises
+        SaveError.
+        """
         await self._finish_restore()
         self.target = directory, _ = self.place()
         try:
@@ -116,7 +120,10 @@ class SnapshotFiles:
         DATA_DISK.post(delete_files, self.unfinished)  # after a commit in flight
 
     async def commit(self, number: int, slots: tuple[layout.Ranges, ...]) -> None:
-        """Make the shards' finished files the snapshot. Raises SaveError."""
+        """Install the files that the shards wrote for save `number` as the current snapshot.
+
+        `slots` lists each shard's slot ranges. Raises SaveError.
+        """
         try:
             await run_pinned(
                 self.target[0], partial(self._commit, self.unfinished[0].name, number, slots)

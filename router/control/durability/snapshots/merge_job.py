@@ -50,9 +50,10 @@ class MergeJob:
     async def start(
         self, plan: Plan, paths: Sequence[Path], *, growing: bool, replaced: Sequence[Path] = ()
     ) -> None:
-        """Start the merge.
+        """Start merging the RDB files at `paths`. Raises MergeError, OSError.
 
-        `replaced` files keep their disk space until `discard`. Raises MergeError, OSError.
+        `growing` means that the shards are still writing them. The files in `replaced` are kept
+        open until `discard`, so that replacing them does not wait for their blocks to be freed.
         """
         try:
             opened = await DATA_DISK.run(self._open, paths, growing, replaced)
@@ -72,7 +73,10 @@ class MergeJob:
     def _open(
         self, paths: Sequence[Path], growing: bool, replaced: Sequence[Path]
     ) -> tuple[Sequence[BinaryIO], BinaryIO, list[int]] | None:
-        """Return the child's sources, output and descriptors, or merge small files at once."""
+        """Open the files, and return (sources, output, descriptors for the merge process to keep).
+
+        If the sources are small and complete, merge them right here and return None.
+        """
         sources = [self._files.enter_context(path.open("rb")) for path in paths]
         output = self._files.enter_context(self.path.open("wb"))
         if not growing and total_bytes(paths) <= INLINE_BYTES_MAX:
@@ -107,7 +111,7 @@ class MergeJob:
             await asyncio.sleep(POLL_SECONDS)
 
     def discard(self) -> None:
-        """Stop the child without waiting for the disk, and delete what was not installed."""
+        """Kill the merge process without waiting, and delete the temporary file if it remains."""
         if self._process is not None:
             self._process.kill()
         self._process = None

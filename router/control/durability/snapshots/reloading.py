@@ -25,7 +25,11 @@ async def reload(
     flush: bool,
     replace: bool,
 ) -> None:
-    """Run DEBUG RELOAD: save, flush and load with clients paused. Raises SaveError."""
+    """Run DEBUG RELOAD: load the snapshot with clients paused. Raises SaveError.
+
+    With `save`, take a new snapshot first. With `flush`, empty the dataset before loading. With
+    `replace`, loaded keys overwrite existing ones.
+    """
     async with scheduler.run(Operation.RELOAD):
         try:
             if save:

@@ -16,7 +16,11 @@ from router.control.durability.snapshots.merge_job import TEMPORARY
 
 
 def settle_copy(directory: Path, name: str) -> None:
-    """At startup, move an obsolete file aside and update the record."""
+    """Check the merged copy (dir/dbfilename) against the shards' snapshot files at startup.
+
+    Move the file aside if it is not this server's copy and is not known to be newer. Then record in
+    the manifest which file is present.
+    """
     path = directory / name
     try:
         for left in directory.glob(TEMPORARY.format("*")):
@@ -48,7 +52,10 @@ def settle_copy(directory: Path, name: str) -> None:
 
 
 def begin_restore(directory: Path, name: str) -> bool:
-    """Whether to load dir/dbfilename instead of the shards' files. Raises LayoutError, OSError."""
+    """Return whether to load dir/dbfilename instead of the shards' files, and log the choice.
+
+    That is the case if an operator has replaced the file. Raises LayoutError, OSError.
+    """
     if is_restored := snapshot_set.is_restored(directory, name):
         logger.warning(
             "Loading %s instead of the snapshot in the shard directories, which it has replaced",
@@ -60,7 +67,10 @@ def begin_restore(directory: Path, name: str) -> bool:
 
 
 def finish_restore(directory: Path, name: str) -> None:
-    """Adopt the operator's file as the snapshot, now that it has loaded. Raises OSError."""
+    """Move the shards' old snapshot files aside, after a restored dir/dbfilename has loaded.
+
+    Raises OSError.
+    """
     with contextlib.suppress(FileNotFoundError):
         kept = superseded.set_aside_shards(directory, name)
         logger.warning("Moved the previous snapshot to %s. Delete it if you do not need it", kept)

@@ -78,7 +78,10 @@ class Saver:
 
     @property
     def last_save(self) -> float:
-        """The time that LASTSAVE reports. It advances only once dir/dbfilename can be copied."""
+        """The Unix time that LASTSAVE reports.
+
+        It advances only once dir/dbfilename holds the new snapshot, so that a backup can copy it.
+        """
         return self._last_save if self.files.copy.held_at is None else self.files.copy.held_at
 
     @property
@@ -103,21 +106,21 @@ class Saver:
         return self.scheduled or self._flushes_saved < self._flushes
 
     def require_intact(self) -> None:
-        """Raise SaveError if the dataset is damaged, so that it reaches no file or replica."""
+        """Raise SaveError if the dataset has lost data, so that it is not saved or replicated."""
         if self._refusals.restrictions.saving:
             raise NotNow("the dataset is damaged")
 
     async def save(self, *, keep: bool = False) -> str:
         """Save the dataset, and wait until it is on disk. Raises SaveError.
 
-        With `keep`, the shards stay paused until `release`. Return why the merged copy is out of
-        date, or "" if it is current.
+        With `keep`, the shards stay paused until `barrier.release`. Return the reason why the
+        merged copy (dir/dbfilename) could not be updated, or "" on success.
         """
         async with self._scheduler.run(Operation.SAVE):
             return await self._save(keep=keep)
 
     async def _save(self, *, keep: bool = False) -> str:
-        """Like `save`, for a caller that holds DATASET."""
+        """Save the dataset as `save` does. The caller must already hold Resource.DATASET."""
         number = await self._cut(keep=keep, pid=os.getpid())
         self.saves += 1
         try:
@@ -137,7 +140,11 @@ class Saver:
         await self._finish(await self._cut(keep=True, alone=True))
 
     async def save_final(self, stop_others: Callable[[], Awaitable[None]]) -> None:
-        """Take the final snapshot, and leave writes paused. On SaveError, the server continues."""
+        """Take the last snapshot before a shutdown or upgrade, and leave writes paused.
+
+        `stop_others` runs first, to stop other maintenance work. On SaveError, the server keeps
+        running.
+        """
         self._scheduler.is_ending = True
         try:
             self.abandon()
@@ -158,18 +165,21 @@ class Saver:
             self.barrier.release(abandon=True)
 
     async def save_in_background(self) -> None:
-        """Start a background save, and return after the cut. Raises SaveError."""
+        """Start a background save, and return once all shards have begun their snapshots.
+
+        Raises SaveError.
+        """
         await self._scheduler.begin(Operation.SAVE)
         await self.begin_background()
 
     async def covers(self, index: int) -> bool:
-        """Whether the running snapshot has all of this shard's writes so far."""
+        """Return whether the running snapshot includes every write so far on shard `index`."""
         shard = self._supervisor.shards[index]
         (changes,) = await self._supervisor.ask([shard], {"op": "changes"}, HOLD_SECONDS_MAX)
         return self._cuts.get(index) == (shard.epoch, changes)
 
     async def begin_background(self) -> None:
-        """Like `save_in_background`, for a caller that has begun the operation."""
+        """Start a background save. The caller must have begun Operation.SAVE in the scheduler."""
         scheduled, self.scheduled = self.scheduled, False
         try:
             number = await self._cut(keep=False)
@@ -185,7 +195,10 @@ class Saver:
         self.run_in_background(Operation.SAVE, self._end_background(number, scheduled))
 
     def run_in_background(self, operation: Operation, work: Awaitable[None]) -> None:
-        """Count `work` as the background save. The caller has begun `operation`; this ends it."""
+        """Run `work` in a task, and report it as a background save while it runs.
+
+        The caller must have begun `operation` in the scheduler. The task ends it.
+        """
 
         async def run() -> None:
             try:
@@ -223,7 +236,11 @@ class Saver:
             await self.apply()
 
     async def _note_failure(self, error: SaveError) -> None:
-        """Schedule a retry. With stop-writes-on-bgsave-error, refuse writes until it succeeds."""
+        """Record that a save failed, and delay the next automatic one.
+
+        Unless the error is transient (NotNow), stop-writes-on-bgsave-error then refuses writes
+        until a save succeeds.
+        """
         self.next_try = time.monotonic() + RETRY_SECONDS
         if not isinstance(error, NotNow):
             self._failed = self._refuses = True
@@ -237,7 +254,7 @@ class Saver:
         await self._refusals.refuse_writes("rdb", NOT_SAVED if stops else b"")
 
     async def reconfigure(self) -> None:
-        """Apply a CONFIG SET."""
+        """Update the merged copy and the refusal of writes after a CONFIG SET."""
         await self.files.copy.tick(may_merge=False)
         await self.apply()
 
@@ -254,9 +271,10 @@ class Saver:
     async def save_flushed(self, *, patiently: bool) -> None:
         """Save the empty dataset, so that a restart cannot bring back what FLUSHALL deleted.
 
-        With the AOF on, that is already guaranteed, and the snapshot is written in the background.
-        It is also left to the background while another operation holds DATASET, since all clients
-        may be waiting for this one, unless `patiently` is set. A failed save is retried later.
+        With the AOF on, that is already guaranteed, and a background save follows instead. If
+        another operation holds Resource.DATASET, wait for it only if `patiently` is set, because
+        all clients may be waiting for the caller. Otherwise leave the snapshot to a background
+        save. A failed save is retried later.
         """
         if not self._config["save"] or self._config["appendonly"]:
             return
@@ -284,8 +302,9 @@ class Saver:
     async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
         """Make all shards start their snapshots at one point in time. Return the save's number.
 
-        `alone` pauses reads too. With a single shard, `pid` names the temporary file instead of the
-        shard's own PID. Raises SaveError.
+        `keep` leaves the shards paused afterwards, and `alone` pauses reads too. With a single
+        shard, a nonzero `pid` replaces the shard's PID in the temporary file's name. Raises
+        SaveError.
         """
         shards = self._supervisor.shards
         self._supervisor.plan.locate_files()
@@ -319,7 +338,10 @@ class Saver:
         return number
 
     async def _finish(self, number: int) -> str:
-        """Commit the snapshot and merge its copy; the result is as for `save`. Raises SaveError."""
+        """Wait for the files of save `number`, commit them, and merge them into dir/dbfilename.
+
+        Return the reason why the merge failed, or "". Raises SaveError.
+        """
         self.files.copy.follow(*self.files.target, self.files.unfinished)
         try:
             await self._finish_files(number)

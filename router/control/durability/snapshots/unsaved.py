@@ -10,7 +10,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 class UnsavedChanges:
-    """Each shard's change counter, minus its value at the last snapshot."""
+    """Counts unsaved changes: each shard's change counter minus its value at the last snapshot."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
@@ -18,20 +18,26 @@ class UnsavedChanges:
         self._of_removed = 0
 
     def of(self, shard: Child, counter: int) -> int:
-        """One shard's unsaved changes, given its counter."""
+        """Return a shard's number of unsaved changes, given its current change counter."""
         epoch, saved = self._saved.get(shard.index, (0, 0))
         return counter - (saved if epoch == shard.epoch else 0)
 
     def now(self) -> int:
-        """The total, from the shared page."""
+        """Return the number of unsaved changes in all shards, read from shared memory."""
         return self._total([self._counter(shard) for shard in self._supervisor.shards])
 
     def from_stats(self, stats: Sequence[Any]) -> int:
-        """The total, from the stats of all shards (None for a shard that is down)."""
+        """Return the number of unsaved changes in all shards, using the counters in `stats`.
+
+        `stats` has one entry per shard, which is None if the shard is down.
+        """
         return self._total([shard.get("changes", 0) if shard else 0 for shard in stats])
 
     def reset(self, saved: dict[int, tuple[int, int]]) -> None:
-        """Record a snapshot: each shard's epoch and counter at the snapshot point."""
+        """Restart the count after a snapshot.
+
+        `saved` maps each shard's index to its (epoch, change counter) at the snapshot point.
+        """
         self._saved = saved
         self._of_removed = 0
 
@@ -44,7 +50,10 @@ class UnsavedChanges:
         self.reset_shard(shard, -unsaved)
 
     def forget(self, shard: Child) -> None:
-        """Keep counting the changes of a removed shard, whose keys are now in other shards."""
+        """Stop tracking a removed shard, but keep its unsaved changes in the total.
+
+        Its keys are now in other shards.
+        """
         self._of_removed += self.of(shard, self._counter(shard))
         self._saved.pop(shard.index, None)
 
