@@ -39,7 +39,7 @@ Step = Callable[[], Awaitable[None]]
 
 @dataclass(eq=False, repr=False)
 class Ownership:
-    """Which shard owns each slot. Changes are made one at a time."""
+    """Tracks which shard owns each slot, and commits changes to that map one at a time."""
 
     _config: Config
     _supervisor: Supervisor
@@ -54,13 +54,13 @@ class Ownership:
 
     @property
     def owners(self) -> list[int]:
-        """The shard of each slot."""
+        """The index of the shard that owns each slot, as a list indexed by slot."""
         return owners_of(self._supervisor.plan.slots)
 
     async def keep_map(self) -> None:
-        """Persist the current map, since AOFs may soon hold keys of other shards' slots.
+        """Write the current slot map to disk before slots move. Raises MoveError.
 
-        Raises MoveError.
+        Recovery needs it, because a shard's AOF may soon hold keys of slots that it does not own.
         """
         async with self._scheduler.run(Operation.CHANGE_SLOTS):
             change = self.change_of((), 0)
@@ -98,19 +98,19 @@ class Ownership:
         tell: Step,
         budget: PauseBudget | None = None,
     ) -> None:
-        """Commit a slot map with `count` shards. Shards that are added or removed own no slots.
+        """Commit a slot map with `count` shards. The shards added or removed must own no slots.
 
-        Cross-shard commands are paused while the step that `prepare` returns runs before the
-        commit, and while `tell` notifies all processes after it. Both may be retried. Raises
-        MoveError.
+        First `prepare` runs, and returns a step. Then, with cross-shard commands paused, that step
+        runs, the map is committed, and `tell` notifies all processes. The callbacks may be retried.
+        `budget` limits the wait for commands in flight. Raises MoveError.
         """
         await self._change(partial(self._try_to_resize, count, prepare, tell, budget))
 
     @contextlib.asynccontextmanager
     async def shard_held(self, shard: Child) -> AsyncIterator[None]:
-        """Pause the commands that may need this shard, and drain it, for the `with` block.
+        """Pause all commands that may need `shard` for the duration of the `with` block.
 
-        Raises MoveError if that times out.
+        Commands in flight finish first. Raises MoveError if that times out.
         """
         mask = bytes(SHARD_AWAY * (owner == shard.index) for owner in self.owners)
         async with self._scheduler.run(Operation.PAUSE_SHARD):
@@ -124,7 +124,7 @@ class Ownership:
     async def sync_logs(self) -> None:
         """Fsync all AOFs, if they are enabled. Raises MoveError, Again, Lost.
 
-        Call this before committing where an open slot's keys are, with the slot paused so that no
+        Call this before committing the result of a slot migration, with the slot paused so that no
         transaction is in flight. Otherwise a power failure could undo the last key moves, but not
         the commit.
         """
@@ -133,7 +133,11 @@ class Ownership:
                 await self.sync(self._supervisor.shards)
 
     async def sync(self, shards: Sequence[Child]) -> None:
-        """Flush all AOFs before any fsync, so the fsyncs also cover the writes' dependencies."""
+        """Flush the AOFs of `shards`, then fsync them. Raises Again if one cannot be synced.
+
+        All flushes come first, so that the fsyncs also cover the writes that other writes depend
+        on.
+        """
         for step in ("flush-log", "sync-log"):
             if not all(await asyncio.gather(*(ask(shard, {"op": step}) for shard in shards))):
                 raise Again("the AOF is not ready or can't be synced")
@@ -143,7 +147,7 @@ class Ownership:
         return Change(self._place.path, self._supervisor, slots, shard, count, logged=logged)
 
     async def apply(self, change: Change) -> None:
-        """Commit a change and send the new topology, which arrives before commands resume."""
+        """Commit a slot map change, and send it to all processes before their commands resume."""
         await change.commit()
         self._supervisor.broadcast_topology()
         await asyncio.sleep(0)  # it is sent at the end of this loop iteration
@@ -151,7 +155,10 @@ class Ownership:
             await self.on_owners()
 
     async def _change(self, attempt: Callable[[], Awaitable[None]]) -> None:
-        """Run a change of the map, with retries. Raises MoveError."""
+        """Run `attempt` with exclusive use of the slot map, retrying it on temporary failures.
+
+        Raises MoveError.
+        """
 
         async def attempt_alone() -> None:
             async with self._scheduler.run(Operation.CHANGE_SLOTS):
@@ -205,11 +212,11 @@ class Ownership:
 
 
 class Change:
-    """A change of the slot map, in steps that keep slow work outside the pause.
+    """A change of the slot map, split into steps so that slow work runs while clients are served.
 
-    With the AOF on, the file must be durable before any process acts on it, because each shard's
-    AOF has only the slots that it owned at the time. Without the AOF, the file just records the
-    latest assignment.
+    With the AOF on, the slot map file must be durable before any process acts on it, because each
+    shard's AOF has only the slots that it owned at the time. Without the AOF, the file just records
+    the latest assignment.
     """
 
     def __init__(
@@ -222,9 +229,9 @@ class Change:
         *,
         logged: bool,
     ) -> None:
-        """Assign `slots` to `shard`.
+        """Build a new slot map in which `shard` owns `slots`, without applying it yet.
 
-        `count` is the new shard count, or 0 to keep the current one.
+        `count` is the new shard count, or 0 to keep the current one. `logged` means the AOF is on.
         """
         plan = self._plan = supervisor.plan
         self._shards = count or len(supervisor.shards)
@@ -256,9 +263,10 @@ class Change:
 
     @contextlib.contextmanager
     def proposed(self) -> Iterator[None]:
-        """Propose the new map to the AOFs, around their last fsync and the commit.
+        """Announce the new slot map to the shards' AOF writers, and withdraw it if the block fails.
 
-        Each AOF records that it fits the new map as well (persistence/aof/conflicts).
+        Wrap the last fsync and the commit in this block. Each AOF then records that it is valid
+        under both the old and the new map (persistence/aof/conflicts).
         """
         board = self._plan.aof_board
         board.propose_slot_map(map_checksum(self.slots))
@@ -291,7 +299,7 @@ class Change:
             raise self._failure(error) from None
 
     async def finish(self) -> None:
-        """Do the disk writes that can wait until after the pause."""
+        """Do the slot map's remaining disk writes after clients have resumed. Log any error."""
         try:
             if self._beside is None:
                 await DATA_DISK.run(remember_mode, self._path.parent)

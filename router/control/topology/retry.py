@@ -41,7 +41,7 @@ async def ask(shard: Child, message: ToChild) -> Any:
 
 @contextlib.asynccontextmanager
 async def in_time(seconds: float) -> AsyncIterator[None]:
-    """Raise Again if the block times out. It must be safe to cancel at any point."""
+    """Cancel the `with` block after `seconds` and raise Again. The block must be safe to cancel."""
     try:
         async with asyncio.timeout(seconds):
             yield
@@ -50,7 +50,10 @@ async def in_time(seconds: float) -> AsyncIterator[None]:
 
 
 async def insist(attempt: Callable[[], Awaitable[None]]) -> None:
-    """Retry `attempt` with backoff while it raises Again or Lost. Raises MoveError."""
+    """Call `attempt`, and retry it with backoff while it raises Again or Lost.
+
+    Raises MoveError after ATTEMPTS_MAX attempts.
+    """
     delay, why = RETRY_SECONDS, ""
     for _ in range(ATTEMPTS_MAX):
         try:

@@ -30,9 +30,10 @@ SHORT_HANDOVER_KEYS_MAX: Final = 32_768
 
 
 class PauseBudget:
-    """The time for which an automatic resize may pause clients before it gives up and retries.
+    """The time limit for one client pause of an automatic resize, after which it is retried.
 
-    It adapts, so that slow commands, a slow disk or a busy machine cannot prevent the resize.
+    The limit grows after each timeout and shrinks after each success, so that slow commands, a slow
+    disk or a busy machine cannot prevent the resize.
     """
 
     SECONDS_MIN: Final = 0.05
@@ -49,7 +50,10 @@ class PauseBudget:
 
 
 class SlotPauses:
-    """The paused slots. Callers hold the scheduler's SLOT_MAP, so there is one pause at a time."""
+    """Pauses and resumes the client commands that use given slots.
+
+    Callers hold Resource.SLOT_MAP, so there is only one pause at a time.
+    """
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
@@ -59,16 +63,20 @@ class SlotPauses:
 
     @property
     def awaits_shard(self) -> bool:
-        """Whether the pause is for a shard's restart, which holds PUBLISH too."""
+        """Whether commands are paused for a shard's restart. Such a pause includes PUBLISH."""
         return self.held is not None and SHARD_AWAY in self.held
 
     def limit_pause(self, seconds: float) -> None:
-        """Limit the total time of all steps until the next `release`."""
+        """Make the current pause's steps time out `seconds` from now. `release` clears this."""
         self.deadline = asyncio.get_running_loop().time() + seconds
 
     @contextlib.contextmanager
     def budgeted(self, budget: PauseBudget | None) -> Iterator[None]:
-        """Limit the steps of a pause that can be abandoned. They raise Again or Lost."""
+        """Limit the pause steps in the `with` block to `budget`, or not at all if it is None.
+
+        A step that runs out of time raises Again or Lost, which increases the budget for the retry.
+        Success lowers it.
+        """
         if budget is None:
             yield
             return
@@ -95,10 +103,10 @@ class SlotPauses:
         await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
 
     async def hold_for_move(self, slots: list[int], giver: Child, taker: Child) -> None:
-        """Hold slots that are about to move, and have the workers prepare. Raises Again, Lost.
+        """Pause the commands on slots that are about to move, and prepare the workers for the move.
 
-        A client that is blocked on one of them must not be overtaken on its other keys, so their
-        slots are held too.
+        If a client is blocked on one of these slots, the slots of its other keys are paused too, so
+        that no other client overtakes it there. Raises Again, Lost.
         """
         mask = mask_of(slots)
         await self._ask_workers({"op": "handover", "step": "idle"}, PREPARE_SECONDS_MAX)
@@ -114,14 +122,17 @@ class SlotPauses:
         await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
 
     async def _awaited(self, mask: bytes, giver: Child) -> set[int]:
-        """Return all slots awaited by the clients that are blocked on the slots in `mask`."""
+        """Return the slots of all keys awaited by clients that are blocked on a slot in `mask`."""
         question: HandoverStep = {"op": "handover", "step": "awaited", "slots": mask}
         answers = await self._ask_workers(question, PREPARE_SECONDS_MAX)
         answers.append(await ask(giver, {"op": "slots-awaited", "slots": mask}))
         return {slot for answer in answers for slot in answer or ()}
 
     async def require_short_handover(self, slots: list[int], giver: Child) -> None:
-        """Raise Again if a move would have to hand over too many clients. This pauses nothing."""
+        """Raise Again if too many clients block on or watch `slots` for a move's pause to be short.
+
+        The check itself pauses nothing.
+        """
         mask = mask_of(slots)
         held = mask_of([*slots, *await self._awaited(mask, giver)])
         question: HandoverStep = {"op": "handover", "step": "count", "slots": held}
@@ -134,9 +145,10 @@ class SlotPauses:
             raise Again(f"{clients} clients are blocked on these slots or watch them")
 
     async def requeue(self, sources: Iterable[Child]) -> None:
-        """Requeue blocked clients, then wake those that have data. Call it before `release`.
+        """Have the workers resubmit blocked commands, then wake the ones whose keys have data.
 
-        These shards have returned their blocked commands to the workers.
+        `sources` are the shards that returned those commands to the workers. Call this before
+        `release`.
         """
         shards = [shard.index for shard in sources]
         message: HandoverStep = {"op": "handover", "step": "requeue", "shards": shards}
@@ -167,9 +179,10 @@ class SlotPauses:
             raise
 
     async def settle(self, message: ToChild, idle: Sequence[Child] = ()) -> None:
-        """Send a message that processes answer when their commands finish. Raises Again.
+        """Send `message` to all processes with clients, and wait briefly for their replies.
 
-        The shards in `idle` must also answer a heartbeat.
+        Each replies once its commands in flight have finished. The shards in `idle` must also
+        answer a heartbeat. Raises Again on a timeout, or if a process has exited.
         """
         links = [process.link for process in self._supervisor.client_holders]
         asked = [link.start_request(message) for link in links if link is not None]

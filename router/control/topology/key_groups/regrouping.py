@@ -41,12 +41,15 @@ Store = Callable[[KeyGroups], Awaitable[None]]
 
 
 class RegroupError(Exception):
-    """The key groups are unchanged. The message says why."""
+    """A change of the key groups was refused or failed, so the old rules still apply."""
 
 
 @dataclass(eq=False, repr=False)
 class Regrouping:
-    """Runs one change of the key groups at a time."""
+    """Changes the key groups (rules that put keys with a common prefix in one slot) at run time.
+
+    Only one change runs at a time.
+    """
 
     _config: Config
     _supervisor: Supervisor
@@ -65,12 +68,15 @@ class Regrouping:
 
     @property
     def may_learn(self) -> bool:
-        """Whether the operator leaves the rules to the server. See `KeyGroups.with_learned`."""
+        """Whether the server may add key group rules by itself; see `KeyGroups.with_learned`.
+
+        It may not in cluster mode, or if the operator has configured rules.
+        """
         config = self._config
         return not (config.requested(DIRECTIVE) or config["cluster-enabled"] or self.has_pending)
 
     def refusal(self) -> str:
-        """Why no change can begin now, or ""."""
+        """Return the reason why the key groups cannot be changed now, or "" if they can."""
         return "the key groups are already being changed" if self.is_active else self._conflict()
 
     def _conflict(self) -> str:
@@ -85,10 +91,10 @@ class Regrouping:
         return "a restart, upgrade or shutdown is in progress" if is_stopping else ""
 
     async def regroup(self, groups: KeyGroups) -> None:
-        """Apply rules that the server has learned, and wait until every key is in its new slot.
+        """Apply key group rules that the server has learned, and wait until all keys have moved.
 
-        A save or rewrite in progress is waited for. Cancelling the caller does not stop the change.
-        Raises RegroupError.
+        This first waits for any running save or rewrite. Cancelling the caller does not stop the
+        change. Raises RegroupError.
         """
         self._require_learned(groups)
         await asyncio.shield(self.begin(groups))
@@ -98,9 +104,10 @@ class Regrouping:
             raise RegroupError("the operator's key groups must stay as they are")
 
     def begin(self, groups: KeyGroups, store: Store | None = None) -> asyncio.Task[None]:
-        """Start a change, or raise RegroupError. The task can fail with that too.
+        """Start changing the key groups to `groups`, and return the task that does it.
 
-        `store` keeps an operator's rules for the next start. Without it, they are learned ones.
+        For an operator's rules, `store` saves them for the next start. If it is None, they count as
+        rules that the server learned. Both this call and the task can raise RegroupError.
         """
         if refusal := self.refusal():
             raise RegroupError(refusal)
@@ -151,7 +158,8 @@ class Regrouping:
     def _update_copies(self, groups: KeyGroups) -> None:
         """Update the copies of the key group rules that are stored beside the data.
 
-        Outdated rules would cost a conversion, in a copy of the data or after an edit.
+        With outdated rules there, a later start would have to redistribute the keys, for example
+        from a copy of the data directory or after an edit.
         """
         for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
             with contextlib.suppress(OSError, LayoutError):
@@ -192,7 +200,7 @@ class Regrouping:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _relink(self) -> int:
-        """Return how many keys have changed their slot."""
+        """Have the shard move its keys to their new slots in steps, and return how many moved."""
         while True:
             try:
                 moved: int | None = await ask(self._supervisor.shards[0], {"op": "regroup-step"})

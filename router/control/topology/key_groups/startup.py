@@ -59,7 +59,10 @@ def _default_groups(config: Config, stored: KeyGroups | None) -> KeyGroups:
 
 
 def _groups_of_data(config: Config, place: AofLocation) -> KeyGroups | None:
-    """The rules of the data to load, or else of the data that is skipped; None if there is none."""
+    """Return the key groups that the data on disk was written with, or None if it records none.
+
+    The files that will be loaded (AOF or snapshot) take precedence over the ones that are skipped.
+    """
     sources = (_from_aof, _from_snapshot) if place.is_loaded else (_from_snapshot, _from_aof)
     for source in sources:
         if (groups := source(config, place)) is not None:

@@ -95,8 +95,8 @@ class Resizer:
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Validate a CONFIG SET of `shards`. Raises SetError.
 
-        0 selects the count that uses the whole machine. A resize is refused in EXEC, which it
-        would wait for.
+        A value of 0 is replaced in `changes` by the count that uses the whole machine. A resize is
+        refused inside EXEC, because it would wait for that EXEC to finish.
         """
         if "shards" not in changes:
             return
@@ -118,13 +118,16 @@ class Resizer:
             )
 
     def has_to_wait(self, changes: dict[str, Any]) -> bool:
-        """Whether adding a shard would first have to wait for a save, which may take long."""
+        """Return whether `changes` adds a shard while a save or a similar operation runs."""
         count = changes.get("shards", AUTO)
         adds = count != AUTO and count > len(self._supervisor.shards)
         return adds and self._scheduler.in_use(Resource.DATASET)
 
     def choose(self, number: int) -> int:
-        """Choose the next shard to remove, and return the resulting count. Raises ResizeError."""
+        """Mark shard `number` for removal by the next resize, and return the reduced shard count.
+
+        Raises ResizeError.
+        """
         count = self._wanted or len(self._supervisor.shards)
         if not 0 <= number < count:
             raise ResizeError(f"there is no shard {number}")
@@ -134,7 +137,7 @@ class Resizer:
         return count - 1
 
     def forget_choice(self) -> None:
-        """Undo the last `choose`."""
+        """Unmark the shard that `choose` most recently marked for removal."""
         del self._chosen[-1:]
 
     @property
@@ -147,7 +150,7 @@ class Resizer:
 
     @property
     def error(self) -> str:
-        """Why the last resize left slots or shards behind, or ""."""
+        """The reason why the last resize did not finish moving slots or removing shards, or ""."""
         return self._error or next((job.error for job in self._jobs if job.error), "")
 
     @property
@@ -166,10 +169,10 @@ class Resizer:
         }
 
     async def resize(self, count: int, *, is_automatic: bool = False) -> None:
-        """Start any shards needed to reach `count`. Raises ResizeError.
+        """Begin changing the number of shards to `count`. Raises ResizeError.
 
-        Slots then move, and surplus shards are removed, in the background. A failed move ends the
-        resize if it `is_automatic`.
+        Return once any new shards have started. Slots then move, and surplus shards are removed, in
+        the background. With `is_automatic`, a failed move ends the resize instead of being retried.
         """
         await self.stop()
         self._jobs, self._error = [], ""
@@ -250,9 +253,9 @@ class Resizer:
         logger.info("Started %s (pid %d)", shard.name, shard.pid)
 
     async def _prepare(self, shard: Child) -> Step:
-        """Have a new shard create its files, and return the step that makes it join.
+        """Have a new shard create its files, and return a function that readies it to join.
 
-        Both raise Again, StartError.
+        Both this method and that function can raise Again or StartError.
         """
 
         async def start_log() -> Step:
@@ -323,9 +326,9 @@ class Resizer:
             raise ResizeCancelled
 
     async def _move(self, count: int) -> bool:
-        """Rebalance once; return whether only `count` shards own slots.
+        """Spread the slots over the first `count` shards, and wait for the moves to end.
 
-        Raises ResizeCancelled, MoveError.
+        Return whether the other shards now own no slots. Raises ResizeCancelled, MoveError.
         """
         shards = len(self._supervisor.shards)
         loads = mixed_loads(await self._moves.keys())
@@ -346,7 +349,11 @@ class Resizer:
         return all(owner < count for owner in self._moves.owners)
 
     async def _prepare_exit(self, shard: Child) -> Step:
-        """Return the step that makes a shard without slots dispensable. Both raise Again."""
+        """Prepare to remove a shard that has no slots, and return the step to run during the pause.
+
+        That step makes the workers stop using the shard, copies its cached scripts, and starts a
+        new AOF generation. Both this method and the step can raise Again.
+        """
         begin_generation, supervisor = await self._prepare_generation(), self._supervisor
 
         async def leave() -> None:

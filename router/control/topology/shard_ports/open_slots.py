@@ -57,7 +57,10 @@ NOT_SAVED: Final = b"ERR The cluster configuration file can't be written. Check 
 
 
 class OpenSlots:
-    """The migrating and importing slots of all nodes. Any change can also raise MoveError."""
+    """Tracks the slots that CLUSTER SETSLOT has marked as migrating or importing on each node.
+
+    The methods that change a slot's state can also raise MoveError.
+    """
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
         self._supervisor = supervisor
@@ -71,7 +74,7 @@ class OpenSlots:
         self._opening = -1  # a slot that is about to be opened or reassigned
 
     def keep_in(self, file: NodesFile) -> None:
-        """Restore the states from the nodes file, and persist later changes to it.
+        """Load the migrating and importing slots from the nodes file, and save later changes to it.
 
         A crash between writing the slot map and the nodes file leaves states for slots that already
         have their new owner. They are dropped, so that they cannot affect a later migration.
@@ -87,7 +90,7 @@ class OpenSlots:
 
     @property
     def state(self) -> list[list[int]]:
-        """The open slots, in the form that is sent to processes."""
+        """The migrating and importing slots, as [node, slot, peer, 1 if migrating else 0] lists."""
         return [
             [node, slot, peer, int(gives)]
             for (node, slot), (peer, gives) in sorted(self._states.items())
@@ -103,15 +106,21 @@ class OpenSlots:
         return self._moves.owners
 
     def is_open(self, slot: int) -> bool:
-        """Whether a slot's keys may be on two nodes. O(open slots)"""
+        """Return whether a slot is migrating or importing, so that two nodes may have its keys.
+
+        O(open slots)
+        """
         return slot == self._opening or any(slot == one for _, one in self._states)
 
     def has_open(self, node: int, *, gives: bool) -> bool:
-        """Whether a node has a migrating (`gives`) or importing slot. O(open slots)"""
+        """Return whether `node` has a migrating slot (if `gives`) or an importing one (if not).
+
+        O(open slots)
+        """
         return any(one == node and state[1] is gives for (one, _), state in self._states.items())
 
     def _require_still(self, slot: int) -> None:
-        """Raise CommandError if the slot is part of a whole-slot move."""
+        """Raise CommandError if the server is moving this slot, or has queued a move of it."""
         target = self._moves.target_of(slot)
         if target is not None:
             raise CommandError(ON_ITS_WAY % (slot, target))
@@ -123,7 +132,7 @@ class OpenSlots:
             raise CommandError(SHARD_LEAVES % leaving)
 
     async def open(self, node: int, slot: int, peer: int, *, gives: bool) -> None:
-        """Mark a node's slot as migrating to `peer` (`gives`), or importing from it.
+        """Mark `slot` on `node` as migrating to `peer` if `gives`, or else as importing from it.
 
         Raises CommandError.
         """
@@ -160,7 +169,10 @@ class OpenSlots:
             await self._tell_shards()
 
     async def close(self, node: int, slot: int) -> None:
-        """Make a slot stable on a node. Raises CommandError if its keys cannot be moved back."""
+        """Run CLUSTER SETSLOT STABLE: clear the migrating or importing state of `slot` on `node`.
+
+        Keys that were already migrated move back to the owner. Raises CommandError if they cannot.
+        """
         async with self._changing:
             await self._end(node, slot)
 
@@ -211,7 +223,10 @@ class OpenSlots:
         return sizes
 
     def _taker(self, slot: int) -> int | None:
-        """Return the node other than the owner that may have keys of this slot, or None."""
+        """Return the node that is importing `slot` from its owner, and so may have keys of it.
+
+        Return None unless both nodes have marked the slot for this migration.
+        """
         owner = self.owner(slot)
         peer, gives = self._states.get((owner, slot), (owner, False))
         return peer if gives and self._states.get((peer, slot)) == (owner, False) else None
@@ -241,20 +256,27 @@ class OpenSlots:
         await self._forget([(node, slot)])
 
     async def _gather(self, slot: int, source: int, target: int, most: int | None = None) -> None:
-        """Move up to `most` of a slot's keys, or all, between its nodes. Raises CommandError."""
+        """Move keys of `slot` from node `source` to node `target`. Raises CommandError.
+
+        `most` limits the number of keys; None moves all of them.
+        """
         message = GatherSlot(op="gather-slot", slot=slot, source=source, target=target, most=most)
         if not await self._ask_a_worker(message):
             raise CommandError(IS_DOWN % slot)
 
     async def move_keys(self, message: MoveKeys) -> Any:
-        """Have a worker run a shard port's MIGRATE: see router/worker/commands/key_moves.py."""
+        """Have a worker run a MIGRATE that arrived on a shard's port, and return its reply.
+
+        Return None if no worker answers. See router/worker/commands/key_moves.py.
+        """
         async with self._changing:  # or keys could reach a node whose import has ended
             return await self._ask_a_worker(message)
 
     async def others_keys(self, node: int, message: OthersKeys) -> bytes:
-        """Tell a node that has loaded a snapshot which of these keys the slot's other node has.
+        """Return one byte per key in `message`: 1 if the other node of the slot's migration has it.
 
-        If that node is loading a snapshot too, all the keys belong to the slot's owner.
+        `node` asks this after loading a snapshot. If the other node cannot answer, for example
+        because it is loading too, all the keys count as belonging to the slot's owner.
         """
         slot, keys = message["slot"], message["keys"]
         owner, taker = self.owner(slot), self._taker(slot)
@@ -277,7 +299,10 @@ class OpenSlots:
             await self._tell_workers()
 
     async def save(self) -> bool:
-        """Persist the state; return whether that worked. Without it a restart would lose keys."""
+        """Write the slot states to the nodes file, and return whether that succeeded.
+
+        A restart needs them to find the keys of a partly migrated slot.
+        """
         if self._file is None:
             return True
         slots = self._supervisor.plan.slots

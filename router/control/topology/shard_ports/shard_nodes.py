@@ -84,15 +84,19 @@ class ShardNodes:
             raise
 
     async def let_go(self, plan: Plan, place: int | None) -> None:
-        """Mark the node at `place` for removal, or clear the mark if None. Raises OSError."""
+        """Mark the node with index `place` for removal in the nodes file. Raises OSError.
+
+        If `place` is None, clear the mark.
+        """
         if self.file is not None:
             await DATA_DISK.run(self.file.let_go, place, plan.slots)
 
     async def remove(self, plan: Plan) -> None:
-        """Remove a node, after the last shard has stopped or failed to start.
+        """Remove a node and close its listeners, after the last shard stopped or failed to start.
 
-        If a different node was marked, the caller must pass the last shard's listeners to its
-        process. If the file cannot be updated, the next start removes the marked node (`let_go`).
+        This removes the node marked by `let_go`, or else the last one. A marked node's shard takes
+        over the last node's identity, so the caller must pass it the new listeners. If the nodes
+        file cannot be updated, the next start removes the marked node.
         """
         if self.file is None:
             return
@@ -139,7 +143,10 @@ class ShardNodes:
         return self.file is not None and bool(self.file.open_slots)
 
     def stage(self, settings: Settings) -> list[Staged]:
-        """Stage each shard's listeners for these settings. Raises ListenError."""
+        """Bind the shard ports that `settings` calls for, and return one staged change per shard.
+
+        Nothing takes effect until `commit`. Raises ListenError.
+        """
         staged: list[Staged] = []
         if not self.listeners:
             return staged
@@ -177,7 +184,10 @@ def _require_closed(path: str) -> None:
 
 
 def ports_of(settings: Settings, offsets: Sequence[int]) -> tuple[list[int], list[int]]:
-    """Return the ports and bus ports at these offsets. Logs and raises ListenError."""
+    """Return (client ports, cluster bus ports) for shards at these offsets from the base ports.
+
+    Logs and raises ListenError if there is no base port, or a port is out of range.
+    """
     port = settings["port"] or settings["tls-port"]
     if not port:
         logger.warning(

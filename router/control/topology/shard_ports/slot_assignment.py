@@ -34,7 +34,7 @@ HEARD_SECONDS: Final = 1.0
 
 
 class SlotAssignment:
-    """Tracks the slots that each node has dropped."""
+    """Tracks the slots that each node has dropped with CLUSTER DELSLOTS or a related command."""
 
     def __init__(self, supervisor: Supervisor, open_slots: OpenSlots) -> None:
         self._supervisor = supervisor
@@ -49,7 +49,10 @@ class SlotAssignment:
         self._open_slots.keep_in(file)
 
     def _own(self) -> dict[int, int]:
-        """Map each slot that its own owner has dropped to that owner. O(slots)"""
+        """Return {slot: owner} for slots that their owner dropped, for example with DELSLOTS.
+
+        O(slots)
+        """
         return {
             slot: node
             for node in list(self._dropped)
@@ -59,7 +62,7 @@ class SlotAssignment:
 
     @property
     def state(self) -> dict[int, bytes | None]:
-        """The mask of dropped slots for each node that has any."""
+        """{node: mask of its dropped slots}, for the nodes that have dropped slots. See `mask`."""
         return {node: self.mask(node) for node in list(self._dropped)}
 
     def slots_of(self, node: int) -> list[int]:
@@ -69,7 +72,10 @@ class SlotAssignment:
         return [slot for slot in range(SLOTS) if owners[slot] == node and slot not in unknown]
 
     def mask(self, node: int) -> bytes | None:
-        """Return the mask of a node's dropped slots, or None if it has none."""
+        """Return one byte per slot showing which slots `node` has dropped, or None if it has none.
+
+        A byte is DROPPED for the node's own slot, DROPPED_ANOTHERS for another node's, or 0.
+        """
         dropped = self._unknown(node)
         if not dropped:
             return None
@@ -79,7 +85,10 @@ class SlotAssignment:
         return bytes(found)
 
     def _unknown(self, node: int) -> dict[int, int]:
-        """Return a node's dropped slots, discarding any that have since changed owner. O(slots)"""
+        """Return {slot: owner} for the slots that `node` has dropped. O(slots)
+
+        Slots that have changed owner since then are forgotten first.
+        """
         dropped = self._dropped.get(node)
         if not dropped:
             return {}
@@ -89,7 +98,11 @@ class SlotAssignment:
         return left
 
     def require(self, node: int, ranges: Iterable[Sequence[int]], *, dropped: bool) -> list[int]:
-        """Expand ranges of slots that must all be dropped, or all not. Raises CommandError."""
+        """Return the slots in `ranges`, after validating them for ADDSLOTS or DELSLOTS.
+
+        If `dropped` is true, `node` must have dropped all of them, and otherwise none. Raises
+        CommandError if not, or if a range is reversed or a slot is repeated.
+        """
         known = self._unknown(node)
         found: dict[int, None] = {}
         for first, last in ranges:
@@ -123,9 +136,10 @@ class SlotAssignment:
             asyncio.get_running_loop().call_later(HEARD_SECONDS, self._hear_later, node, others)
 
     async def claim(self, node: int, slots: Sequence[int], *, later: bool) -> None:
-        """Make a node the owner of slots that it has dropped. Raises CommandError.
+        """Run CLUSTER ADDSLOTS: make `node` the owner of slots that it has dropped.
 
-        With `later`, return without waiting for the migration.
+        Other nodes' slots migrate to it with their keys. With `later`, return without waiting for
+        that. Raises CommandError.
         """
         await self.hear(node, slots)
         taking = self._open_slots.take_over(node, slots)
@@ -143,14 +157,17 @@ class SlotAssignment:
             logger.warning("Deferred CLUSTER ADDSLOTS failed: ERR %s", error)
 
     async def hear(self, node: int, slots: Iterable[int]) -> None:
-        """Clear these slots from a node's dropped ones, so that it knows their owners again."""
+        """Stop treating `slots` as dropped on `node`, so that it lists their owners again."""
         dropped = self._dropped.get(node, {})
         if any([dropped.pop(slot, None) is not None for slot in slots]):
             await self._open_slots.save()
             await self._tell(node)
 
     async def owners_changed(self) -> None:
-        """Clear the dropped slots that have changed owner, so they stay known if they move back."""
+        """Forget the dropped slots that have changed owner, and notify the affected nodes.
+
+        Otherwise such a slot would count as dropped again if it moved back.
+        """
         heard = [node for node, known in self._dropped.items() if self._unknown(node) != known]
         if heard:
             await self._open_slots.save()
@@ -158,7 +175,10 @@ class SlotAssignment:
             await self._tell(node)
 
     def _hear_later(self, node: int, slots: Sequence[int]) -> None:
-        """Restore other nodes' dropped slots, except any that this node now owns and dropped."""
+        """Make `node` relearn the owners of other nodes' slots that it dropped, as if by gossip.
+
+        Skip any of `slots` that `node` has since acquired and dropped as its own.
+        """
         dropped = self._dropped.get(node, {})
         others = [slot for slot in slots if dropped.get(slot, node) != node]
         self._supervisor.spawn(self.hear(node, others))

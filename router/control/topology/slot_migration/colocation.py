@@ -30,7 +30,7 @@ BYTES_MAX: Final = 64 << 20
 
 
 class Colocator:
-    """Applies the auto-unite policy."""
+    """Implements `auto-unite`: moves hot slots whose keys are used together to one shard."""
 
     def __init__(self, config: Config, moves: SlotMover) -> None:
         self._config = config
@@ -43,12 +43,16 @@ class Colocator:
         self._hot = HotSlots(lambda slot: moves.owners[slot], time.monotonic, self.unite)
 
     def note(self, samples: Iterable[Sequence[int]]) -> None:
-        """Count a worker's samples, each the slots of one cross-shard request."""
+        """Count a worker's samples to find hot slots. A sample lists one request's slots."""
         for slots in samples:
             self._hot.note(slots)
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
-        """Move a group of slots to one shard: where one of them is pinned, or else `shard`."""
+        """Start moving `slots` to one shard, if `auto-unite` is on and its limits allow it.
+
+        The target is `shard`, unless a recent move has pinned one of the slots to its current
+        shard.
+        """
         if self._config["cluster-enabled"]:
             return
         if not self._config["auto-unite"]:
@@ -84,7 +88,11 @@ class Colocator:
         logger.info("auto-unite: moving hot slots %s to shard %d", strays, target)
 
     def _review_last(self) -> None:
-        """Back off if the last move failed. Else pin its group, or the slots that stayed behind."""
+        """Act on the result of the last co-location move: if it failed, delay the next one.
+
+        Otherwise pin its slots to their shard for STAYS_SECONDS: the whole group, or only the slots
+        that did not move, if there are any.
+        """
         if self._last is None:
             return
         (job, group), self._last = self._last, None

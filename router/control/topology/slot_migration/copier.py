@@ -35,7 +35,10 @@ EMPTIED: Final = "a database was flushed or swapped"
 
 
 class Copier:
-    """Copies at the job's rate, or at full speed while commands are paused."""
+    """Copies the keys of migrating slots to the target shard.
+
+    It obeys the job's rate limit, except while client commands are paused.
+    """
 
     def __init__(self, holds: SlotPauses) -> None:
         self._holds = holds
@@ -43,9 +46,10 @@ class Copier:
     async def copy(
         self, job: Job, giver: Child, taker: Child, seconds: float, *, rests: bool = True
     ) -> int:
-        """Copy keys until few changes remain, and return their estimated size in bytes.
+        """Copy keys from `giver` to `taker`, and return an estimate of the bytes still to copy.
 
-        With `rests`, copying is throttled while the source is busy. Raises MoveError, Lost.
+        Changed keys are copied again until few remain or `seconds` have passed. With `rests`,
+        copying is throttled while the source is busy. Raises MoveError, Lost.
         """
         deadline = time.monotonic() + seconds
         left = 0
@@ -122,7 +126,7 @@ class Copier:
         return bool(job.step_bytes)
 
     def _charge(self, job: Job, copied: int) -> None:
-        """Count bytes towards the job's rate, unless commands wait for them."""
+        """Count `copied` bytes against the job's rate limit, unless client commands are paused."""
         if job.bytes_per_second and self._holds.held is None:
             now = asyncio.get_running_loop().time()
             job.copied_until = max(job.copied_until, now) + copied / job.bytes_per_second
@@ -136,7 +140,11 @@ class Copier:
             left = job.copied_until - clock()
 
     async def _ask_in_time(self, shard: Child, message: ReadSlots | PutSlots) -> Any:
-        """Like `ask`, with a deadline because commands are paused. Raises Lost on a timeout."""
+        """Send a request to a shard with a short deadline, and return its reply.
+
+        Use this while client commands are paused. Raises Lost on a timeout, or Again if no time is
+        left to start a read.
+        """
         if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
             raise Again("the pause has lasted too long")  # nothing is in transit, so the copy stays
         until = message["until"] = asyncio.get_running_loop().time() + seconds

@@ -47,7 +47,10 @@ SEALS_MAX: Final = 10
 
 @dataclass(eq=False, repr=False)
 class Cutover:
-    """Hands slots to their target. Until the slot map is committed they stay with the source."""
+    """Runs the last step of a slot migration, in which the target shard becomes the owner.
+
+    The source shard owns the slots until the new slot map is committed.
+    """
 
     _config: Config
     _supervisor: Supervisor
@@ -127,16 +130,16 @@ class Cutover:
         return [(process.epoch, process.ready) for process in everyone]
 
     async def _seal(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> None:
-        """Pause the slots, and copy everything that remains to the target."""
+        """Pause the commands on `slots`, and copy the remaining keys from `giver` to `taker`."""
         await self._holds.hold_for_move(slots, giver, taker)
         await self._copier.copy_rest(job, giver, taker, time.monotonic() + HELD_SECONDS_MAX)
 
     async def _seal_after_writes(
         self, job: Job, giver: Child, taker: Child, slots: list[int]
     ) -> None:
-        """Like `_seal`, but first copy the constantly changing keys with only writes paused.
+        """Copy frequently changed keys with only writes paused, then finish the copy with `_seal`.
 
-        If commands in flight make the seal time out, writes stay paused during the retry. Otherwise
+        If commands in flight make `_seal` time out, writes stay paused during the retry. Otherwise
         everything would have to be copied again. Raises MoveError, Again, Lost.
         """
         held: set[int] = set()
@@ -165,7 +168,10 @@ class Cutover:
     async def _copy_held(
         self, job: Job, giver: Child, taker: Child, held: set[int], deadline: float
     ) -> None:
-        """Copy until little remains, pausing writes to the changed slots, which join `held`."""
+        """Pause writes to the slots that still have changes, and copy until little is left.
+
+        The paused slots are added to `held`. Copying also stops at `deadline`.
+        """
         left = REST_BYTES_MAX + 1
         while left > REST_BYTES_MAX and time.monotonic() < deadline:
             held.update(await ask(giver, {"op": "slots-left"}))

@@ -58,7 +58,10 @@ class HotSlots:
             self._unite(group)
 
     def _unite_partners(self) -> None:
-        """Move a hot slot's partners to its shard together. Each is too rare to form a group."""
+        """For each hot slot, request that it share a shard with the slots used mostly with it.
+
+        They are requested together, because each of them is too rare to form a group by itself.
+        """
         stars: dict[int, set[int]] = {}
         for slots, count in self._sampled.items():
             if not slots or count < PARTNER_SAMPLES_MIN:
@@ -71,9 +74,10 @@ class HotSlots:
             self._unite(star)
 
     def _unite(self, slots: Collection[int]) -> None:
-        """Request that these slots move to the shard whose slots among them are used most.
+        """Request that `slots` move to one shard, unless they already share one.
 
-        That way a hot slot keeps its partners.
+        The target is the shard whose part of `slots` has the most samples, so that a hot slot stays
+        with the slots that were moved to it earlier.
         """
         shards: Counter[int] = Counter()
         for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):

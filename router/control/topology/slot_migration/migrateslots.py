@@ -53,7 +53,7 @@ class Migration:
 
 
 class Migrations:
-    """The migrations of all nodes, newest first."""
+    """Starts, lists and cancels the CLUSTER MIGRATESLOTS migrations of all nodes, newest first."""
 
     def __init__(self, moves: SlotMover) -> None:
         self._moves = moves

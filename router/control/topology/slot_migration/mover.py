@@ -100,11 +100,14 @@ class SlotMover:
 
     @property
     def owners(self) -> list[int]:
-        """The shard of each slot."""
+        """The index of the shard that owns each slot, as a list indexed by slot."""
         return self.ownership.owners
 
     async def keys(self, database: int | None = None, node: int | None = None) -> list[int]:
-        """Return each slot's key count, over all databases and shards or in one. O(slots)"""
+        """Return the number of keys in each slot. O(slots)
+
+        If `database` or `node` (a shard index) is given, count only the keys there.
+        """
         shards = self._supervisor.shards if node is None else [self._supervisor.shards[node]]
         found = await self._counts(shards, database)
         return [sum(counts) for counts in zip(*found, strict=True)] or [0] * SLOTS
@@ -252,7 +255,7 @@ class SlotMover:
             await self._move_batch(job, source, slots[: await self._batch(job, source, slots)])
 
     async def _batch(self, job: Job, source: int, slots: list[int]) -> int:
-        """Return how many of these slots, all on one shard, form the next batch."""
+        """Return how many of the leading `slots`, all on shard `source`, form the next batch."""
         used = self._supervisor.plan.page.shard(source, "used_memory")
         is_small, rate = used <= SMALL_SHARD_BYTES, job.bytes_per_second
         if not (is_small or rate):
@@ -287,7 +290,10 @@ class SlotMover:
             raise MoveError(str(reason)) from None
 
     def _room(self) -> int:
-        """Return the memory available for copies: the budget plus free maxmemory. 0: no limit."""
+        """Return how many bytes the copies of migrating keys may use, or 0 if there is no limit.
+
+        This is transit-memory-budget plus the unused part of maxmemory.
+        """
         budget = transit_budget(self._config.values)
         if not budget:
             return 0
@@ -295,7 +301,10 @@ class SlotMover:
         return budget + max(int(self._config["maxmemory"]) - used, 0)
 
     async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
-        """Return as many of the leading slots as there is memory to copy. Raises Lost."""
+        """Return the longest prefix of `slots` whose keys fit in the memory available for copies.
+
+        An optional job is cancelled unless all of them fit. Raises Lost.
+        """
         room = min(filter(None, (self._room(), job.bytes_max)), default=0)
         if not room:
             return slots
@@ -310,7 +319,7 @@ class SlotMover:
         return slots[:count]
 
     async def _transfer_usage(self, giver: Child, taker: Child) -> None:
-        """Count the moved keys at the target, but only once the source no longer does."""
+        """Shift the moved keys' memory usage from `giver` to `taker`, without counting it twice."""
         with contextlib.suppress(Lost):
             size = await ask(taker, {"op": "slots-received"})
             await ask(giver, {"op": "slots-credit", "bytes": size})

@@ -46,7 +46,11 @@ class Hysteresis:
     since: float | None = None  # when the skew rose above the threshold
 
     def judge(self, now: float, skew: float, threshold: float, delay: float) -> bool:
-        """Return True from when the skew has exceeded the threshold for `delay` until it is low."""
+        """Return whether to rebalance now, given `skew`, the fullest shard's excess over its share.
+
+        The result turns True once `skew` has exceeded `threshold` for `delay` seconds, and stays
+        True until `skew` falls to `threshold * LEFT`.
+        """
         if self.is_active:
             self.is_active = skew > threshold * LEFT
         elif skew <= threshold:
@@ -63,7 +67,10 @@ class Hysteresis:
 
 
 def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
-    """Return the trailing slots that form one step, including the idle ones between. O(slots)"""
+    """Return the tail of `slots` to move in one rebalancing step. O(slots)
+
+    It has at most SLOTS_AT_ONCE slots, of which at most LOADED_AT_ONCE have a nonzero load.
+    """
     loaded = 0
     for count, slot in enumerate(reversed(slots)):
         if loaded == LOADED_AT_ONCE or count == SLOTS_AT_ONCE:
@@ -73,7 +80,7 @@ def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
 
 
 class Rebalancing:
-    """Applies the auto-rebalance policy."""
+    """Implements `auto-rebalance`: moves slots away from a shard with much more than its share."""
 
     def __init__(self, config: Config, supervisor: Supervisor, moves: SlotMover) -> None:
         self._config = config
@@ -105,7 +112,10 @@ class Rebalancing:
         )
 
     async def look(self, measure: str, now: float) -> None:
-        """Measure the balance, and move some slots if that is due. Raises MoveError."""
+        """Compare the shards' loads, and move some slots if the imbalance has lasted long enough.
+
+        `measure` is "keys", "memory" or "operations". Raises MoveError.
+        """
         loads = await self._loads(measure)
         owners = self._moves.owners
         shares = [0.0] * len(self._supervisor.shards)
@@ -132,7 +142,10 @@ class Rebalancing:
             self._hysteresis.forget()
 
     async def _move_some(self, owners: Sequence[int], loads: Sequence[float], shards: int) -> int:
-        """Move the next slots of the plan, and return their number. Raises MoveError."""
+        """Move one small batch of slots to even out `loads`, and return how many moved.
+
+        Raises MoveError.
+        """
         for slots, _, target in make_plan(owners, loads, [1.0] * shards).moves:
             some = [
                 slot for slot in last_of(slots, loads) if not self._moves.ownership.is_open(slot)
@@ -143,7 +156,7 @@ class Rebalancing:
         return 0
 
     async def _loads(self, measure: str) -> list[float]:
-        """Return each slot's load by this measure. O(slots)"""
+        """Return each slot's load, by `measure`: "keys", "memory" or "operations". O(slots)"""
         if measure == "keys":
             return [float(keys) for keys in await self._moves.keys()]
         loads = [0.0] * SLOTS
