@@ -25,7 +25,7 @@ NOT_TLS: Final = "Unable to update TLS configuration. Check server logs."
 
 @dataclass(slots=True)
 class Change:
-    """A staged change, to be committed or abandoned."""
+    """New listeners and TLS settings prepared for a CONFIG SET, to be committed or abandoned."""
 
     sockets: Staged | None = None
     members: list[Staged] = field(default_factory=list)  # for the shard ports
@@ -52,7 +52,10 @@ class Endpoint:
     certificates: CertificateWatcher
 
     def stage(self, changes: Mapping[str, Any]) -> Change:
-        """Perform every step that can fail. On SetError, nothing has changed."""
+        """Bind the sockets and load the certificates that `changes` needs, without using them yet.
+
+        Return the Change to pass to `commit`. On SetError, nothing has changed.
+        """
         settings = {**self._config.values, **changes}
         change = Change()
         if not tls_context.DIRECTIVES.isdisjoint(changes):

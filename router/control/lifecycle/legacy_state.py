@@ -114,7 +114,10 @@ def _add_users(state: RuntimeState, acl: Acl, lines: list[bytes], *, edited: boo
 
 
 def _query(listener: Listener, config: Config, password: bytes) -> list[bytes]:
-    """The raw replies to QUERIES. Raises OSError, ValueError."""
+    """Send QUERIES to the old server at `listener`'s address, and return the raw replies.
+
+    Raises OSError, ValueError.
+    """
     commands = [(b"AUTH", password)] if password else []
     request = b"".join(map(encode, (*commands, *QUERIES, (b"QUIT",))))
     with contextlib.ExitStack() as stack:

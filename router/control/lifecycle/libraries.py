@@ -1,4 +1,4 @@
-"""Function libraries and search indexes for a new shard process: all shards have the same."""
+"""Gets the function libraries and search indexes for a new shard process from another shard."""
 
 from __future__ import annotations
 

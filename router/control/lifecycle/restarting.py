@@ -138,16 +138,20 @@ class Restarts:
     async def drain(
         self, processes: Sequence[Child], grace_seconds: float, *, alone: bool
     ) -> list[dict[str, Any]]:
-        """Drain the processes' clients, and return the replies (sessions/host/draining)."""
+        """Make `processes` stop accepting and close their clients, and return their reports.
+
+        `alone` means that no other process accepts connections. Processes that do not reply are
+        left out. See sessions/host/draining.
+        """
         message: Drain = {"op": "drain", "grace": grace_seconds, "alone": alone}
         seconds_max = 2 * grace_seconds + FAREWELL_SECONDS + self._end_seconds
         answers = await self._supervisor.ask(processes, message, seconds_max)
         return [answer for answer in answers if answer]
 
     async def _restart_shard(self, shard: Child) -> float:
-        """Restart a shard, and return the pause in seconds.
+        """Restart a shard, and return how many seconds its commands were paused.
 
-        Raises MoveError, RestartError or SaveError, in which case it keeps running.
+        Raises MoveError, RestartError or SaveError, in which case the old process keeps running.
         """
         async with self._rewriter.when_complete(Operation.RELOAD_SHARD):
             logged = self._rewriter.is_on

@@ -63,7 +63,10 @@ class RuntimeState:
         return cls(fields["directives"], fields["users"], fields.get("has_temporary_link", False))
 
     def restore(self, config: Config, acl: Acl) -> None:
-        """Merge into a freshly loaded configuration. Raises UpgradeError."""
+        """Apply the saved runtime changes to a freshly loaded `config` and `acl`.
+
+        Raises UpgradeError.
+        """
         self._restore_users(acl)
         self._restore_directives(config)
 
@@ -115,10 +118,13 @@ def is_carried(name: str) -> bool:
 
 
 def is_open(rules: UserRules) -> bool:
-    """Whether anyone can log in as this user."""
+    """Return whether these ACL rules let anyone log in: the user is enabled and has no password."""
     return rules is not None and {"on", "nopass"} <= set(rules)
 
 
 def as_text(name: str, value: Any) -> str:
-    """A value as CONFIG SET takes it. CONFIG GET's form can omit a keyspace event class."""
+    """Format the value of directive `name` as an argument for CONFIG SET.
+
+    CONFIG GET's format will not do, because it can omit a keyspace event class.
+    """
     return value if isinstance(value, str) else BY_NAME[name].kind.show(value)

@@ -1,4 +1,4 @@
-"""Carry the cached Lua scripts through an upgrade or a merge. No data file holds them."""
+"""Preserves cached Lua scripts across an upgrade or a shard's removal. No data file holds them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ASK_SECONDS_MAX: Final = 30.0
 
 
 async def collect_scripts(supervisor: Supervisor) -> bytes:
-    """The scripts of all shards, encoded for `restore_scripts`."""
+    """Return the cached Lua scripts of all shards, encoded for `restore_scripts`."""
     request: ExportScripts = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
     evictable: dict[bytes, bool] = {}
     for answer in await supervisor.ask(supervisor.shards, request, ASK_SECONDS_MAX):

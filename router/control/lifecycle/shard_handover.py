@@ -11,10 +11,11 @@ from router.control.supervisor.child import Child
 
 
 async def save_for_successor(saver: Saver, shard: Child) -> tuple[Path, int]:
-    """Write a shard's data to a file that is not part of any snapshot. Raises SaveError.
+    """Write a shard's data to a file for its replacement process to load. Raises SaveError.
 
-    Return the file and the shard's unsaved changes. No command may need the shard meanwhile, and it
-    stays paused afterwards.
+    Return the file's path and the shard's number of unsaved changes. The file is not part of any
+    snapshot. The caller must have paused the shard's commands, and the shard stays paused
+    afterwards.
     """
     path = saver.files.folder_of(shard) / layout.FOR_SUCCESSOR
     try:

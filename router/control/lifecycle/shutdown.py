@@ -131,7 +131,11 @@ class Shutdown:
             raise
 
     async def _wait_for_replicas(self, flags: Collection[str]) -> None:
-        """Wait for the replicas to catch up. Concurrent requests share the wait; NOW ends it."""
+        """Pause writes, and wait for the replicas to catch up before shutting down.
+
+        Concurrent shutdown requests share one wait, and a "now" in `flags` ends it. Raises
+        ShutdownRefused if the shutdown is aborted.
+        """
         if self._catching_up is None or self._catching_up.done():
             seconds = 0 if "now" in flags else self._config["shutdown-timeout"]
             self._hurry.clear()
@@ -160,9 +164,9 @@ class Shutdown:
                 may_retry &= retries[down.shard.index] < SAVE_RETRIES_MAX
 
     async def _wait_for(self, down: ShardDown, flags: Collection[str]) -> bool:
-        """Wait until the final save is worth retrying; False on timeout.
+        """Wait for the shard that failed the final save to restart. Return False on a timeout.
 
-        Loading may take any time, unless the shutdown is forced.
+        While the shard is loading its data there is no timeout, unless `flags` has "force".
         """
         logger.warning("Waiting for %s to restart before the final save.", down.shard.name)
         is_forced = "force" in flags
@@ -179,7 +183,7 @@ class Shutdown:
         self.begun.clear()
 
     def resume(self) -> None:
-        """Undo `rest`, because the children are being started again."""
+        """Return to the normal running state, because a failed upgrade restarts the children."""
         self._resting = self.saved = False
         self._on_leaving(False)
         self.begun.clear()
@@ -222,7 +226,7 @@ class Shutdown:
 
     @property
     def timeout_seconds(self) -> float:
-        """How long commands in flight may take to finish."""
+        """The number of seconds that commands in flight have to finish during this shutdown."""
         left = 0 if self._now else self._config["shutdown-timeout"] - self._waited
         return max(left, NOW_SECONDS)
 

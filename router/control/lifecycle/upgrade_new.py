@@ -55,7 +55,10 @@ REPLACED: Final = -2
 
 
 class Packet(TypedDict, total=False):
-    """The fields of the messages above. Released versions send and expect them."""
+    """The fields of the JSON messages between the old and the new server of an upgrade.
+
+    Released versions send and expect these fields.
+    """
 
     listeners: list[str]
     has_state: bool
@@ -75,7 +78,10 @@ class UpgradeError(Exception):
 
 
 class Predecessor:
-    """The link to the server that this process replaces. Without one, the methods do nothing."""
+    """The connection to the old server that this process replaces in a live upgrade.
+
+    If this process was not started by an upgrade, the methods do nothing.
+    """
 
     def __init__(self, channel: socket.socket | None) -> None:
         self._channel = channel
@@ -94,7 +100,10 @@ class Predecessor:
 
     @classmethod
     def found(cls) -> Predecessor:
-        """Create from the SHARDIS_PREDECESSOR variable, and remove it from the environment."""
+        """Connect to the old server through the descriptor named in SHARDIS_PREDECESSOR, if set.
+
+        The variable is removed from the environment.
+        """
         descriptor = os.environ.pop(VARIABLE, "")
         if not descriptor:
             return cls(None)
@@ -116,7 +125,10 @@ class Predecessor:
         return int(struct.unpack("3i", credentials)[0])
 
     def fetch_state(self) -> bytes | None:
-        """Fetch the old server's RuntimeState; None if it is too old. Raises UpgradeError."""
+        """Return the old server's encoded RuntimeState. Raises UpgradeError.
+
+        Return None if there is no old server, or if its version cannot send its state.
+        """
         if self._channel is None or not self._has_state:
             return None
         try:

@@ -145,7 +145,10 @@ def _start_program(channel: socket.socket) -> None:
 
 
 def _discard_input(channel: socket.socket) -> None:
-    """Read the listeners. Exiting with unread packets would reset the channel."""
+    """Read and discard the packets that carry the listening sockets.
+
+    Exiting with unread packets would reset the channel.
+    """
     while unpack(channel.recv(PACKET_BYTES_MAX)).get("listeners"):
         pass
 
@@ -191,7 +194,10 @@ class Upgrade:
         }
 
     def resumption(self) -> Callable[[], Awaitable[None]] | None:
-        """Return the work to do before serving clients after an upgrade or a rollback, if any."""
+        """Return a function that restores the cached scripts, to run before clients are served.
+
+        Return None unless this start follows an upgrade or its rollback.
+        """
         scripts, self._scripts, self.predecessor.scripts = self._scripts, None, None
         return None if scripts is None else partial(restore_scripts, self._supervisor, scripts)
 
