@@ -1,4 +1,4 @@
-"""Keeps the replication history across a clean shutdown or upgrade, to avoid a full sync.
+"""Preserves the replication ID and offset across a shutdown or upgrade, to avoid a full sync.
 
 Writes are paused and the replicas catch up. The position is then stored in the final snapshot, or
 in a marker file if the AOF is on, and the next start resumes from it.
@@ -56,9 +56,10 @@ class Continuity:
         self._marked = take_position(self._rewriter.place.path, self._config)
 
     def restore(self, *, from_aof: bool) -> None:
-        """Resume the stored replication position. Raises OSError.
+        """Continue replication from the ID and offset stored at the last shutdown. Raises OSError.
 
-        Call before the first fork, once the data files are in order.
+        They come from the AOF's marker file if `from_aof`, and otherwise from the snapshot. Call
+        this before the first fork, once the data files are in order.
         """
         replication = self._replication
         self._final = None
@@ -75,7 +76,10 @@ class Continuity:
         replication.prepare(position)
 
     async def wait_for_replicas(self, seconds: float, interrupt: asyncio.Event) -> None:
-        """Pause writes until `cancel`, and give the replicas this long to catch up."""
+        """Pause writes, and wait up to `seconds` for the replicas to catch up.
+
+        Setting `interrupt` ends the wait early. Writes stay paused until `cancel` is called.
+        """
         replication = self._replication
         if not replication.replicator.ready.is_set() or self._supervisor.is_loading:
             return
@@ -136,7 +140,10 @@ def _follower_lags(status: Status, offset: int) -> bool:
 
 
 def _is_behind(status: Status, final: Status) -> bool:
-    """Return whether replicas are lagging, or have yet to reconnect after the history ended."""
+    """Return whether any replica has yet to reach the offset in `final`.
+
+    If the replication ID has changed since `final`, replicas that have not reconnected count too.
+    """
     has_ended = final.has_backlog and status.replid != final.replid
     is_missing = has_ended and len(status.replicas) < len(final.replicas)
     return is_missing or bool(_lagging(status, final.offset))

@@ -1,4 +1,4 @@
-"""Decides when a loss of data damages the dataset, and when the damage ends."""
+"""Marks the dataset as damaged after a loss of data, and clears the mark once it is resolved."""
 
 from __future__ import annotations
 
@@ -34,9 +34,10 @@ class DataLoss:
             self.data_lost(f"{child.name} crashed without a complete AOF")
 
     def data_lost(self, reason: str, awaited: int | None = None) -> None:
-        """Handle a loss of data.
+        """Record a loss of data, and mark the dataset as damaged if `shard-loss-policy` says so.
 
-        `awaited` is a shard whose AOF files may yet be put back; see `aof_reloaded`.
+        `awaited` is the index of a shard whose AOF files an operator may still put back, which
+        would undo the loss. See `aof_reloaded`.
         """
         self._replication.note_loss()
         if self._replication.is_replicated and self._config["shard-loss-policy"] == "stop":
@@ -45,9 +46,10 @@ class DataLoss:
             self._replication.update_refusals()
 
     def aof_reloaded(self, shard: int, is_complete: bool) -> None:
-        """Clear the damage if this shard was the last one awaited, and its AOF is complete again.
+        """Handle the restart of a shard whose AOF had lost data.
 
-        A replica needs its full sync in any case.
+        Clear the damaged state if the AOF `is_complete` again and no other shard's AOF is missing.
+        A replica stays damaged, because it needs a full sync in any case.
         """
         awaited = self._replication.damage.awaited
         if not is_complete or self._replication.primary is not None:
@@ -64,7 +66,10 @@ class DataLoss:
             self._clear()
 
     def accept_loss(self) -> Awaitable[None]:
-        """Serve the dataset as it is. Replicas that sync from here lose the same keys."""
+        """Clear the damaged state, and serve the dataset without the lost keys.
+
+        Replicas that sync from this server lose the same keys.
+        """
         logger.warning("Data loss accepted (%s)", self._replication.damage.reason)
         self._clear()
         return self._refusals.tell()

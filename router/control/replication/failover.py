@@ -20,7 +20,7 @@ State = Literal["no-failover", "waiting-for-sync", "failover-in-progress"]
 
 
 def replicas_at(status: Status, address: Address | None) -> list[ReplicaStatus]:
-    """The replicas that announce this address; all of them for None."""
+    """Return the replicas that announce `address`, or all replicas if it is None."""
     return [
         replica
         for replica in status.replicas
@@ -45,7 +45,10 @@ class Failover:
 
     @property
     def _crashes(self) -> int:
-        """Count shard and replicator crashes. After a new one, PSYNC FAILOVER is not sent."""
+        """The number of shard and replicator crashes so far.
+
+        If it increases during a failover, PSYNC FAILOVER is no longer sent.
+        """
         replicator = self._replication.replicator.child
         return self._replication.crashes + (0 if replicator is None else replicator.restarts)
 
@@ -107,7 +110,7 @@ class Failover:
     async def _synced_replica(self) -> Address | None:
         """Wait for a replica to catch up, and return its address.
 
-        Return None if the history ends, because no replica can sync while a failover runs.
+        Return None if the replicas would need a full sync, which cannot run during a failover.
         """
         status = await self._replication.writes.final_status()
         while self._replication.position_of(status) or _awaits_snapshot(status):

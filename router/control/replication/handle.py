@@ -1,4 +1,4 @@
-"""The router's handle on the replicator: starts it on first use and keeps its last status."""
+"""Starts the replicator process on first use, sends it orders, and keeps its last status."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 class ReplicatorHandle:
-    """The router's handle on the replicator.
+    """Starts and stops the replicator process, sends it orders, and keeps its last status.
 
     `on_status` is called whenever `status` has been replaced.
     """
@@ -44,7 +44,7 @@ class ReplicatorHandle:
         await self.ready.wait()
 
     async def stop_if_unused(self, is_needed: Callable[[], bool]) -> None:
-        """Stop the replicator, so that cross-shard writes need no locks again.
+        """Stop the replicator if nothing uses it, so that cross-shard writes need no locks again.
 
         `is_needed` reports uses that the replicator may not know about yet when it replies.
         """
@@ -74,12 +74,18 @@ class ReplicatorHandle:
             self.child.link.notify(order.encode())
 
     def end_history(self, crashes: int) -> None:
-        """End the replication history after a shard crash, unless that is deferred."""
+        """Tell the replicator that a shard has crashed, which rules out partial resyncs.
+
+        `crashes` is the number of shard crashes so far. Nothing is sent if `defers_end()` is true.
+        """
         if not self.defers_end():
             self.tell(orders.EndHistory(crashes))
 
     async def refresh(self, drain_seconds: float = 0) -> Status:
-        """The current status, or the last known one if the replicator cannot answer."""
+        """Return the replicator's current status, or the last known one if it cannot answer.
+
+        The replicator first waits up to `drain_seconds` for pending writes to reach its stream.
+        """
         if self.child is not None and self.child.ready:
             message = orders.Describe(drain_seconds).encode()
             (answer,) = await self._supervisor.ask([self.child], message, STATUS_SECONDS_MAX)
@@ -90,7 +96,8 @@ class ReplicatorHandle:
     async def locate(self, path_of: Callable[[str, int], str]) -> str:
         """Wait until the replicator runs, and return the path of one of its sockets.
 
-        Raises ControlClosed, ControlFailure.
+        `path_of` builds that path from the socket directory and the replicator's epoch. Raises
+        ControlClosed, ControlFailure.
         """
         await self.ready.wait()
         if not self._supervisor.relinker.repair_directory():
@@ -112,9 +119,10 @@ class ReplicatorHandle:
         return status
 
     def died(self, crashes: int) -> None:
-        """Handle the replicator's death.
+        """Reset the cached status after the replicator has exited.
 
-        Its replacement starts from a later offset, unless the checkpoint preserves the history.
+        Its replacement starts from a later offset, unless the checkpoint lets it continue the same
+        replication history. `crashes` is the number of shard crashes so far.
         """
         if self._supervisor.stopping or self.status.is_unused:
             self.checkpoint.use(False)

@@ -25,7 +25,10 @@ POSITION_FILE: Final = "shardis-replication.json"
 
 
 class Damage:
-    """Records why the dataset is known to be incomplete. `reason` is "" if it is not."""
+    """Records why the dataset is known to be incomplete, in memory and in a marker file.
+
+    `reason` is "" while the dataset is intact.
+    """
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -43,7 +46,11 @@ class Damage:
                 self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"
 
     def set(self, reason: str, awaited: int | None = None) -> None:
-        """Record the damage. It is durable before a shard restarts, unless the disk fails."""
+        """Mark the dataset as damaged for `reason`, and queue a write of the marker file.
+
+        The file is durable before any shard restarts, unless the disk fails. `awaited` is a shard
+        that would undo the damage by loading a complete AOF, or None if no reload can.
+        """
         if awaited is None:
             self.awaited.clear()
         elif self.awaited or not self.reason:
@@ -68,7 +75,7 @@ class Damage:
 
 
 class Replicated:
-    """Whether other servers may come to this one for their data, also after a restart."""
+    """Records in a marker file whether replicas may sync from this server, to survive a restart."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -101,7 +108,10 @@ def write_position(directory: Path, config: Config, position: Position) -> None:
 
 
 def take_position(directory: Path, config: Config) -> Position | None:
-    """Read and durably remove the record; None if the AOF has changed since. Raises OSError."""
+    """Return the replication position that `write_position` stored, and durably delete its file.
+
+    Return None if the file is missing or invalid, or the AOF has changed since. Raises OSError.
+    """
     path = directory / POSITION_FILE
     if not path.exists():
         return None

@@ -1,4 +1,4 @@
-"""Keeps the primary-port of a group's member closed while it cannot lead to a primary.
+"""Keeps a group member's primary-port closed while it is not the primary and cannot relay to it.
 
 A refused connection sends a client on to another server, whereas an accepted one would time out.
 """
@@ -22,9 +22,9 @@ NO_ROUTE_SECONDS_MAX: Final = 3.0
 
 @dataclass(eq=False, repr=False)
 class PortGate:
-    """Opens and closes primary-port, which starts closed.
+    """Opens primary-port while it leads to a primary, and closes it otherwise. It starts closed.
 
-    `set_port` returns False if it has to be retried.
+    `set_port` opens or closes the port, and returns False if that failed and must be retried.
     """
 
     _replication: Replication
@@ -39,7 +39,10 @@ class PortGate:
         self.is_open = False
 
     async def allow(self, is_allowed: bool) -> bool:
-        """Set the isolation monitor's verdict. Return False if the call must be retried."""
+        """Allow or forbid opening primary-port, as the isolation monitor has decided.
+
+        Return False if the port could not be switched, so that the call must be retried.
+        """
         self._is_allowed = is_allowed
         return await self.check(time.monotonic())
 

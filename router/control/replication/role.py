@@ -1,4 +1,4 @@
-"""The server's role, and what follows from it: which commands are refused.
+"""Manages the server's replication role, and which commands are refused because of it.
 
 `follow` and `promote` only record the role, so they are safe inside EXEC. One task then puts the
 latest role in force, with writes paused:
@@ -62,7 +62,10 @@ def _as_directive(primary: Address | None) -> str:
 
 @dataclass(eq=False, repr=False)
 class Replication:
-    """Manages the server's replication role. `on_role` is told whether it is a replica."""
+    """Manages the server's replication role.
+
+    `on_role` is called on each role change, with True if the server is now a replica.
+    """
 
     _config: Config
     _supervisor: Supervisor
@@ -208,9 +211,10 @@ class Replication:
         return status
 
     async def acks(self, *, in_exec: bool) -> Status:
-        """Return the status with the acknowledgement counts for WAIT.
+        """Return the replication status, including the acknowledgement counts that WAIT needs.
 
-        Inside EXEC or a script the wait is limited, as the caller may be holding up the stream.
+        With `in_exec` (inside EXEC or a script), wait only briefly for pending writes, because the
+        caller may be holding up the replication stream.
         """
         if in_exec:
             return await self.replicator.refresh(DRAIN_IN_EXEC_SECONDS)
@@ -224,7 +228,7 @@ class Replication:
     # Start
 
     def forget_role(self) -> None:
-        """Leave the role to the sentinels, whatever the configuration says.
+        """Discard the configured role, and wait as a replica until the sentinels assign one.
 
         Call before `prepare`.
         """
@@ -232,7 +236,10 @@ class Replication:
         self._config.commit({"replicaof": _as_directive(UNKNOWN_PRIMARY)})
 
     def prepare(self, position: Position | None) -> None:
-        """Prepare to load the dataset as it was at `position`. Call before the first fork."""
+        """Reset the replication state before the dataset is loaded. Call before the first fork.
+
+        `position` is the replication ID and offset stored with the data, or None if there is none.
+        """
         self._is_serving = self.writes.is_frozen = False
         self._pause.holds.clear()
         self._in_force, self._resume_at, self.loaded_at = self.primary, position, position
@@ -249,7 +256,7 @@ class Replication:
         await self.settled()
 
     async def run(self) -> None:
-        """Periodically update the refusals and the write pause, and stop an unused replicator."""
+        """Periodically update refused and paused commands, and stop an unused replicator."""
         while True:
             if self.replicator.child is None and not self.is_replicated:
                 await self.replicator.ready.wait()
@@ -262,9 +269,10 @@ class Replication:
                 await self.replicator.stop_if_unused(self._needs_replicator)
 
     def _needs_replicator(self) -> bool:
-        """Whether the server is a replica, is changing its role, or is stopping.
+        """Return whether the replicator must keep running even if it reports no replicas.
 
-        Paused writes count too: every role change, failover, shutdown and upgrade pauses them.
+        It must if the server is a replica, is changing its role, is stopping, or has paused writes,
+        as every role change, failover, shutdown and upgrade does.
         """
         is_changing = bool(self._pause.holds) or not self._settled.is_set()
         return self.primary is not None or is_changing or self._supervisor.stopping
@@ -276,7 +284,7 @@ class Replication:
         self._set_primary((host, port))
 
     def restart_stopped_link(self) -> None:
-        """If the link has stopped at bad input, begin a full sync."""
+        """Begin a full sync if replication from the primary has stopped because of bad input."""
         if self.primary is not None and self.replicator.status.link.stopped:
             self.follow(*self.primary)
 
@@ -286,7 +294,7 @@ class Replication:
             self._set_primary(None)
 
     async def settled(self) -> None:
-        """Return when the recorded role is in force. Inside EXEC this would deadlock."""
+        """Wait until the latest role change has taken effect. Inside EXEC this would deadlock."""
         await self._settled.wait()
 
     async def settled_in_exec(self) -> None:
@@ -379,7 +387,10 @@ class Replication:
         self.is_blank = not (any(counts) or self.is_link_up)
 
     def _recount(self) -> None:
-        """Count a blank replica's keys again, since a shard that missed the count may have some."""
+        """Recount the keys in the background if this replica is believed to be empty (`is_blank`).
+
+        A shard that missed the last count may have keys.
+        """
         if self.is_blank and self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())
 
@@ -390,7 +401,10 @@ class Replication:
             await self._supervisor.ask(self._supervisor.everyone, message)
 
     async def position(self) -> Position | None:
-        """Return the dataset's position in its history. All shards must be paused."""
+        """Return the dataset's replication ID, offset and database, or None if they are unknown.
+
+        All shards must be paused.
+        """
         child = self.replicator.child
         if child is None or not child.ready:
             return None
@@ -433,7 +447,7 @@ class Replication:
         self.on_update()
 
     async def reconfigure(self) -> None:
-        """Apply a CONFIG SET."""
+        """Refresh the replication status and the refused commands after a CONFIG SET."""
         self.on_configure()
         await self.replicator.refresh()
         self.update_refusals()
@@ -460,7 +474,10 @@ class Replication:
     # Crashes
 
     def accept_unsynced(self) -> bool:
-        """Let the sentinels elect a replica that has not synced. Returns whether it was barred."""
+        """Let the sentinels elect this replica although it has not synced yet.
+
+        Return whether the missing sync had barred it from election.
+        """
         was_barred = self._has_sentinels and self._awaits_sync and self.primary is not None
         if was_barred:
             logger.warning("Possible data loss accepted: this replica is eligible without a sync")
@@ -498,7 +515,7 @@ class Replication:
         self.replicator.end_history(self.crashes)
 
     def note_loss(self) -> None:
-        """Report that keys may be lost, and check whether this replica has become blank."""
+        """Call `on_loss` because keys may be lost, and check whether this replica is now empty."""
         self.on_loss()
         if self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())

@@ -1,4 +1,4 @@
-"""Before an operation that would stall the primary of a group, it hands its role over."""
+"""Hands a group's primary role to a replica before an operation that would stall the server."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ NO_HANDOVER: Final = (
 
 
 def could_be_deposed(config: Config, replication: Replication) -> bool:
-    """Whether sentinels would answer a stall with a failover."""
+    """Return whether sentinels would fail over if this server stalled.
+
+    They would if it is the primary of a group and has replicas.
+    """
     has_replicas = bool(replication.replicator.status.replicas)
     return bool(config["sentinel-group"]) and replication.primary is None and has_replicas
 
@@ -23,7 +26,10 @@ def could_be_deposed(config: Config, replication: Replication) -> bool:
 async def step_aside(
     config: Config, replication: Replication, hand_over: Callable[[], Awaitable[None]]
 ) -> str:
-    """Hand over first if this primary could be deposed. Return why not to proceed, or ""."""
+    """Hand the primary role to a replica if a stall would make the sentinels fail over.
+
+    Return "" if the caller may now stall the server, or an error message if the handover failed.
+    """
     if could_be_deposed(config, replication):
         logger.info("Handing over to a replica first")
         await hand_over()

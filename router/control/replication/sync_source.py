@@ -1,4 +1,4 @@
-"""The router's part of the replication stream: switching it on, and the cut for a full sync.
+"""The router's part on a primary: turns the replication stream on, and takes sync snapshots.
 
 A sync's snapshot counts as a background save until the shards have sent it. Slots cannot move
 meanwhile, and whatever aborts a background save aborts it too.
@@ -27,7 +27,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 @dataclass(eq=False, repr=False)
 class SyncSource:
-    """Handles a request of the replicator: a stream switch, or a full sync's snapshot."""
+    """Handles the replicator's requests: turn the stream on or off, or take a sync snapshot."""
 
     _config: Config
     _supervisor: Supervisor
@@ -41,9 +41,10 @@ class SyncSource:
         return self._supervisor.to_its_end(self._snapshot(message))
 
     async def _switch(self, message: Switch) -> None:
-        """Send a stream switch to all live shards. Raises ControlFailure.
+        """Forward a request to turn the replication stream on or off to all live shards.
 
-        A shard that is down finds the stream when it starts.
+        A shard that is down learns the state of the replication stream when it starts. Raises
+        ControlFailure.
         """
         for shard in list(self._supervisor.shards):
             if shard.link is not None:

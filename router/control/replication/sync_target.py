@@ -41,8 +41,8 @@ def _step(step: SyncStage, libraries: Sequence[bytes] = ()) -> SyncStep:
 class SyncTarget:
     """Coordinates a replica's full sync.
 
-    `on_loss` is called if a failed sync or round leaves the dataset incomplete, and `on_replaced`
-    once a sync has replaced it.
+    `on_loss` is called if a failed sync, or a failed batch of the primary's commands, leaves the
+    dataset incomplete. `on_replaced` is called once a sync has replaced the dataset.
     """
 
     _config: Config
@@ -178,9 +178,10 @@ class SyncTarget:
             await self._end()
 
     def _flush(self, has_keys: bool) -> ToChild:
-        """Build the flush step.
+        """Record that the old data is being flushed, and return the flush request for the shards.
 
-        Called once the shards are paused, which a busy script can prevent.
+        `has_keys` says whether that deletes any keys. Call this only once the shards are paused,
+        because a busy script can make the pause fail.
         """
         if self._scheduler.is_ending:
             raise SaveError(SHUTTING_DOWN)
@@ -194,7 +195,10 @@ class SyncTarget:
         return _step("stop-log")
 
     async def _end(self) -> None:
-        """Drop whatever is still staged, and bring the files in line with the dataset."""
+        """End the full sync, successful or not, and discard any keys that were not committed.
+
+        If the dataset has changed, start an AOF rewrite or schedule a save.
+        """
         if not self.is_active or (self._saver.is_flushed_for_sync and self._scheduler.is_ending):
             return
         if self._dropped_keys:

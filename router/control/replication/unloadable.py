@@ -41,8 +41,9 @@ def set_aside_unloadable(
 ) -> None:
     """Move aside the files that an exited shard cannot load, if its data may be given up.
 
-    Its successor then starts empty, and a full sync follows. The failure has to outlast the grace
-    period, so that a passing one costs no data.
+    That is allowed on a replica, which then gets a full sync, or after the operator has accepted
+    the loss. The shard restarts empty. On a replica the failure must outlast the grace period, so
+    that a transient one costs no data.
     """
     if not child.unloadable:
         return
@@ -81,7 +82,10 @@ def _rename_snapshot(directory: Path, name: str) -> None:
 
 
 def _replace_aof(child: Child, directory: Path, empty: Manifest, *, only_deleted: bool) -> None:
-    """Move a shard's AOF aside and create an empty one, as a missing AOF never counts as empty."""
+    """Move a shard's AOF aside and create an empty one, because a missing AOF would fail to load.
+
+    With `only_deleted`, do nothing if the AOF's directory still exists.
+    """
     kept = directory.with_name(directory.name + SUFFIX)
     path = path_of(directory, empty.name)
     increment = directory / empty.add_increment().name

@@ -20,7 +20,7 @@ CONFIRM_SECONDS_MAX: Final = 5.0
 
 @dataclass(eq=False, repr=False)
 class WritePause:
-    """Writes stay paused while any reason holds them."""
+    """Pauses writes for named reasons, and resumes them once every reason has been released."""
 
     _supervisor: Supervisor
     _pause: ClientPause
@@ -28,7 +28,10 @@ class WritePause:
     is_frozen: bool = False  # as the replicator knows it
 
     def hold(self, reason: str, seconds: float | None = None) -> None:
-        """Postpone new writes, expiry and the stream's PINGs."""
+        """Pause new writes, key expiry and replication PINGs until `release(reason)`.
+
+        If `seconds` is given, the pause also ends after that long.
+        """
         self._pause.hold(reason, seconds)
         self.announce()
         self.update_freeze()
@@ -39,22 +42,29 @@ class WritePause:
             self.update_freeze()
 
     async def confirm(self) -> None:
-        """Wait until the processes with clients apply the current pause and refusals.
+        """Wait until the processes with clients have applied the current pause and write errors.
 
-        Unlike `finish_in_flight`, this skips unresponsive processes and commands in flight.
+        Unlike `finish_in_flight`, this waits for neither unresponsive processes nor commands in
+        flight.
         """
         holders, message = self._supervisor.client_holders, self._message(at_once=True)
         await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)
 
     async def final_status(self) -> Status:
-        """Return the status once the offset covers every write. Call after `hold`."""
+        """Wait for writes in flight, and return a replication status whose offset covers them all.
+
+        Call this after `hold`.
+        """
         await self.finish_in_flight()
         with contextlib.suppress(ControlClosed, ControlFailure):
             return await self._replicator.order(orders.Settle())
         return Status(offset=self._replicator.status.offset)
 
     async def finish_in_flight(self) -> None:
-        """Wait for writes in flight, even in a stuck process, which may still send one."""
+        """Wait until all writes in flight have finished.
+
+        This waits even for a stuck process, because it may still send a write.
+        """
         message, everyone = self._message(at_once=False), self._supervisor.everyone
         asked = [one.link.start_request(message) for one in everyone if one.link is not None]
         await asyncio.gather(*asked, return_exceptions=True)
