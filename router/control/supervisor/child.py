@@ -46,7 +46,7 @@ class Child:
     changed: asyncio.Event = field(default_factory=asyncio.Event)  # set when it is ready or dies
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait for a condition that can only come true when the process gets ready or dies."""
+        """Wait until `condition()` is true. It is rechecked when the process gets ready or dies."""
         while not condition():
             self.changed.clear()
             await self.changed.wait()
@@ -59,7 +59,7 @@ class Child:
 
     @property
     def number(self) -> int:
-        """The child's number among all processes, as actors/ipc/vitals counts them."""
+        """The child's index among all processes in the health table (actors/ipc/vitals)."""
         return FIRST_SHARD + self.index if self.role is Role.SHARD else self.index
 
     @property

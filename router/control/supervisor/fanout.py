@@ -65,7 +65,7 @@ class Fanout:
         return await self.ask(self.supervisor.workers, request)
 
     async def ask_both(self, request: ToChild) -> tuple[list[Any], list[Any]]:
-        """Return the replies of the workers, and those of the shards."""
+        """Send a request to all workers and shards, and return (worker replies, shard replies)."""
         return await asyncio.gather(self.ask_workers(request), self.ask_shards(request))
 
     async def ask_client_holders(self, request: ToChild, node: int | None = None) -> list[Any]:

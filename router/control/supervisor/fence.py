@@ -36,7 +36,11 @@ class Participant(Protocol):
 
 
 def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]]:
-    """Return the transactions to commit, with their numbers, and the IDs to abort, both sorted."""
+    """Decide a dead worker's transactions from the shards' reports.
+
+    A transaction commits if any shard has executed its part. Return the (ID, transaction number)
+    pairs to commit and the IDs to abort, both sorted.
+    """
     numbers: dict[int, int] = {}
     for report in reports:
         for id, number in report.items():
@@ -48,9 +52,10 @@ def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]
 
 
 async def leave_participant(participant: Participant, worker: int, epoch: int) -> int:
-    """Release a shard's locks for a live worker that has dropped its link to that shard.
+    """Release the locks on one shard of a live worker that has lost its connection to that shard.
 
-    The worker handles the rest as if the shard had died. Return the number of transactions.
+    Return the number of transactions released. The worker handles the rest as if the shard had
+    died.
     """
     question: Fence = {"op": "fence", "worker": worker, "epoch": epoch, "parts": []}
     report = await participant.start_request(question)
@@ -65,9 +70,11 @@ def ask_participants(
     epoch: int,
     sent: Iterable[tuple[int, int, bytes]] = (),
 ) -> list[asyncio.Future[Any]]:
-    """Fence a dead worker on each shard, and request its open transactions.
+    """Make each shard stop accepting a dead worker's requests and report its open transactions.
 
-    `sent` comes from its intent log. Call this before the shards can learn of its replacement.
+    Return one future per shard. `sent` lists the (shard, position, transaction part) entries of the
+    worker's intent log, which the shards execute if they missed them. Call this before the shards
+    can learn of the worker's replacement.
     """
     parts: dict[int, list[tuple[int, bytes]]] = {}
     for shard, position, run in sent:
@@ -86,10 +93,11 @@ async def end_transactions(
     lost: bool,
     logged: bool,
 ) -> tuple[int, int] | None:
-    """Resolve a dead worker's transactions. Return the numbers committed and aborted.
+    """Commit or abort a dead worker's transactions, and return (number committed, number aborted).
 
-    `lost`: a shard that may have had a part has also died; one may also die during this call.
-    `logged`: the shards have AOFs. If both hold, only the AOFs can decide, and this returns None.
+    `answers` comes from `ask_participants`. `lost` means that a shard that may have taken part has
+    also died, which can also happen during this call. `logged` means that the shards have AOFs. If
+    both hold, only the AOFs can decide the outcome, and this returns None.
     """
     answered = await asyncio.gather(*answers, return_exceptions=True)
     rows: list[Any] = [[] if isinstance(one, BaseException) else one for one in answered]

@@ -38,9 +38,9 @@ JOURNAL_BYTES: Final = 1 << 20
 class InDoubtResolver:
     """Resolves in-doubt transactions after a worker or shard dies.
 
-    workers, shards: the supervisor's live lists.
-    kill, end: kill a process; `end` also waits for it to exit.
-    on_doubt: called once all shards have exited, so that they recover their AOFs together.
+    `workers` and `shards` are the supervisor's live lists. `kill` kills a process, and `end` also
+    waits for it to exit. `has_logs` says whether the AOF is on. `on_doubt` is called after all
+    shards were stopped, so that they recover their AOFs together.
     """
 
     _workers: Sequence[Child]
@@ -59,17 +59,20 @@ class InDoubtResolver:
         self._under_way: set[asyncio.Task[None]] = set()
 
     def shard_died(self, shard: Child) -> None:
-        """Make the workers finish their commits. They must already know of the shard's death."""
+        """Make the workers finish their commits in flight after `shard` has died.
+
+        The workers must already know of its death.
+        """
         concerned = {child for child in self._workers if child.link is not None}
         self._concerned[shard.index] = concerned
         for worker in concerned:
             self._begin(self._end_commits(worker, concerned))
 
     def shard_ready(self, index: int) -> None:
-        """Record that a restarted shard has applied its pending outcomes.
+        """Forget the transaction outcomes that restarted shard `index` has now applied.
 
-        Its AOF proves that only until the next rewrite. The workers' records must be cleared by
-        then, and a worker may be stopped, so they are cleared from here.
+        The shard's AOF proves that it applied them only until the next rewrite, so the workers'
+        records must be cleared before then. The router clears them, as a worker may be stopped.
         """
         self._left.pop(index, None)
         for debts in self.debts.values():
@@ -104,13 +107,16 @@ class InDoubtResolver:
             journal.take()
 
     async def over(self) -> None:
-        """Wait until every death so far has been resolved."""
+        """Wait until the in-doubt transactions left by all crashes so far are resolved."""
         under_way = set(self._under_way)
         if under_way:
             await asyncio.wait(under_way)
 
     def owed_by(self, shard: int) -> Owed:
-        """Return a dead shard's pending outcomes, from live and dead workers. O(outcomes)"""
+        """Return the transaction parts that a dead shard must redo or discard when it restarts.
+
+        They are collected from both live and dead workers. O(outcomes)
+        """
         found: dict[int, Owed] = {}
         for notes in (self._left, *(debts.read() for debts in self.debts.values())):
             add(found, notes)
@@ -124,7 +130,10 @@ class InDoubtResolver:
         )
 
     async def await_outcomes(self) -> None:
-        """Wait briefly for recent crashes to be resolved, which may need the caller's locks."""
+        """Wait up to OUTCOMES_SECONDS_MAX for the transactions of recent crashes to be resolved.
+
+        The wait is limited because resolving them may need locks that the caller holds.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(OUTCOMES_SECONDS_MAX):
                 while self._under_way:

@@ -25,7 +25,7 @@ from router.control.supervisor.child import Child
 
 @dataclass(slots=True)
 class Plan:
-    """The supervisor's input, filled in by the rest of the control process."""
+    """The process counts, shared state and callbacks that the supervisor starts children with."""
 
     directory: PrivateDirectory
     page: SharedPage

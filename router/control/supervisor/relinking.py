@@ -24,7 +24,7 @@ LINKS_ANEW_SECONDS: Final = 0.1
 
 
 class Relinker:
-    """Reconnects pairs from the supervisor's live lists of workers and shards."""
+    """Reconnects a running worker and shard after the connection between them has failed."""
 
     def __init__(
         self, workers: Sequence[Child], shards: Sequence[Child], directory: PrivateDirectory

@@ -24,7 +24,11 @@ async def ask(
     health_changed: asyncio.Event,
     late: Callable[[Child, Any], None] | None,
 ) -> list[Any]:
-    """Return each child's answer, or None. `health_changed` re-evaluates `is_awaited`."""
+    """Send `message` to `children`, and return their replies in order, with None for a missing one.
+
+    Wait only for the children for which `is_awaited` is true, and recheck that whenever
+    `health_changed` is set. `late`, if given, receives the replies that arrive after the wait.
+    """
     children = list(children)  # the list may change while we wait
     answers = [
         child.link.start_request(message) if child.link is not None else None for child in children
@@ -60,7 +64,10 @@ async def answered(
     is_awaited: Callable[[Child], bool],
     health_changed: asyncio.Event,
 ) -> None:
-    """Wait until every awaited process has replied. The awaited set may change meanwhile."""
+    """Wait until each child for which `is_awaited` is true has replied, or until the timeout.
+
+    `is_awaited` is checked again whenever `health_changed` is set.
+    """
     deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
     is_prompt = True
     while True:

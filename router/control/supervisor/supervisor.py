@@ -139,7 +139,10 @@ class Supervisor:
                 await self._first_ready(child)
 
     async def _short_load(self) -> None:
-        """Wait briefly for the load, so that only a slow one causes LOADING, as in Redis."""
+        """Wait up to SHORT_LOAD_SECONDS for the shards to load their data.
+
+        Clients then get LOADING errors only during a slow load, as in Redis.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SHORT_LOAD_SECONDS):
                 await self._load()
@@ -151,10 +154,10 @@ class Supervisor:
 
     @property
     def answers_loading(self) -> bool:
-        """Whether clients get LOADING.
+        """Whether workers must reply to commands with a LOADING error.
 
-        If the load ends between two forks, the later worker must not report PONG while the earlier
-        one still refuses commands.
+        After a slow load, this stays true until all workers have started. Otherwise a worker forked
+        later could answer PONG while an earlier one still refuses commands.
         """
         return self.is_loading or self._is_long_load
 
@@ -256,10 +259,11 @@ class Supervisor:
         await child.until(lambda: child.ready or self.stopping)
 
     def to_its_end(self, work: Coroutine[Any, Any, Any]) -> Awaitable[Any]:
-        """Run a child's request to completion, even if the child dies meanwhile.
+        """Run `work` for a child's request in a task that continues even if the child dies.
 
-        Closing a link normally cancels its requests. That would leave a server-wide change half
-        done, with locks held and other clients' commands waiting.
+        Return an awaitable of its result. Closing a child's control link normally cancels its
+        requests, which would leave a server-wide change half done, with locks held and other
+        clients' commands waiting.
         """
         task = self.spawn(work)
         self._orders.add(task)
@@ -282,7 +286,10 @@ class Supervisor:
         return child
 
     async def begin(self, child: Child) -> None:
-        """Start an announced process, and wait until it serves. Raises StartError."""
+        """Start a worker that is already in the topology, and wait until it serves.
+
+        Raises StartError.
+        """
         self.spawn(self._restart(child))
         try:
             async with asyncio.timeout(READY_SECONDS_MAX):
@@ -310,9 +317,9 @@ class Supervisor:
             await self.begin(worker)
 
     async def _settle_leave(self) -> None:
-        """Remove exited workers once their transactions are resolved.
+        """Remove exited workers from the topology, once their transactions are resolved.
 
-        A single remaining worker skips locks, which is safe only after that.
+        The order matters because a sole remaining worker stops taking locks.
         """
         await self.settlement.over()
         self._forget_gone()
@@ -375,7 +382,10 @@ class Supervisor:
         return child
 
     async def join(self, child: Child, joined: bool = True) -> None:
-        """Add a shard to the topology, or remove it, and wait until all processes know."""
+        """Add a shard to the topology, or remove it if `joined` is false.
+
+        Return once all processes have the new topology.
+        """
         child.joined = joined
         if joined and child.process is None:  # it has just died
             self.spawn(self._restart(child))
@@ -418,7 +428,10 @@ class Supervisor:
         )
 
     def _topology_for(self, child: Child) -> Topology:
-        """Return the topology to send to a child. A shard that is not joined still sees itself."""
+        """Return the topology to send to `child`.
+
+        For a shard that has not joined yet, the list of cluster nodes also includes that shard.
+        """
         topology = self.topology
         return topology if child.joined else replace(topology, nodes=self.plan.nodes)
 
@@ -503,7 +516,10 @@ class Supervisor:
                 self._kill([child])
 
     def broadcast_topology(self) -> None:
-        """Bump the topology's version, and broadcast it once per event loop iteration."""
+        """Bump the topology's version, and schedule sending it to all children.
+
+        Several calls in one event loop iteration result in a single broadcast.
+        """
         self.topology_version += 1
         if not self._broadcast_due:
             self._broadcast_due = True

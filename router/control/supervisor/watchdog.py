@@ -31,7 +31,7 @@ REPLACEMENT_SECONDS_MAX: Final = 10
 
 
 class Record:
-    """The watchdog's record of what it has logged about, and sent to, one process incarnation."""
+    """What the watchdog has already logged about one process, and already reported to it."""
 
     def __init__(self, child: Child) -> None:
         self.epoch = child.epoch
@@ -43,9 +43,9 @@ class Record:
 class Watchdog:
     """Monitors the children's health, and kills stuck ones.
 
-    `timeouts` gives seconds by role, 0 for never. `grace` gives the period for Health.
-
-    `holds_requests` says whether the router has paused commands, as for a slot cutover.
+    `timeouts` returns, by role, the seconds after which a stuck process is killed (0 for never).
+    `grace` returns the seconds that a fault may last before the server reports it. `holds_requests`
+    says whether the router has paused commands, as for a slot cutover.
     """
 
     _supervisor: Supervisor
@@ -61,7 +61,7 @@ class Watchdog:
         self._fault = ""
 
     async def run(self) -> None:
-        """Check the children's health while the server serves. No faults count before or after."""
+        """Check the children's health periodically. Faults are reported only while this runs."""
         self._health.vitals.started(ROUTER, os.getpid())
         self._is_running = True
         try:
@@ -123,7 +123,10 @@ class Watchdog:
             self._supervisor.health_changed.set()
 
     def _resumed(self, child: Child, heartbeat: asyncio.Future[Any]) -> None:
-        """Stop refusing commands as soon as a stuck process answers, not at the next look."""
+        """Mark a stuck process as healthy once it answers `heartbeat`, and notify the workers.
+
+        Otherwise commands would be refused until the next periodic check.
+        """
         if not heartbeat.cancelled() and heartbeat.exception() is None and child in self._records:
             self._health.vitals.beat(child.number)
             self._look_at(child, self._records[child])
