@@ -17,7 +17,7 @@ from enum import Enum, auto
 
 
 class Resource(Enum):
-    """Something that only one operation may use at a time, in the order of acquisition."""
+    """Something that only one operation may use at a time. Members are listed in locking order."""
 
     PROCESSES = auto()  # which processes run and accept clients
     CONFIG = auto()
@@ -28,7 +28,7 @@ class Resource(Enum):
 
 
 class Operation(Enum):
-    """The table: each operation's description, and the resources that it holds while it runs."""
+    """A maintenance operation. Its value is a description, then the resources that it locks."""
 
     RESTART = "restart some processes", Resource.PROCESSES
     UPGRADE = "upgrade, until the data is on disk", Resource.PROCESSES
@@ -72,15 +72,18 @@ class Scheduler:
         return self._locks[resource].locked()
 
     async def wait_for(self, resource: Resource) -> None:
-        """Wait for the operations that hold or await a resource.
+        """Wait until the operations that currently hold or await `resource` have finished.
 
-        No other operation uses it until the caller's next await.
+        The resource then stays unused until the caller's next await.
         """
         async with self._locks[resource]:
             pass
 
     async def begin(self, operation: Operation) -> None:
-        """Wait until the operation may run. Any task may `end` it. If cancelled, hold nothing."""
+        """Wait for the resources that `operation` needs, and lock them until `end` is called.
+
+        Any task may call `end`. If this wait is cancelled, no resource stays locked.
+        """
         with contextlib.ExitStack() as acquired:
             for resource in operation.needs:
                 await self._locks[resource].acquire()
