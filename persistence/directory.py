@@ -42,11 +42,11 @@ class Names:
 def validate(
     directory: Path, names: Names, *, aof: bool, shards: int = 0, own: Path | None = None
 ) -> list[str]:
-    """Check the AOF or the snapshot, and return warnings for the operator.
+    """Check the AOF files if `aof`, or else the snapshot, and return warnings for the operator.
 
-    shards: the server's count, if known. own: the AOF directory of a shard that respawns. It must
-    exist, and the files of the other shards, which are in use, may change.
-    Raises LayoutError, which names the files; ManifestError, OSError.
+    `shards` is the server's shard count, or 0 if unknown. For a shard that respawns, `own` is its
+    AOF directory: it must exist, and the other shards' AOFs, which are in use, are not checked.
+    Raises LayoutError, which names the files, ManifestError and OSError.
     """
     if not aof:
         return snapshot_set.check(directory, names.dbfilename)
@@ -65,9 +65,9 @@ def validate(
 
 
 def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
-    """Return the dataset ID in the directory's files, or "".
+    """Return the dataset ID stored with the AOF in `logs` or the snapshot in `directory`, or "".
 
-    The AOF comes first even if it is not loaded, because it must keep matching the slot map.
+    The AOF's ID wins even if the AOF is not loaded, because it must keep matching the slot map.
     """
     unreadable = contextlib.suppress(OSError, LayoutError, manifests.ManifestError)
     for folder in layout.shard_folders(logs):
@@ -85,7 +85,10 @@ def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
 
 
 def dataset_of(path: Path) -> str:
-    """The ID in a slot map or a snapshot manifest, or "". Raises LayoutError, OSError."""
+    """Return the dataset ID in a slot map or snapshot manifest, or "" if there is none.
+
+    Raises LayoutError, OSError.
+    """
     try:
         return dataset_in(path.read_text("utf-8", "replace").splitlines(), path)
     except FileNotFoundError:
@@ -93,10 +96,10 @@ def dataset_of(path: Path) -> str:
 
 
 def require_released_map(directory: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Check the slot map for an AOF in a released format that has keys in other shards' slots.
+    """Raise LayoutError if the slot map has a dataset ID but this old-format AOF has none.
 
-    Only a slot migration by the version that wrote the AOF explains such keys, and those versions
-    store no dataset ID. Raises LayoutError, OSError.
+    Call it when the AOF has keys in other shards' slots. Only a slot migration by the version that
+    wrote the AOF explains such keys, and those versions store no dataset ID. Also raises OSError.
     """
     path = directory / slot_files.SLOT_MAP
     if dataset_of(path) and not manifest.dataset:
@@ -111,7 +114,10 @@ def expected_logs(directory: Path, names: Names, shards: int) -> list[Path]:
 
 
 def _require_manifests(directory: Path, names: Names, logs: list[Path]) -> None:
-    """A crash during the very first start also leaves manifests missing, but no file has data."""
+    """Raise LayoutError if an AOF's manifest is missing or empty although AOF data exists.
+
+    A crash during the very first start also leaves manifests missing, but then no file has data.
+    """
     folder, name = names.appenddirname, names.appendfilename
     if logs == [directory / folder] and (directory / name).is_file():  # from Redis before 7.0
         return

@@ -1,6 +1,7 @@
-"""The rare comments of AOF format 4: headers and debts (docs/formats.md).
+"""Builds and decodes the infrequent comment lines of AOF format 4 (docs/formats.md).
 
-The frequent ones are written by persistence/aof/log and read by persistence/aof/scanner.
+These are generation headers, and debts: transaction parts that a shard may have to redo. The
+frequent ones are written by persistence/aof/log and read by persistence/aof/scanner.
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ class Position(NamedTuple):
 
 
 class Generation(NamedTuple):
-    """A period of writes across all shards' AOFs. All earlier writes are resolved and durable."""
+    """A period of writes that begins with the same header in every shard's AOF.
+
+    All writes before it are durable, and their transactions are resolved.
+    """
 
     number: int
     id: int
@@ -61,14 +65,18 @@ class Generation(NamedTuple):
 
     @classmethod
     def decode(cls, fields: Sequence[Any] | None) -> Generation | None:
-        """Decode a generation from a control message."""
+        """Decode a generation from the fields of a control message. Return None for None."""
         if fields is None:
             return None
         number, id, is_start, checkpoint = fields
         return cls(number, id, is_start, tuple(Position(*position) for position in checkpoint))
 
     def header(self, sequence: int, stamps: tuple[int, int]) -> Iterator[bytes]:
-        """Yield the AOF lines that start or resume this generation. `stamps` are the slot map's."""
+        """Yield the AOF header lines that start or resume this generation.
+
+        `sequence` is the AOF's current sequence number. `stamps` identify the slot map in force and
+        the proposed one.
+        """
         for shard, position in enumerate(self.checkpoint):
             yield b"#CHECKPOINT %d %d %d" % (shard, *position)
         yield b"#MAP %d %d" % stamps
@@ -83,9 +91,10 @@ def has_header(path: Path) -> bool:
 
 
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
-    """Yield the AOF comment lines that record a pending transaction outcome.
+    """Yield the AOF comment lines that record `debt`, a transaction part to be redone.
 
-    `assigned` is the last sequence number of the shard that must redo it.
+    `tag` is b"#OWE" or b"#REDO". `assigned` is the last sequence number of the shard that must redo
+    the part.
     """
     size = 0
     for at in range(0, len(debt.commands), DATA_BYTES_MAX):
@@ -97,7 +106,7 @@ def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
 
 
 def decode_data(lines: bytes) -> bytes:
-    """The commands in a debt's #DATA lines. Raises ValueError."""
+    """Decode the commands that `debt_lines` stored in #DATA lines. Raises ValueError."""
     pieces = (line.removeprefix(b"#DATA ") for line in lines.splitlines())
     return b"".join(binascii.a2b_base64(piece, strict_mode=True) for piece in pieces)
 
@@ -107,15 +116,16 @@ def joined(lines: Iterable[bytes]) -> bytes:
 
 
 def standalone(number: int) -> int:
-    """Return a transaction number with its participant count set to 1.
+    """Return transaction number `number` with its participant count set to 1.
 
-    It is for a redone part whose other parts are in an earlier generation.
+    Use it to redo one shard's part of a transaction when the other shards logged theirs in an
+    earlier AOF generation.
     """
     return number >> PARTICIPANT_BITS << PARTICIPANT_BITS | 1
 
 
 def map_checksum(slots: Iterable[Sequence[int]]) -> int:
-    """Identifies a slot map, given as (first, last, shard). Never 0."""
+    """Return a nonzero checksum of a slot map, given as (first, last, shard) ranges."""
     owners = (
         shard.to_bytes(2) * (last + 1 - first) for first, last, shard in sorted(map(tuple, slots))
     )
@@ -123,7 +133,10 @@ def map_checksum(slots: Iterable[Sequence[int]]) -> int:
 
 
 def boot_id() -> bytes:
-    """Return the kernel's boot ID, which released formats use to tell a crash from a reboot."""
+    """Return the kernel's boot ID, or b"unknown".
+
+    Older AOF formats record it to tell a process crash from a reboot.
+    """
     try:
         return BOOT_ID.read_bytes().strip()
     except OSError:

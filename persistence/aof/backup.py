@@ -70,7 +70,10 @@ class BackupError(Exception):
 
 
 def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
-    """The AOFs that a start would load, by shard. Raises BackupError, OSError."""
+    """Return the directory and manifest of each AOF that startup would load, in shard order.
+
+    Raises BackupError, OSError.
+    """
     if marker := unfinished_change(directory):
         raise BackupError(f"{marker} marks an unfinished change. Start the server to resolve it")
     try:
@@ -97,14 +100,20 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
 
 
 def prepare_for_start(directory: Path) -> None:
-    """Arrange the AOFs as a start does before it reads them. Raises LayoutError, OSError."""
+    """Restore the AOFs' slot map and rename them for its shard count, as startup does.
+
+    Raises LayoutError, OSError.
+    """
     name = choose_name(directory, AofName())
     restore_logged_map(directory)
     rename_to_shard_count(directory, name.folder, name.read_manifest)
 
 
 def rename_aof(directory: Path, name: AofName) -> None:
-    """Give a scratch copy another appenddirname and appendfilename. Raises BackupError, OSError."""
+    """Rename the AOFs in `directory` to the appenddirname and appendfilename in `name`.
+
+    Use it only on a scratch copy. Raises BackupError, OSError.
+    """
     logs = logs_in(directory)
     if has_only_signposts(plain := directory / logs[0][0].name):
         shutil.rmtree(plain)
@@ -125,9 +134,10 @@ def _rename_part(log: Path, part: Part, old: str, new: str) -> Part:
 
 
 def zero_tails(directory: Path) -> dict[Path, int]:
-    """The incr files that end with zeros, and their sizes without. Raises BackupError, OSError.
+    """Return {path: size without trailing zeros} for the incr files that end with zeros.
 
-    Only a server's directory has such tails. A backup was fsynced, so its zeros replace data.
+    Return {} for a backup: it was fsynced, so any zeros in it have replaced data. Raises
+    BackupError, OSError.
     """
     found: dict[Path, int] = {}
     for log, manifest in () if (directory / TIME_FILE).exists() else logs_in(directory):
@@ -150,7 +160,11 @@ def drop_zero_tails(directory: Path) -> None:
 
 
 def check(directory: Path, skipped: Container[Path] = ()) -> int:
-    """Verify a backup's files, and return their size. O(bytes). Raises BackupError, OSError."""
+    """Verify a backup's AOF files, and return their total size in bytes.
+
+    Files in `skipped` are counted, but their contents are not checked. O(bytes). Raises
+    BackupError, OSError.
+    """
     total = 0
     for log, manifest in logs_in(directory):
         for part in manifest.parts:
@@ -192,9 +206,10 @@ def copy(source: Path, target: Path) -> None:
 
 
 def end_of(directory: Path) -> tuple[int, bool]:
-    """The second at which a backup ends, and whether that is exact. Raises BackupError, OSError.
+    """Return the Unix time at which a backup ends, and whether that time is exact.
 
-    Without a TIME_FILE, it is the second of the last write.
+    Without a TIME_FILE it is not exact, but the time of the last write. Raises BackupError,
+    OSError.
     """
     path = directory / TIME_FILE
     taken = path.read_text("ascii", "replace").strip() if path.exists() else ""
@@ -211,9 +226,9 @@ def end_of(directory: Path) -> tuple[int, bool]:
 
 
 def files_of_logs(directory: Path, folder: str, name: str) -> list[Path]:
-    """The AOF files of any shard count, listed in a manifest or not.
+    """Return all AOF files in `directory` and its shard-N folders, even those in no manifest.
 
-    folder, name: appenddirname and appendfilename.
+    `folder` is appenddirname, and `name` is appendfilename.
     """
     logs = [place / folder for place in (directory, *shard_folders(directory))]
     return [path for log in logs for path in sorted(log.glob(f"{glob.escape(name)}*"))]
@@ -245,8 +260,8 @@ def cut_at(directory: Path, second: int) -> None:
 def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
     """Return the time ranges in which every shard that owned slots has an AOF.
 
-    The ranges are in Unix seconds, and the last ends at sys.maxsize.
-    counts: see `shard_counts`. begun: the time of each shard's base file.
+    The ranges are in Unix seconds, and the last ends at sys.maxsize. `counts` maps a time to the
+    shard count from then on. `begun` has the creation time of each shard's base file.
     """
     periods: list[range] = []
     for (since, count), until in zip(counts.items(), [*counts, sys.maxsize][1:], strict=True):
@@ -258,9 +273,10 @@ def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
 
 
 def _require_covered(directory: Path, second: int) -> None:
-    """Raise BackupError if the backup does not cover this time.
+    """Raise BackupError if the backup cannot restore the data as of Unix time `second`.
 
-    Removing a shard deletes its AOF, even if one with the same number is added later.
+    Its coverage can have gaps: removing a shard deletes that shard's AOF, even if a shard with the
+    same number is added later.
     """
     begun = [_begun(*log) for log in logs_in(directory)]
     periods = covered_periods(shard_counts(directory), begun)
@@ -285,7 +301,10 @@ def _local_time(second: int) -> str:
 
 
 def _drop_later_shards(directory: Path, second: int) -> None:
-    """Remove the shards that were added too late to own slots in the rolled-back map."""
+    """Delete the AOFs of the last shards if they began at or after `second` and own no slots.
+
+    The slot map must already have been rolled back to `second`.
+    """
     logs, slots = logs_in(directory), read_slot_map(directory) or ()
     count = len(slots)
     if count != len(logs):
@@ -304,7 +323,10 @@ def _begun(log: Path, manifest: Manifest) -> int:
 
 
 def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None:
-    """Discard the writes that depend on ones removed when each AOF was cut at its timestamps."""
+    """Discard the writes that depend on a write that was cut from another shard's AOF.
+
+    Call it after truncating each AOF at the restore time.
+    """
     plan = plan_rewind(scan_all(logs))
     if plan is None:
         raise BackupError("The backup does not go back that far. Use an older backup")

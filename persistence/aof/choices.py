@@ -29,7 +29,7 @@ class Choice:
     has_map: bool = True  # False: none fits, so keys in the wrong shard will be dropped
 
     def apply(self, root: Path) -> Path | None:
-        """Apply the repairs, and return the folder with the discarded data, if any.
+        """Apply the repairs. Return the folder that keeps the discarded data, or None if none.
 
         Raises LogError, OSError.
         """
@@ -46,7 +46,7 @@ class Choice:
 
 
 def rewind(root: Path, logs: Sequence[ScannedLog]) -> Choice | None:
-    """Plan a rollback to the latest point that all files have, or return None if none exists.
+    """Plan a rollback of all AOFs to their latest consistent point. Return None if there is none.
 
     Raises LayoutError, LogError, OSError.
     """
@@ -61,14 +61,20 @@ def rewind(root: Path, logs: Sequence[ScannedLog]) -> Choice | None:
 
 
 def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
-    """Keep every complete write of every AOF, consistent or not. Raises LayoutError, OSError."""
+    """Plan a repair that keeps every complete write, even if the AOFs are inconsistent.
+
+    Raises LayoutError, OSError.
+    """
     repairs = [Repair(log, log.end) for log in logs]
     append_unchecked_generation(repairs)
     return _with_map(root, repairs, fitting_maps(logs, [log.end for log in logs]))
 
 
 def append_unchecked_generation(repairs: Sequence[Repair]) -> None:
-    """Append a generation without a checkpoint or a slot map, so that a start checks neither."""
+    """Make each repair append an AOF header that has neither a checkpoint nor a slot map.
+
+    Startup then skips its checks of both.
+    """
     newest = newest_generation([repair.log for repair in repairs])
     generation = Generation.after(newest.number, (), is_start=True)
     for repair in repairs:
@@ -87,7 +93,10 @@ def _with_map(root: Path, repairs: list[Repair], stamps: Sequence[int]) -> Choic
 
 
 def find_map(root: Path, shards: int, checksums: Container[int]) -> Slots | None:
-    """A present or earlier slot map with one of these checksums. Raises LayoutError, OSError."""
+    """Return a current or earlier slot map whose checksum is in `checksums`, or None.
+
+    Raises LayoutError, OSError.
+    """
     maps = _earlier_maps(root, shards)
     return next((slots for slots in maps if map_checksum(slots) in checksums), None)
 

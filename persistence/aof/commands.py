@@ -66,7 +66,10 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
 def restoring(
     key: bytes, expire_ms: int, data: bytes | mmap, span: tuple[int, int], version: int
 ) -> Iterator[bytes]:
-    """Yield the RESTORE of a large module value in chunks, straight from its bytes in the file."""
+    """Yield, in chunks, a RESTORE command for a large module value in an RDB file.
+
+    The value is copied straight from `data`, between the two offsets in `span`.
+    """
     start, end = span
     head = [b"RESTORE", key, b"%d" % expire_ms]
     yield b"*6%b$%d\r\n" % (encode(head).removeprefix(b"*3"), 1 + end - start + FOOTER_BYTES)

@@ -1,7 +1,7 @@
-"""Finds what no crash can cause: AOFs or a slot map that were copied at different times.
+"""Detects AOFs or a slot map that were copied at different times, which no crash explains.
 
-The size of a loss is no criterion. Only checkpoints and recorded fsyncs are, since they promise
-that something was on disk.
+The amount of missing data is not used as evidence. Only checkpoints and recorded fsyncs are, since
+they promise that something was on disk.
 """
 
 from __future__ import annotations
@@ -53,7 +53,10 @@ def log_conflicts(logs: Sequence[ScannedLog]) -> Iterator[Conflict]:
 
 
 def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
-    """Return whether the AOF of a shard that restarts alone reaches this generation with no gap."""
+    """Whether a shard's AOF has no gaps, and is in `generation` or reaches its checkpoint.
+
+    This check is for a shard that restarts while the others keep running.
+    """
     is_member = log.generation.id == generation.id
     return (is_member or not _checkpoint_problem(shard, log, generation)) and not any(
         _gaps(shard, log)
@@ -61,16 +64,19 @@ def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
 
 
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
-    """Return an AOF's last sequence number, or the checkpoint's if the AOF has none."""
+    """Return the last sequence number in a shard's AOF.
+
+    If the AOF has no sequence numbers, use the shard's entry in the checkpoint of `newest`.
+    """
     if log.position.is_sequenced or shard >= len(newest.checkpoint):
         return log.position.sequence
     return newest.checkpoint[shard].sequence
 
 
 def _checkpoint_problem(shard: int, log: ScannedLog, newest: Generation) -> str:
-    """Describe how an AOF disagrees with the newest checkpoint, or return "".
+    """Describe how a shard's AOF contradicts the checkpoint of `newest`, or return "".
 
-    A crash may lose a header, but then the AOF ends where that generation was to begin.
+    A crash may lose the header of that generation, but the AOF must then end at the checkpoint.
     """
     if shard >= len(newest.checkpoint) or newest.checkpoint[shard].generation != log.generation.id:
         return "is from an earlier time or another history than"
@@ -103,10 +109,11 @@ def _follows_gap(shard: int, header: Header) -> bool:
 
 
 def fitting_maps(logs: Sequence[ScannedLog], ends: Sequence[int]) -> list[int]:
-    """Return the stamps of the slot maps that fit these cuts; empty if the AOFs do not say.
+    """Return the stamps (IDs) of the slot maps that fit the AOFs if truncated at `ends`.
 
-    The first is the map in force. A proposed map fits too once every AOF has recorded it, because
-    the router commits it only then, and nothing uses its slots until a later stamp is in force.
+    The first stamp is the map in force. The list is empty if the AOFs record no map. A proposed map
+    fits too once every AOF has recorded it: the router commits a map only then, and nothing uses
+    its slots until a later stamp is in force.
     """
     newest = newest_generation(logs)
     in_force, proposals = 0, set()

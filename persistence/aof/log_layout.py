@@ -79,14 +79,17 @@ def log_directory(directory: Path, folder: str, index: int, shards: int) -> Path
 
 
 def owner_of(index: int, shards: int, groups: KeyGroups = NO_GROUPS) -> str:
-    """Return the owner line for a manifest; "" for a single shard, as with redis-server."""
+    """Return the text that names a manifest's shard, such as "shard 1 of 3".
+
+    Return "" for a single shard, so that the manifest matches redis-server's.
+    """
     if shards <= 1 and not index:
         return ""
     return f"shard {index} of {shards}" + (f" key-groups {groups.encode()}" if groups else "")
 
 
 def groups_of(manifest: Manifest) -> KeyGroups:
-    """The key groups in a manifest's owner. Raises LayoutError."""
+    """Return the key groups that a manifest records, or NO_GROUPS. Raises LayoutError."""
     owner = OWNER.fullmatch(manifest.owner)
     return parse_groups(owner[2], "An AOF manifest") if owner and owner[2] else NO_GROUPS
 
@@ -94,7 +97,10 @@ def groups_of(manifest: Manifest) -> KeyGroups:
 def groups_of_logs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> KeyGroups:
-    """Return the key groups of `shards` shards' AOFs. Raises LayoutError, or what `read` raises."""
+    """Return the key groups with which the shards' AOFs were written.
+
+    Raises LayoutError if the AOFs disagree, and whatever `read` raises.
+    """
     manifests = (read(log_directory(directory, folder, index, shards)) for index in range(shards))
     found = {groups_of(manifest) for manifest in manifests if manifest.parts}
     if len(found) > 1:
@@ -114,9 +120,10 @@ def has_shard_logs(directory: Path, folder: str) -> bool:
 
 
 def root_in(directory: Path, folder: str = "") -> Path:
-    """Return the nested AOF root if `directory` has one and no other AOF, or else `directory`.
+    """Return the root of the AOF layout: `directory`, or its nested `folder`/shards.
 
-    `folder` is appenddirname. Tools do not know it, and leave it empty.
+    The nested root is chosen if it exists and `directory` has no other AOF. `folder` is
+    appenddirname. Tools do not know it, and leave it empty.
     """
     for root in [nested_root(directory, folder)] if folder else directory.glob(f"*/{NESTED}"):
         manifests = list(root.parent.glob("*.manifest")) if root.is_dir() else []
@@ -132,7 +139,10 @@ def place_of(directory: Path) -> Path:
 
 
 def base_of(directory: Path) -> Path:
-    """Follow the pointer files from this `dir`. Raises LayoutError, OSError."""
+    """Return the directory that log-elsewhere pointer files lead to from `directory`.
+
+    Without a pointer, return `directory` itself. Raises LayoutError, OSError.
+    """
     note = directory / ELSEWHERE
     try:
         origin, _, name = os.fsdecode(note.read_bytes()).removesuffix("\n").partition(" ")
@@ -170,9 +180,9 @@ def write_pointer(directory: Path, place: Path) -> None:
 
 
 def write_nested_pointer(directory: Path, folder: str) -> None:
-    """Write a pointer file to the nested AOF, unless a pointer exists. Raises OSError.
+    """Write a log-elsewhere file that points to `folder`/shards, unless one exists.
 
-    Earlier releases would otherwise start empty.
+    Without it, earlier releases would miss the AOF there and start empty. Raises OSError.
     """
     note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
     if not (directory / ELSEWHERE).exists():
@@ -190,9 +200,10 @@ def remove_pointer(directory: Path) -> None:
 def shards_of_logs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> int:
-    """Return the shard count of the AOFs that a server with `shards` shards would load, or 0.
+    """Return the shard count that the stored AOFs were written with, or 0 if there are none.
 
-    `read` returns the manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
+    `shards` is the server's own count: with 1, an unsharded AOF takes precedence. `read` returns
+    the manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
     """
     if shards == 1 and read(directory / folder).parts:
         return 1
@@ -218,9 +229,10 @@ def shards_of_logs(
 def active_aofs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> tuple[list[Path], int]:
-    """The AOFs that a start loads, and the shard count that they are named after.
+    """Return the AOF directories that startup loads, and the shard count they are named for.
 
-    shards: the server's count, if known. Raises LayoutError, and what `read` raises.
+    `shards` is the server's shard count, or 0 if unknown. Raises LayoutError, and whatever `read`
+    raises.
     """
     slots = LOGGED_MAP if (directory / LOGGED_MAP).exists() else SLOT_MAP
     if began := read_began(directory, slots):  # resized online, and not restarted since
@@ -231,24 +243,28 @@ def active_aofs(
 
 
 def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
-    """Write the marker for new AOFs that will replace these manifests. Raises OSError."""
+    """Write dir/log-begins, which marks the AOFs with these manifests as unfinished.
+
+    The marker stays until every shard has written its first base file. Raises OSError.
+    """
     next_of(directory / LOGGED_MAP).unlink(missing_ok=True)
     replace_file(directory / BEGINS, _listing(directory, manifests))
     (directory / BEGUN).unlink(missing_ok=True)
 
 
 def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> None:
-    """Atomically commit a rewrite made with `appendonly no`, and the text of its slot map.
+    """Atomically commit an AOF rewrite made with `appendonly no`, together with its slot map.
 
-    The old AOF may have another map, and loading a base under the wrong one deletes keys.
-    `install_first_rewrite` puts the files in place. Raises OSError.
+    `slots` is the text of that map. The old AOF may have another map, and loading a base file with
+    the wrong one deletes keys. `install_first_rewrite` then puts the files in place. Raises
+    OSError.
     """
     replace_file(next_of(directory / LOGGED_MAP), slots)
     replace_file(directory / BEGUN, _listing(directory, manifests))
 
 
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
-    """Return the text of a marker that lists these manifests and one absent file.
+    """Return the text for log-begins or log-begun: the manifests' paths and one nonexistent path.
 
     Earlier releases consider the AOF unfinished while any file listed with "0 0" is absent.
     """
@@ -257,7 +273,10 @@ def _listing(directory: Path, manifests: Iterable[Path]) -> str:
 
 
 def unmark_first_rewrite(directory: Path) -> None:
-    """Remove the markers, once the new AOFs are in place or abandoned. Raises OSError."""
+    """Remove log-begins and log-begun, once the new AOFs are installed or abandoned.
+
+    Raises OSError.
+    """
     notes = [path for path in (directory / BEGINS, directory / BEGUN) if path.exists()]
     for path in notes:
         path.unlink()
@@ -271,15 +290,18 @@ def has_all_bases(directory: Path) -> bool:
 
 
 def commit_first_rewrite(directory: Path) -> None:
-    """Commit all new AOFs at once. Each must have its base file and its `next_of` manifest.
+    """Commit the new AOFs of all shards at once, by renaming log-begins to log-begun.
 
-    Raises OSError.
+    Each AOF must already have its base file and its ".next" manifest. Raises OSError.
     """
     rename_file(directory / BEGINS, directory / BEGUN)
 
 
 def install_first_rewrite(directory: Path) -> None:
-    """Install the committed manifests, and retire other AOFs. Raises OSError."""
+    """Put the manifests that log-begun lists in place, and move obsolete AOFs aside.
+
+    Do nothing if there is no log-begun file. Raises OSError.
+    """
     try:
         lines = (directory / BEGUN).read_text().splitlines()
     except FileNotFoundError:
@@ -311,7 +333,10 @@ def next_of(manifest: Path) -> Path:
 
 
 def strays(log: Path, manifest: Manifest) -> list[Path]:
-    """Return an AOF's files that a failed rewrite has left in another directory."""
+    """Return the targets of those files of the AOF in `log` that are symlinks.
+
+    A failed rewrite leaves such links to files in another directory.
+    """
     paths = [log / part.name for part in manifest.parts]
     return [path.readlink() for path in paths if path.is_symlink()]
 
@@ -388,7 +413,7 @@ def settle(directory: Path) -> None:
 
 
 def commit(directory: Path) -> None:
-    """Replace the old AOFs with the completed new ones. Raises OSError."""
+    """Commit a resharding: replace the old AOFs with those in dir/resharding. Raises OSError."""
     made = directory / BEING_MADE
     for folder in (made / "new", *(made / "new").glob("shard-*"), made):
         sync_directory(folder)

@@ -94,7 +94,10 @@ class Manifest:
         return self.base
 
     def retire_increments(self, before: int) -> None:
-        """Make history of the incr files below this sequence number, which the base now covers."""
+        """Mark the incr files with a sequence number below `before` as history, to be deleted.
+
+        The base file must already contain their writes.
+        """
         retired = [part for part in self.increments if part.sequence < before]
         self.increments = [part for part in self.increments if part.sequence >= before]
         for part in retired:
@@ -172,7 +175,10 @@ def path_of(directory: Path, name: str) -> Path:
 
 
 def read(directory: Path, name: str) -> Manifest:
-    """Read a directory's manifest; an empty one if it is missing. Raises OSError, ManifestError."""
+    """Read the AOF manifest in `directory`, or return an empty Manifest if there is none.
+
+    `name` is appendfilename. Raises OSError, ManifestError.
+    """
     try:
         text = path_of(directory, name).read_text(errors="surrogateescape")
     except FileNotFoundError:

@@ -33,7 +33,7 @@ STATE: Final = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, ENDED, log_layout.BEGINS, log
 
 
 def can_nest(directory: Path, name: AofName) -> bool:
-    """Return whether the AOF may move into the nested layout.
+    """Return whether the AOF may be moved under appendonlydir/shards.
 
     An AOF that is already spread over dir/shard-N stays there, as its backup jobs expect.
     """
@@ -43,9 +43,10 @@ def can_nest(directory: Path, name: AofName) -> bool:
 
 
 def nest(directory: Path, name: AofName) -> None:
-    """Move the AOF of at most one shard. No manifest may change meanwhile. Raises OSError.
+    """Move the AOF of a single shard, if there is one, under appendonlydir/shards.
 
-    If the move is committed, which `log_layout.root_in` shows, `tidy` must follow.
+    No manifest may change meanwhile. Call `tidy` afterwards if the move was committed, which
+    `log_layout.root_in` shows. Raises OSError.
     """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     make_directory(log)
@@ -70,7 +71,10 @@ def nest(directory: Path, name: AofName) -> None:
 
 
 def nest_copy(directory: Path, name: AofName) -> Path:
-    """Nest a scratch copy of several shards' AOFs, and return the root. Raises OSError."""
+    """Move the shards' AOFs in a scratch copy under appendonlydir/shards, and return that path.
+
+    Raises OSError.
+    """
     root = log_layout.nested_root(directory, name.folder)
     root.mkdir(parents=True)
     for path in (*shard_folders(directory), *(directory / one for one in STATE)):
@@ -83,14 +87,21 @@ def nest_copy(directory: Path, name: AofName) -> Path:
 
 
 def seal(directory: Path, name: AofName) -> None:
-    """Make the nested AOF current, and retire any other AOF in `directory`. Raises OSError."""
+    """Make the AOF under appendonlydir/shards the one that startup loads.
+
+    AOFs in dir/shard-N are moved aside, and appendonlydir's manifest becomes a placeholder. Raises
+    OSError.
+    """
     for folder in shard_folders(directory):
         log_layout.retire(directory, folder / name.folder)
     replace_file(manifest.path_of(directory / name.folder, name.file), NESTED_SIGNPOST)
 
 
 def require_root(directory: Path, name: AofName) -> None:
-    """Refuse a copy of appendonlydir that lacks its subdirectory. Raises LayoutError, OSError."""
+    """Raise LayoutError if the AOF was moved to appendonlydir/shards, but that is missing.
+
+    This catches a copy of appendonlydir made without subdirectories. Also raises OSError.
+    """
     path = manifest.path_of(directory / name.folder, name.file)
     root = log_layout.nested_root(directory, name.folder)
     if root.is_dir() or log_layout.has_shard_logs(directory, name.folder):
@@ -103,7 +114,10 @@ def require_root(directory: Path, name: AofName) -> None:
 
 
 def tidy(directory: Path, name: AofName) -> None:
-    """Remove the old names of a nested AOF. Idempotent, and a failure only wastes space."""
+    """Remove the old hard links and state files of an AOF that `nest` has moved.
+
+    Idempotent. Errors are ignored, since they only waste space.
+    """
     root = log_layout.nested_root(directory, name.folder)
     with contextlib.suppress(OSError):
         for path in _files_of(directory / name.folder, name):
@@ -116,7 +130,11 @@ def tidy(directory: Path, name: AofName) -> None:
 
 
 def unnest(directory: Path, name: AofName) -> None:
-    """At startup, move a settled AOF of one shard back to `directory`. Raises OSError."""
+    """Undo `nest` at startup: move a single shard's AOF back into appendonlydir.
+
+    Any interrupted resharding must be resolved first. Do nothing if there are several shards' AOFs.
+    Raises OSError.
+    """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     source = manifest.path_of(root / name.folder, name.file)
     if log_layout.has_shard_logs(root, name.folder) or not source.exists() or is_signpost(source):

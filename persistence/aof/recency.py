@@ -65,9 +65,9 @@ def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -
 
 
 def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
-    """Return the sizes of this shard's AOFs, as text to record in its snapshot.
+    """Return the identity and size of this shard's AOFs, as text to record in its snapshot.
 
-    A disabled AOF may have more shards than the server.
+    A shard may report several, because a disabled AOF can have more shards than the server.
     """
     words = []
     with contextlib.suppress(OSError, ManifestError):  # a broken AOF must not fail a save
@@ -89,9 +89,10 @@ def _recorded_ends(files: list[Path]) -> dict[str, int] | None:
 
 
 def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: str) -> Newer:
-    """Compare the AOF in `logs` with the snapshot in `directory`. Raises LayoutError, OSError.
+    """Return whether the AOF in `logs` or the snapshot in `directory` has the later data.
 
-    folder, file, name: appenddirname, appendfilename and dbfilename.
+    `folder`, `file` and `name` are appenddirname, appendfilename and dbfilename. Raises
+    LayoutError, OSError.
     """
     try:
         aofs = list(_aofs(logs, folder, file))
@@ -116,7 +117,10 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
-    """Record that the AOF, complete until now, includes the snapshot."""
+    """When the AOF is switched off, record in log-ended that it is newer than the snapshot.
+
+    Nothing is written if `which_is_newer` can already tell. Errors are ignored.
+    """
     with contextlib.suppress(LayoutError, OSError):  # the order then stays unknown
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:
             replace_file(logs / ENDED, fingerprint(current_files(directory, name)[0]))

@@ -75,7 +75,11 @@ def recover(
     debts: Iterable[Debt] = (),
     allow_torn: bool = True,
 ) -> Plan:
-    """Make the AOFs consistent, as startup does. Raises LogError, OSError."""
+    """Repair the AOFs so that they are consistent, as startup does, and return the plan used.
+
+    `debts` are transaction parts to redo besides the logged ones. Without `allow_torn`, a truncated
+    AOF is an error. Raises LogError, OSError.
+    """
     resume_repairs(root, [directory for directory, _ in logs])
     scanned = scan_all(logs)
     plan = plan_recovery(scanned, slot_map, debts=debts)
@@ -100,7 +104,10 @@ def scan_all(logs: Logs) -> list[ScannedLog]:
 
 
 def stored_slot_map(root: Path, shards: int) -> SlotMapFile:
-    """Return the slot map for a start with `shards` shards. Raises LayoutError, OSError."""
+    """Return the path and checksum of the slot map that startup would use with `shards` shards.
+
+    Raises LayoutError, OSError.
+    """
     path = root / LOGGED_MAP  # a start puts it in the place of the other
     if path.exists():
         text = path.read_text("utf-8", "replace")
@@ -115,7 +122,7 @@ def stored_slot_map(root: Path, shards: int) -> SlotMapFile:
 
 
 def even_slots(shards: int) -> list[tuple[int, int, int]]:
-    """The slot map before any slot has moved."""
+    """Return the default slot map: an equal (first, last, shard) range for each shard."""
     return [(at * SLOTS // shards, (at + 1) * SLOTS // shards - 1, at) for at in range(shards)]
 
 
@@ -163,9 +170,10 @@ def plan_recovery(
 
 
 def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
-    """Plan the recovery of a single shard's AOF. Raises LayoutError, LogError, OSError.
+    """Return a plan without repairs that lists any conflict of a lone AOF with the slot map.
 
-    The AOF must not end at a time when other shards had slots, as it lacks their keys.
+    The AOF conflicts if it ends at a time when other shards had slots, since it lacks their keys.
+    Raises LayoutError, LogError, OSError.
     """
     plan = Plan([], [], [])
     if any(has_header(directory / part.name) for part in manifest.increments):
@@ -176,7 +184,10 @@ def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
 
 
 def plan_rewind(logs: Sequence[ScannedLog], slot_map: SlotMapFile | None = None) -> Plan | None:
-    """Plan to roll the AOFs back until they agree. Return None if a base file is too new."""
+    """Plan to roll the AOFs back until they agree.
+
+    Return None if that would require undoing writes that are already in a base file.
+    """
     logs = list(logs)
     while True:
         plan = plan_recovery(logs, slot_map, is_shortened=True)
@@ -204,7 +215,10 @@ def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
 
 
 def _kept_writing(plan: Plan, shard: int, sequence: int) -> bool:
-    """Whether a debtor lost only its link, and kept writing. A redo would overwrite newer data."""
+    """Whether `shard` logged writes after `sequence` without having restarted.
+
+    It then only lost its connection, and redoing its transaction part would overwrite newer data.
+    """
     has_restarted = any(
         header.before.generation == header.generation.id and header.sequence >= sequence
         for header in plan.repairs[shard].log.headers[-1:]
@@ -234,10 +248,11 @@ def _resolve_transactions(plan: Plan, merge: Merge, debts: Iterable[Debt]) -> No
 
 
 def _truncate_at_incomplete(plan: Plan, members: dict[int, ScannedLog], merge: Merge) -> None:
-    """Truncate each AOF before an incomplete transaction, for the released formats.
+    """Plan to truncate each AOF before its first incomplete cross-shard transaction.
 
-    They cannot tell what depends on a lost part. Truncating can make more transactions incomplete,
-    so this repeats; each round rereads only the tails of the AOFs.
+    This is for older AOF formats, which do not record what depends on a lost part. Truncating can
+    make more transactions incomplete, so this repeats. Each pass rereads only the tails of the
+    AOFs.
     """
     shards = range(len(plan.repairs))
 

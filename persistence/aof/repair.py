@@ -74,7 +74,7 @@ class FileEdit:
         return bool(self.keep < self.size or self.blanks or self.append)
 
     def read_checksum(self, root: Path) -> int:
-        """Checksum the last bytes before the first change."""
+        """Return the CRC-32 of up to CHECKED_BYTES that precede the first edited byte."""
         end = min([self.keep, *(offset for offset, _ in self.blanks)])
         with (root / self.path).open("rb") as file:
             return zlib.crc32(file.read(end - file.seek(max(0, end - CHECKED_BYTES))))
@@ -124,9 +124,10 @@ def blank_lines(length: int) -> Iterator[bytes]:
 
 
 def apply_repairs(root: Path, repairs: Collection[Repair], *, is_copy: bool = False) -> Path | None:
-    """Return the folder with the discarded bytes, if there is one. Raises LogError, OSError.
+    """Apply the repairs to the AOF files, after saving the bytes that they discard.
 
-    is_copy: the files are a scratch copy, so nothing needs to be saved.
+    Return the folder with those bytes, or None if nothing was saved. With `is_copy`, the files are
+    a scratch copy, and nothing is saved. Raises LogError, OSError.
     """
     edits = [edit for repair in repairs for edit in _edits(root, repair)]
     if not any(edit.is_change for edit in edits):
@@ -165,7 +166,7 @@ def resume_repairs(root: Path, directories: Collection[Path]) -> None:
 
 
 def new_folder(root: Path) -> Path:
-    """Create a folder for what a recovery discards. Raises OSError."""
+    """Create and return a folder for the data that AOF recovery discards. Raises OSError."""
     folder = root / f"{FOLDER_PREFIX}{time.strftime('%Y%m%dT%H%M%S')}-{os.urandom(3).hex()}"
     folder.mkdir()
     sync_directory(root)
@@ -196,7 +197,7 @@ def _save_plan_or_make_room(
 ) -> Path | None:
     """Save the repair plan and return its folder, freeing space first if the disk is full.
 
-    Return None if no edits remain after that. A full disk must not block the start.
+    Return None if freeing space left nothing to edit. A full disk must not block startup.
     """
     try:
         try:
@@ -214,7 +215,10 @@ def _save_plan_or_make_room(
 
 
 def _make_room(root: Path, repairs: Collection[Repair], edits: list[FileEdit]) -> None:
-    """Free the files' preallocated space, and their torn writes, which no client has seen."""
+    """Free disk space by cutting preallocated space and torn writes off the AOF files.
+
+    No client has seen those writes, so they are not saved.
+    """
     by_path = {root / edit.path: edit for edit in edits}
     for log in (repair.log for repair in repairs):
         for path, offset, length in log.spans(log.end, log.size) if log.is_torn else ():

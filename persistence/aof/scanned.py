@@ -31,7 +31,7 @@ UNEXPECTED_END: Final = (
 
 
 class Header(NamedTuple):
-    """Begins a generation in one AOF, or resumes it after a shard restart."""
+    """A scanned AOF header, which begins a generation or resumes it after a shard restart."""
 
     generation: Generation
     offset: int  # the offset of its last line
@@ -108,7 +108,7 @@ class ScannedLog:
 
     @property
     def first_header(self) -> Header:
-        """The header with which the last generation began."""
+        """The header that began this AOF's last generation, rather than one that resumed it."""
         entered = (
             one for one in reversed(self.headers) if one.before.generation != self.generation.id
         )
@@ -126,14 +126,14 @@ class ScannedLog:
         return ScannedLog(self.directory, self.manifest, self._shards, limit=limit)
 
     def spans(self, start: int, end: int) -> Iterator[tuple[Path, int, int]]:
-        """A range of the log as (file, offset, length)."""
+        """Yield (file, offset in file, length) for each file that bytes `start` to `end` touch."""
         for path, size in zip(self.paths, self.sizes, strict=True):
             if max(start, 0) < min(end, size):
                 yield path, max(start, 0), min(end, size) - max(start, 0)
             start, end = start - size, end - size
 
     def locate(self, offset: int) -> tuple[Path, int]:
-        """The file that has this offset, and the offset within it."""
+        """Convert an offset in the concatenated incr files to (file, offset in that file)."""
         for path, at, _ in self.spans(offset, offset + 1):
             return path, at
         return self.paths[-1] if self.paths else self.directory, 0

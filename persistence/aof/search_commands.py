@@ -20,7 +20,10 @@ logger = logging.getLogger("shardis")
 
 
 def translate(args: list[bytes]) -> list[bytes] | None:
-    """Return our equivalent of a RediSearch command in NAMES, or log a warning and return None."""
+    """Return our equivalent of a command that RediSearch has logged or replicated.
+
+    If there is none, log a warning and return None. The command must be in NAMES.
+    """
     name = args[0].upper().removeprefix(b"_")
     if name in APPLIED:
         return [name, *args[1:]]

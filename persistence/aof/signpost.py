@@ -29,9 +29,9 @@ NESTED_SIGNPOST: Final = b"#".ljust(LINE_BYTES_MAX) + (
 
 
 def leave_signpost(log: Path, moved_to: Path) -> None:
-    """Leave a signpost in `log`, an unsharded AOF that is now at `moved_to`.
+    """Write a placeholder manifest in `log`, whose unsharded AOF has moved to `moved_to`.
 
-    Idempotent. Raises OSError.
+    The placeholder stops Redis from starting empty there. Idempotent. Raises OSError.
     """
     for manifest in moved_to.glob("*.manifest"):
         if not (log / manifest.name).exists():

@@ -1,4 +1,4 @@
-"""Finds a directory's AOF for tools, which have no configuration, by the rules of a start."""
+"""Finds a directory's AOF as startup would, for tools that have no server configuration."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ class AofName(NamedTuple):
 
 
 def stored_names(directory: Path) -> list[AofName]:
-    """The names of all AOFs in a directory; without any, of files from before Redis 7."""
+    """Return the appenddirname and appendfilename of each AOF in `directory`.
+
+    If there is no manifest, return the names of single-file AOFs from before Redis 7.
+    """
     found = {
         AofName(path.parent.name, path.name.removesuffix(MANIFEST_ENDING))
         for place in (directory, *shard_folders(directory))
@@ -39,7 +42,7 @@ def stored_names(directory: Path) -> list[AofName]:
 
 
 def _is_temporary(manifest: Path) -> bool:
-    """A crash can leave the next version of a manifest beside it."""
+    """Whether `manifest` is a temp- file that a crash has left beside the real manifest."""
     name = manifest.name.removeprefix("temp-")
     return name != manifest.name and manifest.with_name(name).exists()
 
@@ -47,9 +50,10 @@ def _is_temporary(manifest: Path) -> bool:
 def choose_name(
     directory: Path, default: AofName, folder: str | None = None, file: str | None = None
 ) -> AofName:
-    """Return the name of the directory's AOF, limited to `folder` and `file` if given.
+    """Return the name of the AOF in `directory` that matches `folder` and `file`, if given.
 
-    Raises LayoutError if several AOFs match.
+    If none matches, return `folder` and `file`, filling in from `default`. Raises LayoutError if
+    several match.
     """
     with contextlib.suppress(LayoutError):  # a restore replaces a pointer that leads nowhere
         directory = log_layout.place_of(directory)
@@ -68,6 +72,9 @@ def choose_name(
 
 
 def unfinished_change(root: Path) -> Path | None:
-    """Return the marker of an interrupted change that only a server start can resolve, or None."""
+    """Return the marker path of an interrupted restore, rewrite or resharding, or None.
+
+    Only a server start can resolve such a change.
+    """
     names = COMMITTED, log_layout.BEGINS, log_layout.BEGUN, log_layout.COUNTS
     return next((root / name for name in names if (root / name).exists()), None)

@@ -28,7 +28,10 @@ def written_size(path: Path) -> int:
 
 
 def written_sizes(paths: Sequence[Path]) -> list[int]:
-    """Like `written_size`, for consecutive files. Zeros followed by data are corrupt, and kept."""
+    """Return the sizes of an AOF's consecutive files, without the zeros at the AOF's end.
+
+    Zeros that are followed by data in a later file are corruption, and stay in the size.
+    """
     sizes = [path.stat().st_size for path in paths]
     for at in reversed(range(len(paths))):
         sizes[at] = written_size(paths[at])

@@ -42,18 +42,21 @@ class Debt(NamedTuple):
 
 
 def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:
-    """Build a RELEASE that makes a surviving shard log these outcomes before it unlocks keys."""
+    """Build a SHARDIS.RELEASE command that carries a dead shard's unfinished transaction parts.
+
+    The surviving shard that receives it logs those `debts` before it unlocks its keys.
+    """
     return [b"SHARDIS.RELEASE", *(msgpack.packb(list(debt)) for debt in debts)]
 
 
 def debts_in(release: Sequence[bytes]) -> list[Debt]:
-    """The inverse of `release_command`."""
+    """Return the transaction parts (debts) that a SHARDIS.RELEASE command carries."""
     return [Debt(*msgpack.unpackb(argument)) for argument in release[1:]]
 
 
 @dataclass(slots=True)
 class Owed:
-    """The pending outcomes of one shard."""
+    """The transactions that a dead shard's replacement must redo, discard or resolve."""
 
     parts: list[list[Any]] = field(default_factory=list)
     """The parts to redo, each as [number, time in ms, database, commands in RESP]."""
@@ -64,7 +67,10 @@ class Owed:
 
 
 class Debts:
-    """The pending outcomes that one worker has recorded. They are shared across a fork."""
+    """One worker's records of the transactions that dead shards left unfinished.
+
+    The records are in a memory file, which is shared across a fork.
+    """
 
     def __init__(self) -> None:
         self._file = memory_file(NAME)
@@ -79,25 +85,31 @@ class Debts:
         return self._file
 
     def owe(self, shard: int, number: int, time_ms: int, database: int, raw: bytes) -> None:
-        """Record a committed transaction whose part this shard may not have applied."""
+        """Record that `shard` may not have applied its part of committed transaction `number`.
+
+        `raw` has the commands to redo. If they cannot be stored, record the part as in doubt.
+        """
         try:
             self._note(shard, OWED, [number, time_ms, database, raw])
         except OSError:  # out of space
             self.doubt(shard, number)
 
     def disown(self, shard: int, number: int) -> None:
-        """Record an aborted transaction whose part this shard may have applied."""
+        """Record that transaction `number` was aborted, so `shard` must discard its part."""
         self._note(shard, DISOWNED, number)
 
     def doubt(self, shard: int, number: int) -> None:
-        """Record a part that may have run, but cannot be redone. The other shards stay locked."""
+        """Record that `shard` may or may not have run its part of transaction `number`.
+
+        The part cannot be redone, so the other shards keep their keys locked.
+        """
         self._note(shard, DOUBTED, number)
         self._has_new_doubt = True
 
     def take_new_doubt(self) -> bool:
-        """Return whether this process has called `doubt` since the last call of this method.
+        """Return whether this process has recorded an in-doubt transaction since the last call.
 
-        A record that has been dropped in the meantime counts too.
+        The result is True even if that record has been dropped since.
         """
         found, self._has_new_doubt = self._has_new_doubt, False
         return found
@@ -114,7 +126,7 @@ class Debts:
             self._note(shard, PAID, None)
 
     def mark_redone(self, shard: int) -> None:
-        """Mark a shard's pending outcomes as redone. O(bytes)
+        """Mark a shard's unfinished transactions as resolved, so that `read` omits them. O(bytes)
 
         The supervisor calls this instead of `forget`, as the worker may find out much later.
         """
@@ -126,7 +138,7 @@ class Debts:
         os.ftruncate(self._file, 0)
 
     def read(self) -> dict[int, Owed]:
-        """Return the pending outcomes by shard. O(bytes)"""
+        """Return {shard: its unfinished transactions}. O(bytes)"""
         size = os.fstat(self._file).st_size
         if not size:
             return {}
@@ -159,7 +171,7 @@ class Debts:
 
 
 def add(to: dict[int, Owed], more: Mapping[int, Owed]) -> None:
-    """Merge another worker's pending outcomes into `to`."""
+    """Merge `more`, another worker's unfinished transactions by shard, into `to`."""
     for shard, owed in more.items():
         known = to.setdefault(shard, Owed())
         known.parts += owed.parts

@@ -48,7 +48,10 @@ def unshare(path: Path | str | bytes) -> None:
 
 
 def unlink_if_shared(path: Path | str | bytes) -> None:
-    """Like `unshare`, for a file that is about to be emptied. Raises OSError."""
+    """Delete a file if it has other hard links, so that emptying `path` cannot affect them.
+
+    Raises OSError.
+    """
     if _is_shared(path):
         os.unlink(path)
 

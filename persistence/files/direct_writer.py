@@ -49,14 +49,17 @@ class DirectWriter:
                 self._drain(BUFFER_BYTES)
 
     def catch_up(self) -> None:
-        """Use idle time to empty the buffer and the disk's cache, which shortens the last fsync."""
+        """Write the buffered whole blocks, and fdatasync once SYNC_BYTES are unsynced.
+
+        Call it when idle, to shorten the final fsync.
+        """
         self._drain_blocks()
         if self._written - self._synced >= SYNC_BYTES:
             os.fdatasync(self._descriptor)
             self._synced = self._written
 
     def flush(self) -> None:
-        """Write everything. The caller must still fsync."""
+        """Write all buffered data to the file. The caller must still fsync."""
         self._drain_blocks()
         self._set_direct(False)
         self._drain(self._used)

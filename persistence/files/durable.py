@@ -31,7 +31,10 @@ def replace_file(path: Path, text: str) -> None:
 
 
 def write_beside(path: Path, text: str, mode: int = 0o666) -> Path:
-    """Write and fsync a file's replacement under a temporary name. Raises OSError."""
+    """Write and fsync `text` in a temporary file beside `path`, and return that file's path.
+
+    Raises OSError.
+    """
     temporary = path.with_name(f"temp-{path.name}")
     with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
         file.write(text.encode())

@@ -41,6 +41,9 @@ def write_groups(directory: Path, groups: KeyGroups) -> None:
 
 
 def remember_groups(directory: Path, *, even_none: bool = False) -> None:
-    """Store the active rules beside new data, unless rules were already chosen. Raises OSError."""
+    """Write the active key groups to shards.groups, unless that file exists.
+
+    If no groups are active, write the file only with `even_none`. Raises OSError.
+    """
     if (even_none or active_groups()) and not (directory / GROUP_FILE).exists():
         write_groups(directory, active_groups())

@@ -23,7 +23,7 @@ _dataset = ""
 
 
 def use_dataset(stored: str) -> None:
-    """Set the ID for this process and its children; a new one if `stored` is empty."""
+    """Set the dataset ID of this process and its children to `stored`, or a new ID if it is ""."""
     global _dataset
     _dataset = stored or os.urandom(16).hex()
 
@@ -34,13 +34,19 @@ def active_dataset() -> str:
 
 
 def identity_lines(fallback: str = "") -> tuple[str, ...]:
-    """Return the dataset ID line to write into a new file, or nothing if the ID is unknown."""
+    """Return a tuple with the dataset ID line for a new file, or () if no ID is known.
+
+    `fallback` is the ID to use outside a server.
+    """
     dataset = _dataset or fallback
     return (f"{KEYWORD} {FORMAT} dataset {dataset}",) if dataset else ()
 
 
 def dataset_in(lines: Iterable[str], name: object) -> str:
-    """The ID in the lines of the named file, or "". Raises LayoutError for a newer format."""
+    """Return the dataset ID in a file's `lines`, or "" if there is none.
+
+    Raises LayoutError, which mentions `name`, if the file has a newer format.
+    """
     for line in lines:
         match line.split():
             case ["format", version, *_] if is_number(version) and int(version) > FORMAT:

@@ -88,7 +88,7 @@ class Manifest:
 
 
 def parse_groups(word: str, name: str) -> KeyGroups:
-    """Decode the key groups in the file with this name. Raises LayoutError."""
+    """Decode the key groups in `word`. Raises LayoutError, which mentions the file `name`."""
     try:
         return KeyGroups.decode(word)
     except RuleError as error:
@@ -131,7 +131,7 @@ def shard_folders(directory: Path) -> list[Path]:
 
 
 def unfinished(saving: int) -> str:
-    """Return the temporary name of a shard's file until its snapshot is committed."""
+    """Return the file name that a shard uses for snapshot number `saving` until its commit."""
     return f"temp-{saving}.rdb"
 
 

@@ -42,7 +42,7 @@ SAMPLE_BYTES: Final = 64 << 10
 
 
 class Standing(Enum):
-    """How dir/dbfilename relates to the snapshot in the shards' files."""
+    """How dir/dbfilename relates to the snapshot in the shard-N directories."""
 
     ABSENT = auto()
     CURRENT = auto()  # our merged copy of that snapshot
@@ -86,7 +86,10 @@ def _layout(manifest: Manifest) -> str:
 
 
 def describes(manifest: Manifest, name: str) -> bool:
-    """Whether shard files of this name were saved with the manifest's slots and key groups."""
+    """Whether the shards' RDB files called `name` use the manifest's slots and key groups.
+
+    Return True for a manifest from an older version, which does not record file names.
+    """
     if not _is_maintained(manifest):  # older versions do not record the name
         return True
     record = _records(manifest).get(name_key(name))
@@ -96,7 +99,10 @@ def describes(manifest: Manifest, name: str) -> bool:
 
 
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
-    """Return the manifest's `others` lines, with the record for `name` replaced or removed."""
+    """Return the manifest's extra lines, with the "copy" line for `name` set to `record`.
+
+    If `record` is None, that line is removed.
+    """
     records = _records(manifest) if _is_maintained(manifest) else {}
     records.pop(name_key(name), None)
     for key, other in records.items():
@@ -129,7 +135,7 @@ def fingerprint(path: Path, sample_bytes: int = SAMPLE_BYTES) -> str:
 
 
 def has_shard_files(directory: Path, name: str, manifest: Manifest) -> bool:
-    """Whether all files that the manifest lists exist, and belong to it."""
+    """Whether every shard has an RDB file called `name` from the save that the manifest lists."""
     return (
         bool(manifest.saving)
         and describes(manifest, name)
@@ -139,7 +145,10 @@ def has_shard_files(directory: Path, name: str, manifest: Manifest) -> bool:
 
 
 def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
-    """Whether dir/dbfilename is our copy of the last snapshot of that name. Raises OSError."""
+    """Whether dir/`name` is the server's merged copy of the last snapshot saved as `name`.
+
+    Raises OSError.
+    """
     record = _records(manifest).get(name_key(name), _Record(0))
     is_recorded = bool(record.current) and _is_maintained(manifest)
     return is_recorded and record.current == fingerprint(directory / name)
@@ -184,7 +193,10 @@ def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Rec
 def lines_for_commit(
     directory: Path, name: str, before: Manifest | None, saving: int
 ) -> tuple[str, ...]:
-    """Return the `others` lines for the manifest that commits snapshot `saving`."""
+    """Return the extra manifest lines to write when snapshot number `saving` is committed.
+
+    They are the lines of `before`, updated to mark the existing dir/`name` as obsolete.
+    """
     before = before or Manifest(())
     try:
         return _lines(before, name, _obsolete(directory, name, before, saving))
@@ -193,7 +205,10 @@ def lines_for_commit(
 
 
 def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> None:
-    """Make an fsynced file the copy of the manifest's snapshot. Raises OSError."""
+    """Rename `merged` to dir/`name`, and record it as the copy of the manifest's snapshot.
+
+    `merged` must already be fsynced. Raises OSError.
+    """
     current = fingerprint(merged)
     both = replace(_obsolete(directory, name, manifest, manifest.saving), current=current)
     _write(directory, name, manifest, both)
@@ -203,9 +218,9 @@ def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> Non
 
 
 def record_present(directory: Path, name: str, manifest: Manifest) -> None:
-    """Update the manifest to record only the current dir/dbfilename. Raises OSError.
+    """Record the existing dir/`name` in the manifest, and forget earlier files of that name.
 
-    The file's standing must not be RESTORED.
+    Do not call it for a file that an operator has restored (Standing.RESTORED). Raises OSError.
     """
     if standing(directory, name, manifest) is Standing.CURRENT:
         record = _Record(manifest.saving, fingerprint(directory / name))

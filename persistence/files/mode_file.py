@@ -56,13 +56,19 @@ _active: ModeRecord | None = None
 
 
 def use_mode(record: ModeRecord | None) -> None:
-    """Set what `remember_mode` stores. None: the count is configured, so no file is needed."""
+    """Set the shard count mode that `remember_mode` writes to shards.mode.
+
+    Pass None if the count is configured explicitly, so that no file is needed.
+    """
     global _active
     _active = record
 
 
 def has_mode() -> bool:
-    """Whether this server's data began with `shards auto`, or has opted in."""
+    """Whether this server keeps a shards.mode file.
+
+    It does if its data began with `shards auto`, or if it has opted in since.
+    """
     return _active is not None
 
 
@@ -75,7 +81,10 @@ def read_mode(directory: Path) -> ModeRecord | None:
 
 
 def remember_mode(directory: Path) -> None:
-    """Store the mode beside files that record a shard count. Raises OSError."""
+    """Write the active shard count mode to shards.mode, or delete that file if there is none.
+
+    Call it for a directory whose files record a shard count. Raises OSError.
+    """
     record = _active
     if record == read_mode(directory):
         return

@@ -82,11 +82,10 @@ def _servers() -> Iterator[Process]:
 
 
 def server_in(directory: Path, data: Iterable[Path], *, unlocked_only: bool = False) -> str:
-    """Describe a server process whose `dir` this is, or return "".
+    """Describe a running server whose working directory is `directory`, or return "".
 
-    data: the data files. If another user's server cannot be inspected, it counts when that user
-    owns one of them.
-    unlocked_only: ignore servers that hold a lock on the directory.
+    Another user's server that cannot be inspected counts if that user owns one of the `data` files.
+    With `unlocked_only`, servers that hold a lock on the directory are ignored.
     """
     for process in _servers():
         try:
@@ -130,7 +129,10 @@ def is_any_exiting() -> bool:
 
 
 def aof_in_use(paths: Iterable[Path], *, may_wait: bool) -> Path | None:
-    """Return one of these files that some process is writing, or None."""
+    """Return one of `paths` that some process is writing, or None.
+
+    If the kernel cannot tell, `may_wait` allows watching recently modified files for growth.
+    """
     doubtful: dict[Path, int] = {}
     for path in paths:
         with contextlib.suppress(OSError):

@@ -10,10 +10,10 @@ Owner = tuple[int, int]
 
 
 def service_owner(directory: Path) -> Owner | None:
-    """The user and group for new files; None if this process cannot or need not change them.
+    """Return the (uid, gid) that new files in `directory` should get, or None for no change.
 
-    That is the owner of the directory or, in one that belongs to root, such as a mounted volume,
-    of the data in it. A new directory takes after its parent. Raises OSError.
+    Only root changes owners. It uses the directory's owner or, if that is root, as with a mounted
+    volume, the owner of the data in it. A missing directory takes after its parent. Raises OSError.
     """
     if os.geteuid():
         return None
@@ -41,7 +41,7 @@ def give_to(path: Path, owner: Owner | None) -> None:
 
 
 def make_directories(directory: Path, owner: Owner | None) -> None:
-    """Create whatever is missing of a path. Raises OSError."""
+    """Create `directory` and its missing parents, owned by `owner` if given. Raises OSError."""
     for path in reversed((directory, *directory.parents)):
         if not path.exists():
             path.mkdir(exist_ok=True)

@@ -68,7 +68,7 @@ def _identity(directory: Path) -> tuple[int, int] | None:
 
 
 class DirectoryLocks:
-    """The directories of one process. A rename does not affect them."""
+    """The data directory locks that one process holds. They survive a directory's rename."""
 
     def __init__(self) -> None:
         self._held: dict[tuple[int, int] | None, tuple[int, bool]] = {}  # descriptor, is exclusive
@@ -77,7 +77,11 @@ class DirectoryLocks:
     def claim(
         self, directory: Path, names: Patterns, *, exclusive: bool, may_wait: bool = True
     ) -> None:
-        """Lock a directory that no other server uses. Raises DirectoryInUse."""
+        """Lock a data directory, and check that no server is using it without a lock.
+
+        `names` matches its data files. With `may_wait`, retry while another server may be exiting.
+        Raises DirectoryInUse.
+        """
         identity = _identity(directory)
         held = self._held.get(identity)
         if identity is None or (held and held[1] >= exclusive):
@@ -100,9 +104,10 @@ class DirectoryLocks:
             self._earlier.add(identity)
 
     def lock(self, directory: Path, *, exclusive: bool) -> bool:
-        """Lock a directory without other checks. Return False if another process holds it.
+        """Take an exclusive or shared flock on a directory. Return False if another lock conflicts.
 
-        An exclusive lock is never downgraded.
+        Unlike `claim`, this does not look for servers that take no lock. An exclusive lock is never
+        downgraded.
         """
         identity = _identity(directory)
         held = self._held.get(identity)
@@ -134,7 +139,10 @@ class DirectoryLocks:
 
 
 def _pauses(seconds: float) -> Iterator[bool]:
-    """Sleep between attempts, until no server process has been exiting for `seconds`."""
+    """Sleep and yield True before each retry, until it is time to give up.
+
+    Stop once no exiting server process has been seen for `seconds`, or after EXIT_SECONDS_MAX.
+    """
     began = quiet_since = time.monotonic()
     while (now := time.monotonic()) - began < EXIT_SECONDS_MAX:
         if other_servers.is_any_exiting():

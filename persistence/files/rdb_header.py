@@ -48,7 +48,10 @@ def position_fields(position: Position) -> list[tuple[bytes, bytes]]:
 
 
 def read_position(head: bytes) -> Position | None:
-    """The position in the first HEAD_BYTES of an RDB file, if it has one."""
+    """Return the (replication ID, offset, database) that an RDB file records, or None.
+
+    `head` is the first HEAD_BYTES of the file.
+    """
     fields, _ = _parse_fields(head)
     database, replid, offset = (fields.get(name, b"") for name in POSITION_FIELDS)
     if database.isdigit() and offset.isdigit() and re.fullmatch(rb"[0-9a-f]{40}", replid):
@@ -57,7 +60,10 @@ def read_position(head: bytes) -> Position | None:
 
 
 def read_fields(path: Path) -> dict[bytes, bytes] | None:
-    """The leading aux fields; None if the header is corrupt or truncated. Raises OSError."""
+    """Return an RDB file's leading aux fields, or None if its header is corrupt or truncated.
+
+    Raises OSError.
+    """
     with path.open("rb") as file:
         head = file.read(FIELDS_BYTES_MAX)
     fields, is_complete = _parse_fields(head)
@@ -78,7 +84,10 @@ def _parse_fields(head: bytes) -> tuple[dict[bytes, bytes], bool]:
 
 
 def _string(data: bytes, at: int) -> tuple[bytes, int]:
-    """An RDB string, and its end. Raises IndexError."""
+    """Decode the RDB string at offset `at`. Return it and the offset just past it.
+
+    Raises IndexError if it is truncated.
+    """
     first = data[at]
     is_integer = 0xC0 <= first < LZF
     if is_integer:

@@ -35,9 +35,9 @@ OBSOLETE: Final = "obsolete"
 
 @contextlib.contextmanager
 def staging(directory: Path) -> Iterator[Path]:
-    """Lock the directory and yield an empty one for the new files. Raises LayoutError, OSError.
+    """Lock a data directory, and yield an empty folder in which to stage its new files.
 
-    The files are discarded unless the block calls `commit`.
+    The files are discarded unless the block calls `commit`. Raises LayoutError, OSError.
     """
     make_directories(directory, service_owner(directory))
     with owning(directory):
@@ -52,7 +52,10 @@ def staging(directory: Path) -> Iterator[Path]:
 
 
 def commit(directory: Path, obsolete: Iterable[Path]) -> None:
-    """Delete these paths and install the staged files. Raises OSError."""
+    """Atomically delete the `obsolete` paths and install the files from `staging`.
+
+    Raises OSError.
+    """
     staged = directory / STAGED
     names = (os.fsencode(path.relative_to(directory)) + b"\0" for path in obsolete)
     (staged / OBSOLETE).write_bytes(b"".join(names))

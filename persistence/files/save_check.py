@@ -40,7 +40,10 @@ def _recorded(manifest: Manifest, name: str) -> tuple[int, str]:
 
 
 def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
-    """Return a copy of the manifest that records the dataset ID and this save ID."""
+    """Return a copy of the manifest that records the dataset ID, and save ID `save` for `name`.
+
+    If `save` is "", return the manifest unchanged.
+    """
     if not save:
         return manifest
     prefix = f"{KEYWORD} {name_key(name)} "
@@ -52,7 +55,10 @@ def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
 
 
 def listed_files(directory: Path, name: str, manifest: Manifest) -> list[Path]:
-    """Each shard's file, which may be missing or still await its rename. Raises OSError."""
+    """Return the path of each shard's RDB file in the manifest's snapshot.
+
+    A file may be missing, or still have its temporary name. Raises OSError.
+    """
     paths = []
     for index in range(len(manifest.shards)):
         pending = directory / f"shard-{index}" / unfinished(manifest.saving)
@@ -61,7 +67,7 @@ def listed_files(directory: Path, name: str, manifest: Manifest) -> list[Path]:
 
 
 def _is_committed(pending: Path, manifest: Manifest) -> bool:
-    """Return whether a pending file belongs to the save that the manifest has committed.
+    """Return whether a temporary RDB file belongs to the save that the manifest has committed.
 
     Save numbers repeat: a restored manifest may meet the leftovers of an unrelated save.
     """
@@ -77,7 +83,10 @@ def _is_committed(pending: Path, manifest: Manifest) -> bool:
 def disagreement(
     directory: Path, name: str, manifest: Manifest, skew_seconds: int = SKEW_SECONDS_MAX
 ) -> str:
-    """A message that names the files if they are not one save, or else "". Raises OSError."""
+    """Return an error message if the shards' RDB files are from different saves, or else "".
+
+    Files without a save ID may differ in creation time by up to `skew_seconds`. Raises OSError.
+    """
     paths = listed_files(directory, name, manifest)
     stamps = {
         index: stamp

@@ -66,7 +66,10 @@ def stamp_fields(
 
 
 def read_stamp(path: Path) -> Stamp | None:
-    """Read an RDB file's save stamp; None if the header is corrupt. Raises OSError."""
+    """Read the dataset, save and shard that an RDB file comes from.
+
+    Return None if its header is corrupt. Raises OSError.
+    """
     fields = read_fields(path)
     if fields is None:
         return None
@@ -82,7 +85,7 @@ def read_stamp(path: Path) -> Stamp | None:
 
 
 def is_newer(path: Path, other: Path) -> bool:
-    """Whether an RDB file's header shows that it was saved after the other. Raises OSError."""
+    """Whether the RDB headers show that `path` was saved after `other`. Raises OSError."""
     first, second = read_stamp(path), read_stamp(other)
     if first and second and first.save and second.save:
         return first.save > second.save

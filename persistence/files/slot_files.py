@@ -49,7 +49,10 @@ def read_slot_map(directory: Path, name: str = SLOT_MAP) -> tuple[Ranges, ...] |
 
 
 def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
-    """Return the text of a slot map file. `began` is the shard count at startup, if it differs."""
+    """Return the text of a slot map file, given each shard's slot ranges.
+
+    `began` is the shard count at startup if the server has been resized since, or else 0.
+    """
     if not began:
         return Manifest(tuple(slots), others=identity_lines()).text()
     others = (f"{BEGAN} {began}", *identity_lines())
@@ -57,14 +60,17 @@ def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
 
 
 def read_resized_groups(directory: Path) -> KeyGroups:
-    """The key groups of an AOF that was resized online. Raises LayoutError, OSError."""
+    """Return the key groups that the slot map has recorded during an online resize.
+
+    Return NO_GROUPS if it records none. Raises LayoutError, OSError.
+    """
     return found.groups if (found := read_manifest(directory, SLOT_MAP)) else NO_GROUPS
 
 
 def read_began(directory: Path, name: str = SLOT_MAP) -> int:
-    """Return the shard count that the AOFs are named for, or 0 if it is the slot map's.
+    """Return the shard count from before an online resize, which the AOF names still use.
 
-    Raises LayoutError, OSError.
+    Return 0 if the slot map file `name` records no such resize. Raises LayoutError, OSError.
     """
     try:
         lines = (directory / name).read_text("utf-8", "replace").splitlines()
@@ -80,7 +86,10 @@ def read_began(directory: Path, name: str = SLOT_MAP) -> int:
 
 
 def record_moves(directory: Path, second: int, slots: Iterable[Sequence[int]]) -> None:
-    """Record that these (first, last, shard) ranges are about to move. Raises OSError."""
+    """Append to the slot history that these ranges leave their shards at Unix time `second`.
+
+    Each range is (first, last, shard). Raises OSError.
+    """
     lines = [b"%d %d %d-%d\n" % (second, shard, first, last) for first, last, shard in slots]
     unshare(directory / MOVED_SLOTS)
     with (directory / MOVED_SLOTS).open("a+b") as file:
@@ -104,7 +113,10 @@ def _whole_lines(data: bytes) -> bytes:
 
 
 def _read_moved(path: Path) -> list[tuple[int, int, Ranges, str]]:
-    """Return (second, shard, slots, line) for each change. Raises LayoutError, OSError."""
+    """Parse the slot history into (Unix time, previous owner, slots, raw line) per move.
+
+    Raises LayoutError, OSError.
+    """
     found = []
     text = _whole_lines(path.read_bytes()).decode("ascii", "replace")
     for line in text.splitlines(keepends=True):
@@ -118,13 +130,16 @@ def _read_moved(path: Path) -> list[tuple[int, int, Ranges, str]]:
 
 
 def previous_owners(directory: Path) -> list[tuple[int, Ranges]]:
-    """(shard, slots that left it) for each change, oldest first. Raises LayoutError, OSError."""
+    """Return (previous owner, slots) for each recorded slot move, oldest first.
+
+    Raises LayoutError, OSError.
+    """
     path = directory / MOVED_SLOTS
     return [(shard, slots) for _, shard, slots, _ in _read_moved(path)] if path.exists() else []
 
 
 def trim_history(directory: Path, second: int) -> None:
-    """Drop the history before `second`, which the AOFs no longer cover.
+    """Drop the slot moves from before Unix time `second`, which the AOFs no longer cover.
 
     Raises LayoutError, OSError.
     """
@@ -153,9 +168,10 @@ def roll_back_map(directory: Path, second: int) -> None:
 
 
 def shard_counts(directory: Path) -> dict[int, int]:
-    """How many shards the slot map needed from each second on, starting at 0, in order.
+    """Return {Unix time: number of shards that the slot map needed from then on}.
 
-    Empty without a history. Raises LayoutError, OSError.
+    The times ascend from 0. The result is empty without a slot history. Raises LayoutError,
+    OSError.
     """
     path, slots, counts = directory / MOVED_SLOTS, read_slot_map(directory), {}
     if slots is not None and path.exists():
@@ -182,7 +198,10 @@ def _undo_moves(owners: list[int], moved: list[tuple[int, int, Ranges, str]], se
 
 
 def keep_logged_map(directory: Path) -> None:
-    """Save the AOFs' slot map, before slots can move without being logged. Raises OSError."""
+    """Copy the slot map to shards.logged, so that the existing AOFs can still be loaded.
+
+    Call it before slots can move while the AOF is off. Raises OSError.
+    """
     replace_file(directory / LOGGED_MAP, stored_map(directory))
 
 
@@ -193,7 +212,10 @@ def stored_map(directory: Path) -> str:
 
 
 def restore_logged_map(directory: Path) -> None:
-    """Restore the AOFs' slot map, because they are about to be loaded. Raises OSError."""
+    """Make shards.logged, the slot map that the AOFs need, current again if it exists.
+
+    Call it before loading the AOFs. Raises OSError.
+    """
     kept = directory / LOGGED_MAP
     if not kept.exists():
         return

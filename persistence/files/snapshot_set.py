@@ -58,7 +58,10 @@ def commit(directory: Path, name: str, manifest: Manifest) -> None:
 
 
 def commit_plain(directory: Path, name: str) -> None:
-    """Make the plain file current, by removing any sharded snapshot. Raises OSError."""
+    """Make dir/`name` the current snapshot, by deleting the manifest and the shards' RDB files.
+
+    Raises OSError.
+    """
     with contextlib.suppress(FileNotFoundError):
         os.unlink(directory / MANIFEST)
         sync_directory(directory)
@@ -69,7 +72,10 @@ def commit_plain(directory: Path, name: str) -> None:
 
 
 def replace_with_plain(source: Path, target: Path) -> None:
-    """Rename a complete RDB file, and make it the snapshot. Raises OSError."""
+    """Rename the complete RDB file `source` to `target`, and delete any sharded snapshot.
+
+    Raises OSError.
+    """
     remember_groups(target.parent, even_none=True)  # a lone RDB file gets the built-in rules
     os.rename(source, target)
     sync_directory(target.parent)
@@ -79,7 +85,8 @@ def replace_with_plain(source: Path, target: Path) -> None:
 def settle(directory: Path, name: str) -> Manifest | None:
     """Finish the committed snapshot's renames, and delete uncommitted files.
 
-    `name` is dbfilename. Raises LayoutError, OSError.
+    Return the manifest, or None if there is none. `name` is dbfilename. Raises LayoutError,
+    OSError.
     """
     manifest = read_manifest(directory)
     if manifest is None:
@@ -100,7 +107,11 @@ def shard_files(directory: Path, name: str) -> list[Path]:
 
 
 def is_restored(directory: Path, name: str) -> bool:
-    """Whether the plain file has replaced the shards' files. Raises LayoutError, OSError."""
+    """Whether startup would load dir/`name` although there is a sharded snapshot's manifest.
+
+    That happens after an operator restores the file, or if it is the only complete data. Raises
+    LayoutError, OSError.
+    """
     manifest = read_manifest(directory)
     return (
         manifest is not None
@@ -151,7 +162,10 @@ def _problem(directory: Path, name: str, manifest: Manifest) -> str:
 
 
 def require_accounted(directory: Path, name: str) -> None:
-    """Raise LayoutError if slots would load empty or stale although unlisted shard files exist."""
+    """Raise LayoutError if startup would ignore shard RDB files and load stale or no data.
+
+    That happens when shards.manifest is missing, or does not list or describe those files.
+    """
     if is_restored(directory, name):
         return
     manifest = read_manifest(directory)
@@ -178,7 +192,10 @@ def require_accounted(directory: Path, name: str) -> None:
 
 
 def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
-    """Reject files that the manifest does not describe: wrong slots would lose keys on load."""
+    """Raise LayoutError if the shards' RDB files called `name` may not match the manifest.
+
+    Loading them with the wrong slots would lose keys.
+    """
     if not merged_copy.describes(manifest, name) and shard_files(directory, name):
         without = f"load {directory / name}" if (directory / name).is_file() else "start empty"
         raise LayoutError(
@@ -189,7 +206,10 @@ def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
 
 
 def fallback_advice(directory: Path, name: str) -> str:
-    """Advise how to start from the plain file if the shards' files fail to load, or return ""."""
+    """Return advice on starting from dir/`name` when the shards' RDB files fail to load.
+
+    Return "" if that file offers no alternative.
+    """
     try:
         manifest = read_manifest(directory)
         if manifest is None:
@@ -218,10 +238,10 @@ class Source:
 def sources(
     directory: Path, name: str, slots: Sequence[Ranges], index: int, *, restored: bool = False
 ) -> list[Source]:
-    """Return the files that shard `index` loads its keys from. Raises LayoutError, OSError.
+    """Return the RDB files that shard `index` loads its keys from. Raises LayoutError, OSError.
 
     `slots` has each shard's slots. A migrating slot's keys may be in two files. `restored` means
-    that the router has chosen the plain file, regardless of the manifest.
+    that the router has chosen dir/`name`, regardless of the manifest.
     """
     manifest = None if restored else read_manifest(directory)
     if manifest is None:
@@ -272,7 +292,10 @@ def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
 
 
 def _open_counting(directory: Path, name: str, manifest: Manifest | None) -> Iterator[BinaryIO]:
-    """Open the files that this manifest names. Raises OSError."""
+    """Yield the current snapshot's open files: one per shard, or only dir/`name`.
+
+    The latter applies without a manifest, or if that file was restored. Raises OSError.
+    """
     if manifest is None or is_restored(directory, name):
         yield (directory / name).open("rb")
         return

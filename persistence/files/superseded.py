@@ -1,4 +1,7 @@
-"""Keeps the loser when dir/dbfilename and the shards' files disagree. Nothing here deletes data."""
+"""Moves aside dir/dbfilename or the shards' RDB files when the two disagree.
+
+Nothing here deletes data.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +40,10 @@ def set_aside_plain(directory: Path, name: str) -> Path:
 
 
 def set_aside_shards(directory: Path, name: str) -> Path:
-    """Move the shards' snapshot to a directory that a server can start from. Raises OSError.
+    """Move the shards' RDB files and their manifest to a superseded-* folder, and return it.
 
-    The manifest moves last, so a repeat finishes an interrupted run.
+    A server can start from that folder. The manifest moves last, so a repeat finishes an
+    interrupted run. Raises OSError.
     """
     remember_groups(directory)
     (directory / MANIFEST).stat()  # without one there is nothing to move
@@ -56,7 +60,7 @@ def set_aside_shards(directory: Path, name: str) -> Path:
 
 
 def _interrupted(directory: Path, name: str) -> Path | None:
-    """The directory that already holds the other shards' files, if any."""
+    """Return the folder that an interrupted `set_aside_shards` was filling, or None."""
     left = [Path(MANIFEST), *(path.relative_to(directory) for path in shard_files(directory, name))]
     for folder in sorted(directory.glob(f"{PREFIX}*"), reverse=True):
         if shard_folders(folder) and not any((folder / path).exists() for path in left):

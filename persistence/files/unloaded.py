@@ -30,7 +30,7 @@ class DataFiles:
     name: str
 
     def fingerprint(self) -> str:
-        """A line that changes when the files are replaced or deleted."""
+        """Return a line of text with a hash that changes when the files are replaced or deleted."""
         if self.kind == RDB:
             paths = [self.directory / self.name, self.directory / MANIFEST]
         else:

@@ -28,7 +28,7 @@ class StagingKey:
         self._file = ctx.settings.aof_file
 
     def is_in_aof(self, ctx: Context) -> bool:
-        """Return whether the AOF has the pieces so far. A rewrite drops them."""
+        """Whether the current AOF file has this key's pieces so far. An AOF rewrite drops them."""
         return ctx.settings.aof_file is self._file
 
     def delete(self, ctx: Context) -> None:
@@ -38,7 +38,10 @@ class StagingKey:
 
 
 class StagedParcel:
-    """A Parcel whose database is neither flushed nor swapped before the commit."""
+    """A value that arrives in pieces from another shard, and is logged to the AOF meanwhile.
+
+    Its database must not be flushed or swapped before the transaction commits.
+    """
 
     def __init__(self, ctx: Context) -> None:
         self.is_logged = False  # set by `put`: the staging key has the whole value

@@ -37,7 +37,7 @@ def libraries_in(definitions: Iterable[bytes]) -> list[bytes]:
 
 
 def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-    """The aux fields that hold the indexes."""
+    """Return the RDB aux fields, as (name, value), for the search indexes in `definitions`."""
     return [
         (SEARCH_FIELD, text.removeprefix(SEARCH_MARKER))
         for text in definitions
@@ -46,7 +46,10 @@ def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
 
 
 def pack_search(commands: list[list[bytes]]) -> list[bytes]:
-    """Pack the commands that recreate all search indexes into a list of definitions."""
+    """Pack the commands that recreate all search indexes into a list with one definition.
+
+    The list is empty if there are no commands.
+    """
     return [SEARCH_MARKER + msgpack.packb(commands)] if commands else []
 
 
@@ -56,7 +59,10 @@ def redis_indexes(version: int, payload: bytes) -> tuple[bytes, bytes]:
 
 
 def search_commands(definitions: Iterable[bytes]) -> list[list[bytes]]:
-    """The reverse of `pack_search`. Raises ValueError if the data is corrupt."""
+    """Return the commands that recreate the search indexes in `definitions`.
+
+    Raises ValueError if the data is corrupt.
+    """
     commands = []
     for _, value in search_fields(definitions):
         found = msgpack.unpackb(value)

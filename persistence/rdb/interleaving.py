@@ -43,9 +43,9 @@ ID_FIELD: Final = b"shardis-copy"
 
 
 def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) -> None:
-    """Write one RDB file and fsync it. Raises MergeError, OSError.
+    """Merge the RDB files `sources` into `output`, and fsync it. Raises MergeError, OSError.
 
-    With `growing`, an incomplete source is waited for without a time limit.
+    With `growing`, wait without a time limit for an incomplete source to be finished.
     """
     inputs = [_Input(source) for source in sources]
     heads = []
@@ -80,7 +80,7 @@ def _wait(incomplete: _Input, growing: bool, seconds: float) -> None:
 
 class _Output(Output):
     def copy(self, data: memoryview, source_checksum: int) -> int:
-        """Write a piece of a source, and return that source's checksum after it."""
+        """Write `data` from a source file, and return `source_checksum` updated with it."""
         self._checksum, source_checksum = checksums(data, self._checksum, source_checksum)
         self._file.write(data)
         return source_checksum
@@ -102,7 +102,10 @@ class _Input:
         return mmap.mmap(self._descriptor, 0, access=mmap.ACCESS_READ)
 
     def read_head(self) -> bytes | None:
-        """The signature, aux fields and libraries, or None if they are incomplete."""
+        """Read and return the RDB header: signature, aux fields and function libraries.
+
+        Return None if the header has not been fully written yet.
+        """
         if (data := self._map()) is None:
             return None
         with data:
@@ -116,7 +119,10 @@ class _Input:
         return head
 
     def copy_turn(self, output: _Output) -> int:
-        """Copy the next whole records, and return their size."""
+        """Copy about TURN_BYTES of whole records to `output`, and return the bytes copied.
+
+        Return 0 if no further record is complete.
+        """
         if (data := self._map()) is None:
             return 0
         start = self._offset

@@ -150,7 +150,7 @@ class Loading:
         self._given_back = self._told = 0
 
     def _tell(self, loader: RdbLoader) -> None:
-        """Log the file's new aux fields."""
+        """Log the RDB aux fields read since the last call, and add up their `used-mem`."""
         for name, value in loader.aux[self._told :]:
             text = value.decode("utf-8", "backslashreplace")
             number = int(value) if value.isdigit() and len(value) <= DIGITS_MAX else 0

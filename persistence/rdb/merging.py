@@ -54,7 +54,10 @@ def merge(sources: Iterable[BinaryIO], target: Path) -> int:
 
 @contextmanager
 def replacing(target: Path) -> Iterator[Output]:
-    """Write an RDB file, which is finished and renamed to `target` on success. Raises OSError."""
+    """Yield an Output for a temporary RDB file, which replaces `target` if the block succeeds.
+
+    Raises OSError.
+    """
     temporary = target.with_name(f"temp-{os.getpid()}.rdb")
     try:
         with temporary.open("wb") as file:

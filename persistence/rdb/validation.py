@@ -17,9 +17,10 @@ STEP_US: Final = 100_000
 def validate(
     data: bytes | mmap, visit: Callable[[Keyspace, int], None] | None = None
 ) -> list[bytes]:
-    """Decode every value, and return the function libraries. Raises RdbError.
+    """Decode every value of an RDB file, and return its function libraries. Raises RdbError.
 
-    `visit` sees each key once, in a database of a keyspace that holds a few keys at a time.
+    Keys are loaded a few at a time. `visit(keyspace, database)` is called for each such batch, and
+    so sees each key once.
     """
     keyspace = Keyspace(DATABASES_MAX)
     loader = RdbLoader(keyspace, data, preamble=True)
