@@ -32,14 +32,15 @@ def new_id() -> str:
 
 
 def shared_offset() -> memoryview:
-    """One integer that survives a crash of the forked process that writes it."""
+    """Allocate one integer in shared memory, which survives a crash of a forked writer."""
     return memoryview(mmap.mmap(-1, 8)).cast("q")
 
 
 class History:
-    """The replication history, owned by the replicator. The `on_append` owner trims the backlog.
+    """The replication IDs, offset and backlog, which the replicator process owns.
 
-    `next_start` is kept at the offset where a new history has to start if this process dies.
+    Whoever sets `on_append` must trim the backlog. `next_start` is shared memory, kept at the
+    offset where a new history has to start if this process dies.
     """
 
     def __init__(self, next_start: memoryview | None = None) -> None:
@@ -66,7 +67,10 @@ class History:
         return Position(self.replid, self.offset, max(self.database, 0))
 
     def append(self, data: bytes) -> None:
-        """Add whole commands that have been executed here."""
+        """Add executed commands to the backlog, advance the offset, and notify the callbacks.
+
+        `data` must be whole commands. Do nothing if there is no backlog.
+        """
         if self.backlog is not None:
             self.offset += len(data)
             self._next_start[0] = self.offset + 1
@@ -75,9 +79,9 @@ class History:
             self.on_append(data)
 
     def skip(self, length: int) -> None:
-        """Advance the offset past bytes that were executed but not kept, and empty the backlog.
+        """Advance the offset past `length` bytes that were executed but not kept.
 
-        A replica that has connected since would need those bytes.
+        This empties the backlog and disconnects the replicas, which would need those bytes.
         """
         if self.backlog is not None:
             self.offset += length
@@ -85,7 +89,7 @@ class History:
             self.on_new_id()
 
     def begin(self) -> None:
-        """Start a history of our own from the current dataset."""
+        """Start a new history at the current offset, with a new ID and an empty backlog."""
         self.change_id()
         self.database = -1
         self.backlog = Backlog(self.offset)
@@ -107,7 +111,10 @@ class History:
             self.on_new_id()
 
     def use_json_rules(self, rules: int) -> None:
-        """Set the JSON rules. A change makes chained replicas reconnect to learn them."""
+        """Set the primary's JSON compatibility flags (protocol/json_rules).
+
+        A change makes chained replicas reconnect to learn them.
+        """
         if rules != self.json_rules:
             self.json_rules = rules
             self.on_new_id()
@@ -121,5 +128,5 @@ class History:
         self.on_new_id()
 
     def change_id(self) -> None:
-        """Refuse partial resyncs with the ids used so far."""
+        """Switch to a new random replication ID, so that partial resyncs with earlier IDs fail."""
         self.replid, self.replid2, self.second_offset = new_id(), NO_ID, -1

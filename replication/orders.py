@@ -20,14 +20,17 @@ class Order:
 
 @dataclass(frozen=True)
 class Describe(Order):
-    """Only report the status. Wait up to `drain_seconds` for it to cover acknowledged writes."""
+    """Report the status without changing anything.
+
+    First wait up to `drain_seconds` for the offset to include all acknowledged writes.
+    """
 
     drain_seconds: float
 
 
 @dataclass(frozen=True)
 class Settle(Order):
-    """Writes have stopped: bring the offset up to exactly the dataset."""
+    """Wait until the replication offset matches the dataset. Writes must have stopped."""
 
 
 @dataclass(frozen=True)
@@ -37,7 +40,7 @@ class Listen(Order):
 
 @dataclass(frozen=True)
 class Resume(Order):
-    """The dataset was loaded from files that were written at this position."""
+    """Continue replication from this position, at which the loaded data files were saved."""
 
     replid: str
     offset: int
@@ -66,7 +69,8 @@ class Promote(Order):
 class EndHistory(Order):
     """End the replication history, because a shard has crashed.
 
-    `Status.crashes` repeats the count once nothing older is left.
+    `crashes` is the number of shard crashes so far. `Status.crashes` reports the same number once
+    the old history is gone.
     """
 
     crashes: int
@@ -96,7 +100,10 @@ class RequestAcks(Order):
 
 @dataclass(frozen=True)
 class Recognize(Order):
-    """Treat this replica as a member of sentinel-servers, even if its address differs."""
+    """Treat the replica with this client ID as a member of the group.
+
+    This applies even if sentinel-servers does not list its address.
+    """
 
     client: int
 

@@ -118,7 +118,10 @@ class Status:
     stats: SyncStats = field(default_factory=SyncStats)
 
     def buffer_bytes(self, backlog_size: int) -> tuple[int, int]:
-        """Split the buffer's size into backlog bytes and replica output bytes."""
+        """Return the replication buffer's allocated size as (backlog bytes, replica output bytes).
+
+        While replicas are connected, memory beyond `backlog_size` counts as their output.
+        """
         allocated = -(-self.backlog_bytes // BLOCK_BYTES) * BLOCK_BYTES
         excess = max(allocated - backlog_size, 0) if self.replicas or self.followers else 0
         return allocated - excess, excess
@@ -128,7 +131,10 @@ class Status:
         return {**_fields_of(self), **nested, "replicas": list(map(_fields_of, self.replicas))}
 
     def snapshot(self) -> object:
-        """A value that differs after any change, also one in place. Cheaper than `encode`."""
+        """Return a value that can be compared with an earlier one to detect a change of status.
+
+        It also shows in-place changes of nested records, and is cheaper than `encode`.
+        """
         nested = _LINK(self.link), _STATS(self.stats), list(map(_REPLICA, self.replicas))
         return _STATUS(self), nested
 

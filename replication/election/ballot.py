@@ -76,7 +76,7 @@ class Ballot:
 
     @property
     def preference(self) -> tuple[bool, int]:
-        """Orders by replica-priority, in which a lower number is better and 0 is worst."""
+        """A sort key for replica-priority: lower priorities rank higher, but 0 ranks last."""
         return self.priority != 0, -self.priority
 
 
@@ -84,9 +84,10 @@ NAMES: Final = tuple(field.name for field in fields(Ballot))
 
 
 def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
-    """Return the winner, or None if more ballots or the operator are needed.
+    """Return the key of the member that wins the election.
 
-    `named` is the primary so far. It wins a tie, unless the switch is `planned`.
+    Return None if more ballots or an operator's decision are needed. `named` is the primary so far.
+    It wins a tie, unless the failover is `planned`.
     """
     ballots = {key: one for key, one in ballots.items() if one.mode != Mode.DECIDING}
     members = max((MEMBERS_MIN, *(one.members for one in ballots.values())))
@@ -107,16 +108,19 @@ def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K
 
 
 def may_still_serve(ballots: Collection[Ballot]) -> bool:
-    """Whether the last primary is not among these stopped members, and so may have a lease."""
+    """Whether the last primary may still be serving reads.
+
+    That is so if some member has sent no ballot, and none of `ballots` is from that primary.
+    """
     epoch = max(one.epoch for one in ballots)
     has_stopped = any(one.has_led and one.epoch == epoch for one in ballots)
     return not has_stopped and len(ballots) < max(one.members for one in ballots)
 
 
 def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
-    """Pick the best remaining member, or None if the operator must decide.
+    """Pick the winner when all members have reported, but several may have lost data.
 
-    This applies when all members have reported, and several may have lost data.
+    Return None if the operator must decide. `named` is the primary so far.
     """
     intact = {key: one for key, one in ballots.items() if not one.is_damaged}
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
@@ -131,11 +135,10 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 
 
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
-    """Return the member with the most recent data.
+    """Return the key of the member with the most recent data.
 
-    The last primary had every write, so it wins unless another member shows that it lost some.
-
-    Unless it is durable, a member that kept running is trusted over its files.
+    The last primary had every write, so it wins unless another ballot shows that it has lost some.
+    If its files are not durable, the offset of a member that kept running is such evidence.
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]

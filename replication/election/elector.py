@@ -27,7 +27,8 @@ class Offer(NamedTuple):
 class Elector:
     """Tracks one member's election promises and the epoch of its data.
 
-    Lives as long as the process. The caller acts on each answer before it asks again.
+    It lives as long as the process. The caller must act on each method's result before the next
+    call.
     """
 
     def __init__(self) -> None:
@@ -47,9 +48,10 @@ class Elector:
             self.promised, self._leader = epoch, ""
 
     def promise(self, epoch: int, leader: str) -> bool:
-        """Promise an epoch to a leader, and return whether that was allowed.
+        """Promise `leader` to take part in election `epoch`, and in no earlier one.
 
-        If so, the member must stop writing and acknowledging, and then call `report`.
+        Return False if the epoch is outdated, finished, or promised to another leader. After True,
+        the member must stop writing and acknowledging, and then call `report`.
         """
         is_taken = epoch == self.promised and self._leader not in ("", leader)
         if epoch < self.promised or epoch <= self._closed or is_taken:
@@ -63,7 +65,10 @@ class Elector:
         self._report = epoch, at.offset
 
     def lead(self, epoch: int) -> bool:
-        """Whether the member may become the primary, as it has not changed since its report."""
+        """Become the primary of `epoch` if that is still allowed, and return whether it was.
+
+        The member must have sent a ballot for that epoch, and not have changed since.
+        """
         if self._report is None or self._report[0] != epoch or epoch < self.promised:
             return False
         self.adopt(epoch, self._report[1])
@@ -83,9 +88,10 @@ class Elector:
         return epoch >= self.promised
 
     def follow(self, offer: Offer, at: Point, *, is_full: bool) -> None:
-        """Record that the member now follows the primary that made this offer.
+        """Record that the member, at position `at`, now follows the primary that `offer` describes.
 
-        Call before the first byte of an accepted primary is applied or acknowledged.
+        `is_full` means a full sync. Call it before applying or acknowledging any of that primary's
+        data.
         """
         self._replids = {at.replid} if self.is_current(at) else set()
         if self._replids and not is_full:
@@ -106,7 +112,10 @@ class Elector:
         self._replids, self._is_own, self.since = set(), False, NONE
 
     def is_current(self, at: Point) -> bool:
-        """Whether the member has every write that it has acknowledged. Updates `epoch`."""
+        """Whether the member, at position `at`, has every write that it has acknowledged.
+
+        Also advances `self.epoch` once `at` reaches the start of its primary's epoch.
+        """
         offer = self._offer
         if offer is not None and at.replid == offer.end.replid and at.offset >= offer.since:
             self.epoch = offer.epoch

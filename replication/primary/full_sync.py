@@ -29,7 +29,8 @@ _log = logging.getLogger("shardis")
 class FullSync:
     """Sends one snapshot to a set of waiting replicas.
 
-    `position` is called at the snapshot point; `hard_limit` gives the output limit, or 0.
+    `position` is called at the snapshot point, and returns the replication position. `hard_limit`
+    returns the output buffer limit in bytes, or 0 if there is none.
     """
 
     def __init__(
@@ -53,9 +54,9 @@ class FullSync:
         return [replica for replica in self._replicas if not replica.closed]
 
     async def run(self, stream: Stream, *, record: bool) -> None:
-        """Send the snapshot, leaving every replica online, finished or dropped.
+        """Send the snapshot. Afterwards each replica is online, or its connection is closing.
 
-        With `record`, the stream starts at the snapshot point.
+        With `record`, the shards start recording the replication stream at the snapshot point.
         """
         target = "replicas sockets" if self.diskless else "disk"
         _log.info("Starting BGSAVE for SYNC with target: %s", target)
@@ -88,7 +89,10 @@ class FullSync:
         return position
 
     def _begin(self, size: int | None) -> bytes:
-        """Send the RDB's header, and return its end marker."""
+        """Send the replicas the line that precedes the RDB data, and return the EOF marker.
+
+        If `size` is known, the line has the size and the marker is b"".
+        """
         marker = new_id().encode() if size is None else b""
         for replica in self.replicas:
             replica.receives_rdb = True
@@ -113,7 +117,10 @@ class FullSync:
                     await self.changed.wait()
 
     async def _end(self, marker: bytes) -> None:
-        """Complete each replica's sync when its socket has room. The shards are done by now."""
+        """Send the EOF `marker`, and complete each replica's sync once its socket has room.
+
+        The shards have already finished their snapshots.
+        """
         sending = self.replicas
         for replica in sending:
             replica.state = "send_bulk"  # so that the next snapshot can begin

@@ -19,7 +19,8 @@ MARKS_MAX: Final = 1024
 class WriteLag:
     """Tracks when each offset was reached, to compute a replica's lag in seconds.
 
-    `after_drain` is the stream's. `write_offset` returns the offset after the last write.
+    `after_drain` runs a callback once all writes so far are in the replication stream.
+    `write_offset` returns the offset after the last write.
     """
 
     def __init__(
@@ -38,7 +39,7 @@ class WriteLag:
     def sample(self, horizon_seconds: float) -> None:
         """Record when the current offset was reached. Call it several times a second.
 
-        Lags are measured up to twice the horizon at least.
+        Enough samples are kept to measure a lag of at least twice `horizon_seconds`.
         """
         now = self._clock()
         is_due = not self._marks or now - self._marks[-1][1] >= 2 * horizon_seconds / MARKS_MAX
@@ -51,7 +52,7 @@ class WriteLag:
         self._marks.clear()
 
     def seconds(self, acked_offset: int) -> float:
-        """Return the age of the oldest write after `acked_offset`. O(log marks)"""
+        """Return the age of the oldest write after `acked_offset`, or 0 if none. O(log marks)"""
         missing = bisect_right(self._marks, acked_offset, key=itemgetter(0))
         since = self._marks[missing][1] if missing < len(self._marks) else self._draining_since
         return 0.0 if since is None else self._clock() - since

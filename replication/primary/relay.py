@@ -37,7 +37,10 @@ UNSAFE: Final = re.compile(r"[^!-~]|[,=]")
 
 
 async def relay_replica(host: Barriers, session: Session, args: list[bytes], path: str) -> bytes:
-    """Serve SYNC or PSYNC until the connection ends. Returns an error reply if it never began."""
+    """Hand a client that sent SYNC or PSYNC to the replicator, which listens at `path`.
+
+    Return b"" when the connection ends, or an error reply if the sync could not begin.
+    """
     handshake = session.handshake = session.handshake or Handshake()
     if handshake.only_functions and not handshake.eof:
         return NEEDS_EOF
@@ -81,7 +84,11 @@ def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> Sy
 
 
 class Lease:
-    """The `Session.reader` while the replicator uses the socket. Closing `end` revokes it."""
+    """Acts as a replica's `Session.reader` while the replicator uses the replica's socket.
+
+    `end` is the worker's connection to the replicator. Closing it makes the replicator drop the
+    replica.
+    """
 
     def __init__(self, host: Barriers, session: Session, end: socket.socket) -> None:
         self._host = host
@@ -115,7 +122,10 @@ class Lease:
 
 
 class Relay(asyncio.Protocol):
-    """A worker's connection to the replicator, and the `Session.reader` of the replica."""
+    """Relays bytes between a replica's session and the replicator, as needed for TLS.
+
+    It is both the session's `reader` and the protocol of the connection to the replicator.
+    """
 
     _transport: asyncio.Transport
 

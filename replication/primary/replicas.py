@@ -77,7 +77,7 @@ class Replicas:
 
     @property
     def counted(self) -> list[Replica]:
-        """The replicas without the backup followers, which can never take over."""
+        """The connected replicas, excluding backup followers, since those can never be promoted."""
         return [replica for replica in self.all if not replica.request.handshake.is_backup]
 
     @property
@@ -105,7 +105,10 @@ class Replicas:
 
     @property
     def relays(self) -> list[str]:
-        """The relay IDs of the replicas that are alive: see router/worker/primary_port/members."""
+        """The IDs under which the responsive replicas relay their clients to this primary.
+
+        See router/worker/primary_port/members.
+        """
         alive = (one for one in self.all if one.silent_seconds < RELAY_SILENCE_SECONDS_MAX)
         return list(filter(None, (one.request.handshake.relay_id for one in alive)))
 
@@ -115,7 +118,7 @@ class Replicas:
 
     @property
     def is_busy(self) -> bool:
-        """Whether there is a replica, or a snapshot for one has yet to end."""
+        """Whether a replica is connected, or a full sync's snapshot is still running."""
         return bool(self.all or self._syncs)
 
     def drop_all(self) -> None:
@@ -174,11 +177,11 @@ class Replicas:
         self._on_change()
 
     def record_backup(self, follower: Replica, offset: int, time_ms: int) -> None:
-        """Record a backup follower's progress.
+        """Record that a backup follower has received the stream up to `offset`.
 
-        `time_ms` is 0 if unknown, and -1 if nothing can be restored. It may decrease.
-
-        A time in the future, from before a clock step, must not hide a stalled backup.
+        `time_ms` is the Unix time of its latest restorable state: 0 if unknown, and -1 if nothing
+        can be restored. It may decrease. A time in the future, left by a clock step, is clamped so
+        that it cannot hide a stalled backup.
         """
         if follower not in self.all:
             return
@@ -335,7 +338,7 @@ class Replicas:
         return length if self.all else min(length, int(self._settings["repl-backlog-size"]))
 
     def trim(self) -> None:
-        """Free what is older than repl-backlog-size and has been sent to all replicas."""
+        """Trim the backlog to repl-backlog-size, but keep what a replica has yet to be sent."""
         backlog, self._untrimmed_bytes = self.history.backlog, 0
         if backlog is not None:
             needed = backlog.end - self._settings["repl-backlog-size"]

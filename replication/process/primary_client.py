@@ -1,4 +1,4 @@
-"""Shows the link to the primary as a client, so that CLIENT LIST and CLIENT KILL cover it."""
+"""Shows the connection to the primary as a client, for CLIENT LIST and CLIENT KILL."""
 
 from __future__ import annotations
 

@@ -16,7 +16,10 @@ class Progress:
         self._waiting: dict[tuple[str, int], float] = {}  # since when, by reason and offset
 
     def check(self, status: Status) -> None:
-        """Record since when each stage has been waiting. Call it about once a second."""
+        """Record since when each replication stage has had pending input at the same offset.
+
+        Call it about once a second.
+        """
         if not self._is_draining:
             self._is_draining = True
             self._stream.after_drain(self._drained)
@@ -24,7 +27,10 @@ class Progress:
         self._waiting = {key: self._waiting.get(key, now) for key in self._pending(status)}
 
     def longest_stall(self, status: Status) -> Stall | None:
-        """Return the longest stall, or None. This server's stalls outrank a silent replica's."""
+        """Return the longest replication stall, or None if none has lasted STALL_SECONDS_MIN.
+
+        A stall in this server takes precedence over a replica that is not acknowledging.
+        """
         now = time.monotonic()
         stalls = (
             Stall(int(now - self._waiting.get(key, now)), key[0]) for key in self._pending(status)

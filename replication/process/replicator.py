@@ -118,7 +118,10 @@ class Replicator(Worker):
             await self._take_over()
 
     async def _take_over(self) -> None:
-        """Continue the history of a predecessor that has crashed, if nothing of it is missing."""
+        """Continue a crashed replicator's replication history from its checkpoint.
+
+        If any writes are missing, the history ends instead, and replicas need a full sync.
+        """
         saved = None if self.replicas.is_chained else self._checkpoint.load()
         if await self.stream.take_over(saved and saved.cursors) and saved is not None:
             self._checkpoint.restore(saved, self.history)
@@ -336,7 +339,7 @@ class Replicator(Worker):
 
     @property
     def _is_source(self) -> bool:
-        """Whether we may add commands of our own to the history."""
+        """Whether this server is a primary with a backlog, and so may add to the stream."""
         return not self.replicas.is_chained and self.history.resumable
 
     def _emit(self, data: bytes) -> None:
@@ -496,6 +499,6 @@ class Replicator(Worker):
 
 
 def replicator_main(boot: Boot, table: NativeTable) -> None:
-    """Run the process; ends by os._exit."""
+    """Run the replicator process. This never returns: the process ends with os._exit."""
     apply_scheduling(boot.config["sched-batch"] == "yes", str(boot.config["worker-cpulist"]))
     Replicator(boot, table).run()

@@ -20,9 +20,9 @@ ACK_AND_FACK: Final = b"*5" + ACK[2:] + b"$4\r\nFACK\r\n$%d\r\n%b\r\n"
 
 
 class Acks:
-    """Sends acknowledgments to the primary for one connection's stream.
+    """Sends REPLCONF ACK to the primary, for the life of one connection.
 
-    It sends none while the server has a fault.
+    It sends none while this server is unhealthy (actors/ipc/health).
     """
 
     def __init__(
@@ -38,7 +38,10 @@ class Acks:
         self._fsync: asyncio.Task[None] | None = None
 
     def send(self, *, periodic: bool = False) -> None:
-        """Acknowledge now, and again once `appendfsync` has made more of the stream durable."""
+        """Acknowledge the applied offset now, and again after any fsync due to `appendfsync`.
+
+        `periodic` marks the timer's call, which also triggers the fsync of `everysec`.
+        """
         if periodic or self._sent_ahead != self._history.offset:
             self._send()
         settings = self._host.settings
@@ -50,10 +53,11 @@ class Acks:
             self._fsync = self._host.spawn(self._confirm())
 
     def send_ahead(self, offset: int) -> None:
-        """With min-sync-replicas, acknowledge a round that its shard has yet to answer.
+        """With min-sync-replicas, acknowledge `offset` before the shard confirms the commands.
 
-        That saves the primary's clients two hops. Any later read is ordered after the round, and
-        this server reports no position for an election until the round has ended.
+        That saves the primary's clients two hops. It is safe because later reads are ordered after
+        those commands, and this server reports no position for an election until they have
+        finished.
         """
         if self._host.settings.get("min-sync-replicas") and self._may_send:
             self._sent_ahead, digits = offset, b"%d" % offset
@@ -61,7 +65,7 @@ class Acks:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether an acknowledged round has not been applied."""
+        """Whether `send_ahead` has acknowledged commands that have not been applied yet."""
         return self._history.resumable and self._sent_ahead > self._history.offset
 
     @property

@@ -22,9 +22,10 @@ Notice = list[bytes]
 
 
 def translate(args: list[bytes]) -> tuple[list[bytes] | None, Notice | None]:
-    """Convert a cluster command to (command for all shards, notice); either may be None.
+    """Convert a primary's CLUSTER or TRIMSLOTS command to a (command, notice) pair.
 
-    Raises BadData.
+    One of the two is None. The command is to run in every shard, and the notice is for the cluster
+    bus. Raises BadData.
     """
     match [*map(bytes.upper, args[:2]), *args[2:]]:
         case [b"TRIMSLOTS", b"RANGES", count, *ends] if ends and _is_half(count, len(ends)):
@@ -48,7 +49,10 @@ def _trim(ends: list[bytes]) -> list[bytes]:
 
 
 def notices_of_sync(aux: Iterable[tuple[bytes, bytes]]) -> list[Notice]:
-    """Return the notices for a full sync: a reset, then each slot import in its RDB file."""
+    """Return the messages for the cluster bus after a full sync, given its RDB aux fields.
+
+    The first is RESYNCED, followed by one for each slot import in progress.
+    """
     notices = [[b"RESYNCED"]]
     for name, value in aux:
         if name == b"cluster-asm-task":

@@ -85,7 +85,7 @@ class Connection(asyncio.Protocol):
         self._status.last_io = time.monotonic()
 
     def read_directly(self, poller: Poller) -> None:
-        """Bypass the event loop, until the connection is next paused."""
+        """Receive input through `poller` instead of asyncio, until reading is next paused."""
         if self._direct_input is None and self._transport and not self._paused:
             self._direct_input = DirectInput(poller, self._transport, self.data_received)
 
@@ -120,7 +120,10 @@ class Connection(asyncio.Protocol):
         asyncio.get_running_loop().call_soon(self.on_input)
 
     def check_timeout(self, seconds: float) -> None:
-        """Close the link on a timeout. Only waiting for input counts, not applying it."""
+        """Close the connection if its reader has waited for input for more than `seconds`.
+
+        Time spent applying input does not count.
+        """
         if self._waiting_since is not None and time.monotonic() - self._waiting_since > seconds:
             self.close(TIMEOUTS[self._status.state])
 
@@ -139,7 +142,10 @@ class Connection(asyncio.Protocol):
         return data
 
     def take(self) -> bytes:
-        """Like `read`, but returns b"" instead of waiting."""
+        """Return the next chunk of input, or b"" if none has arrived.
+
+        Raises LinkError once the connection is closed and all input has been read.
+        """
         if not self._chunks:
             if self.failure:
                 raise LinkError(self.failure)
@@ -175,7 +181,10 @@ def _address(name: tuple[Any, ...] | None) -> str:
 
 
 def _with_scope(address: tuple[Any, ...]) -> str:
-    """The IP of a socket address. A link-local one is unreachable without its interface."""
+    """Return the IP of a socket address, followed by "%scope" if it has an IPv6 scope.
+
+    A link-local address is unreachable without its scope.
+    """
     return f"{address[0]}%{address[3]}" if any(address[3:]) else str(address[0])
 
 

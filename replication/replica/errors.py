@@ -16,7 +16,10 @@ class BadData(LinkError):
 
 
 class PartlyApplied(BadData):
-    """A command failed but those around it ran, so the dataset is no prefix of the stream."""
+    """A replicated command failed, but others in its batch ran.
+
+    The dataset therefore matches no offset of the primary's stream.
+    """
 
 
 def printable(text: bytes) -> str:

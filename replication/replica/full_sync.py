@@ -92,7 +92,7 @@ class FullSync:
         return await ask_router(self._host, {"op": "resync", "step": step})
 
     async def _read(self, payload: Payload) -> bytes:
-        """The next bytes of the file; b"" at its end."""
+        """Return the next bytes of the primary's RDB file, or b"" at the end of the file."""
         data = b""
         while not data and not payload.done:
             try:
@@ -112,9 +112,10 @@ class FullSync:
 
     @contextlib.contextmanager
     def _open_spool(self) -> Iterator[tuple[IO[bytes], str]]:
-        """Open the file for the snapshot. It has a path only if it is to be kept.
+        """Yield an open temporary file for the primary's snapshot, and its path.
 
-        With persistence enabled, we write our own files instead.
+        With persistence or rdb-del-sync-files enabled, the file is not kept: it is unnamed, and the
+        path is "".
         """
         settings = self._host.settings
         if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:

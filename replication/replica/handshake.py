@@ -39,7 +39,7 @@ class Resync(NamedTuple):
 def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
     """Run the handshake before PSYNC: yield requests, and receive replies. Raises LinkError.
 
-    Returns the primary's flags from protocol/json_rules.
+    Return the primary's JSON compatibility flags (protocol/json_rules).
     """
     reply = yield encode([b"PING"])
     if not reply.startswith(PING_REPLIES):
@@ -74,10 +74,10 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def _json_rules() -> Generator[bytes, bytes, int]:
-    """Tell shardis 0.2.0 from Redis, and find the version of RedisJSON.
+    """Probe the primary, and return its JSON compatibility flags (protocol/json_rules).
 
-    Unlike INFO, neither request needs an ACL permission. The second always fails, which marks the
-    end of the first one's reply.
+    HELLO shows the RedisJSON version. SHARDIS always fails, which marks the end of HELLO's reply,
+    and its error tells shardis 0.2.0 from Redis. Unlike INFO, neither needs an ACL permission.
     """
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):
@@ -105,16 +105,21 @@ def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def relay_id(proposed: str) -> Generator[bytes, bytes, str]:
-    """Propose an ID that ties relayed clients to this link. Return it, or "" if refused.
+    """Offer the primary an ID that ties the clients we relay to this replication connection.
 
-    Yields requests and receives replies, like `greet`.
+    Return the ID, or "" if the primary refuses it. Yields requests and receives replies, like
+    `greet`.
     """
     reply = yield encode([b"REPLCONF", b"relay-id", proposed.encode()])
     return proposed if reply.startswith(b"+") else ""
 
 
 def psync(position: Position | None, *, failover: bool) -> Generator[bytes, bytes, Resync]:
-    """Ask to continue after `position`, in the same way as `greet`. Raises LinkError."""
+    """Send PSYNC to resume after `position`, or for a full sync if None. Return the answer.
+
+    `failover` adds the FAILOVER option. Yields requests and receives replies, like `greet`. Raises
+    LinkError.
+    """
     if position is None:
         logger.info("Partial resynchronization not possible (no cached master)")
         replid, offset = "?", -1

@@ -38,10 +38,11 @@ logger = logging.getLogger("shardis")
 
 
 class PrimaryLink:
-    """Follows one address. `on_change` is called when the state or the failover answer changes.
+    """Replicates from the primary at `address`, and reconnects after a failure.
 
-    As in Redis, a server that `was_primary` offers its own ID in its first PSYNC, even without a
-    backlog. Its new primary then counts the full sync in `sync_partial_err`.
+    `on_change` is called when the link's state or the answer to PSYNC FAILOVER changes. As in
+    Redis, a server that `was_primary` offers its own ID in its first PSYNC, even without a backlog.
+    Its new primary then counts the full sync in `sync_partial_err`.
     """
 
     def __init__(
@@ -75,7 +76,10 @@ class PrimaryLink:
         self._task = self._host.spawn(self._run())
 
     async def stop(self) -> None:
-        """Finish the current round or load, and drop the input that has not been applied."""
+        """Stop replicating, once the current batch of commands or RDB load has finished.
+
+        Input that has not been applied is dropped.
+        """
         self._connection.close()
         if self._task is not None:
             if not self._task.cancelling():
@@ -83,7 +87,10 @@ class PrimaryLink:
             await asyncio.wait([self._task])
 
     def disconnect(self) -> bool:
-        """Close the connection, which is then opened again. Returns whether the link was up."""
+        """Close an established connection to the primary, which makes the replica reconnect.
+
+        Return False, and do nothing, if the link was not up.
+        """
         was_up = self.status.state == "connected" and not self._connection.failure
         if was_up:
             self._connection.close()
@@ -164,9 +171,11 @@ class PrimaryLink:
                 self._timer.cancel()
 
     async def _seek_admission(self, resync: handshake.Resync | None) -> None:
-        """With min-sync-replicas, check that the primary was elected. Raises LinkError.
+        """Ask the router whether this group member may follow the primary. Raises LinkError if not.
 
-        Before PSYNC, every member also exchanges the shared configuration with its primary.
+        Before PSYNC (`resync` is None), the member also exchanges the shared configuration with its
+        primary. With min-sync-replicas, the router checks that the primary was elected, and is
+        asked again after PSYNC.
         """
         host, history = self._host, self._history
         is_due = resync is None or host.settings.get("min-sync-replicas")

@@ -26,7 +26,10 @@ logger = logging.getLogger("shardis")
 
 
 async def ask_router(host: Host, request: ResyncRequest) -> bool:
-    """Send a resync request to the router. Raises LinkError."""
+    """Ask the router to run one step of a full sync. Raises LinkError if the step fails.
+
+    Return the answer of an "is-empty", "fsync" or "has-aof-error" step.
+    """
     assert host.control is not None
     try:
         answer: ResyncAnswer = await host.control.request(request)
@@ -38,9 +41,9 @@ async def ask_router(host: Host, request: ResyncRequest) -> bool:
 
 
 def check_metadata(host: Host, rdb: RdbLoader) -> int:
-    """Validate a parsed RDB file except its keys, and return the stream's selected database.
+    """Validate a parsed RDB file's functions, search indexes and repl-stream-db field.
 
-    Raises BadData.
+    Return the database that is selected in the replication stream. Raises BadData.
     """
     if rdb.libraries:
         functions = host.new_interpreter().functions
@@ -73,7 +76,10 @@ class Loading:
         self.rdb = RdbSplitter(host.databases, host.shard_client.ranges, checked=checked)
 
     async def feed(self, data: bytes) -> None:
-        """Load more of the file; b"" is its end. Also raises RdbError."""
+        """Send the keys in the next chunk of the RDB file to the shards. Pass b"" at the end.
+
+        Raises LinkError, RdbError.
+        """
         before = self.rdb.loaded
         self.rdb.feed(data)  # while the shards load the previous chunk
         while pieces := self.rdb.take_pieces():
@@ -117,7 +123,7 @@ class Loading:
             await ask_router(self._host, request)
 
     async def _delay(self, keys: int) -> None:
-        """Honor key-load-delay, which tests may change in the middle of a load."""
+        """Sleep for key-load-delay per key. Tests may change that setting during a load."""
         while keys > 0 and (seconds := self._host.settings["key-load-delay"] / 1e6) > 0:
             batch = min(keys, int(PROGRESS_SECONDS / seconds) + 1)
             await asyncio.sleep(batch * seconds)

@@ -1,4 +1,7 @@
-"""SHARDIS.APPLY, with which a shard runs its part of a round, and its reply."""
+"""The SHARDIS.APPLY command, which runs a batch of replicated commands in a shard.
+
+Also parses its reply.
+"""
 
 from __future__ import annotations
 

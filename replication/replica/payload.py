@@ -29,7 +29,10 @@ class Payload:
         self.rest = b""  # once done: what followed the file
 
     def feed(self, data: bytes) -> bytes:
-        """Consume input, and return the bytes that are now known to belong to the file."""
+        """Consume input from the primary, and return the bytes now known to be RDB data.
+
+        Once the file has ended, `done` is True and `rest` has the input that followed it.
+        """
         if not self.mark:
             data, self.rest = data[: self._left], data[self._left :]
             self._left -= len(data)

@@ -1,4 +1,4 @@
-"""Runs a replicated command by itself, between two waves of a round that has locked all shards."""
+"""Runs one replicated command by itself, in the middle of a batch that has locked all shards."""
 
 from __future__ import annotations
 
@@ -52,7 +52,10 @@ async def run_as_on_primary(shards: Shards, command: Command, args: list[bytes])
 
 
 async def run_beside_source(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Run a command whose patterns refer to further keys, and fetch these as it asks for them."""
+    """Run a command such as SORT BY on the shard of its source key, and return the raw reply.
+
+    Keys that its patterns refer to are copied from other shards as the command asks for them.
+    """
     first, *others = shards.positions(command, args)
     source, home = args[first], shards.of(args[first])
     target = others[-1] if others and shards.of(args[others[-1]]) != home else 0
@@ -75,7 +78,10 @@ async def run_beside_source(shards: Shards, command: Command, args: list[bytes])
 
 
 async def evaluate(shards: Shards, parts: dict[int, list[list[bytes]]]) -> list[bytes]:
-    """The raw replies of commands that see the data as the primary's do: with expired keys."""
+    """Run the commands in `parts` on their shards, and return all raw replies in order.
+
+    The commands also see expired keys, because only the primary decides when a key expires.
+    """
     select = [b"SELECT", b"%d" % shards.database]
     steps = [
         (shard, [APPLY, b"#>\n".join(map(encode, [select, *commands]))])

@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 async def uninterrupted(work: Awaitable[T]) -> T:
-    """Await something to its end. A cancellation takes effect afterwards."""
+    """Await `work` and return its result. A cancellation is delayed until `work` has finished."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)

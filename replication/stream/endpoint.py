@@ -27,7 +27,7 @@ def stream_path(directory: str) -> Path:
 
 
 def record_from_boot(directory: str) -> None:
-    """Make shards that start from now on keep their records until the stream starts."""
+    """Make shards that start from now on buffer their writes until the replicator connects."""
     stream_path(directory).touch()
 
 
@@ -48,7 +48,7 @@ def listen(path: Path) -> socket.socket:
 
 
 def read_wakeups(connection: socket.socket) -> bool:
-    """Discard pending wake-ups. Return whether the other end is still there."""
+    """Discard the pending wake-up bytes on a socket. Return False if the peer has closed it."""
     try:
         while connection.recv(WAKEUPS_AT_ONCE):
             pass

@@ -25,7 +25,10 @@ EXIT_POLL_SECONDS: Final = 0.001
 
 
 class Recording:
-    """Records a shard's writes into its ring. `published`: whether PUBLISH is replicated."""
+    """Records a shard's writes in a shared ring buffer, which the replicator reads.
+
+    `published` says whether PUBLISH is replicated too.
+    """
 
     def __init__(
         self,
@@ -55,7 +58,7 @@ class Recording:
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Keep a replay out of the stream: the replicas already have those writes."""
+        """Stop recording writes within the block, for a replay that the replicas already have."""
         self._suspended = True
         if self._producer is not None:
             self._producer.detach()
@@ -103,7 +106,10 @@ class Recording:
             self._connection = None
 
     def finish(self) -> None:
-        """Hand over the last records before a planned exit, so that the stream continues."""
+        """Flush the last writes into the ring buffer and close it, before a planned shard exit.
+
+        This lets the replication stream continue. Waits up to EXIT_SECONDS_MAX for room.
+        """
         if self._producer is not None:
             deadline = time.monotonic() + EXIT_SECONDS_MAX
             while not self._producer.flush() and time.monotonic() < deadline:

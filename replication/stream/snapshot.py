@@ -52,7 +52,10 @@ class Rdb:
 
 @asynccontextmanager
 async def receive(listener: socket.socket, reply: SnapshotReply) -> AsyncIterator[Rdb]:
-    """Read from the shards, which have all connected. Raises OSError, SyncError."""
+    """Accept every shard's snapshot on `listener`, and yield them merged into one RDB stream.
+
+    All shards must already have connected. Raises OSError, SyncError.
+    """
     queue: asyncio.Queue[bytes | SyncError | None] = asyncio.Queue(QUEUED_CHUNKS_MAX)
     turn = asyncio.Lock()
     heads = []
@@ -90,9 +93,10 @@ async def _chunks(
 async def _forward(
     reader: asyncio.StreamReader, turn: asyncio.Lock, queue: asyncio.Queue[bytes | SyncError | None]
 ) -> None:
-    """Put one shard's snapshot chunks on the queue, then None or a SyncError.
+    """Put one shard's snapshot chunks on `queue`, followed by None or a SyncError.
 
-    After a failure inside a value, the `turn` lock stays held.
+    The `turn` lock keeps other shards' chunks out of the middle of a value. After a failure inside
+    a value, it stays held.
     """
     ending = None
     try:
@@ -123,7 +127,10 @@ async def _read(reader: asyncio.StreamReader, length: int) -> bytes:
 
 
 def _size_hints(reply: SnapshotReply) -> bytes:
-    """Each database's total size, so that Redis allocates its tables once."""
+    """Return RESIZEDB records with each database's key counts, summed over all shards.
+
+    They let Redis allocate its tables only once.
+    """
     keys: Counter[int] = Counter()
     expiring: Counter[int] = Counter()
     for sizes in reply["sizes"]:
@@ -142,7 +149,10 @@ def _size_hints(reply: SnapshotReply) -> bytes:
 
 @asynccontextmanager
 async def spool(rdb: Rdb, directory: str) -> AsyncIterator[Rdb]:
-    """Write an RDB to an unnamed file at full speed, to read it back. Raises OSError, SyncError."""
+    """Write `rdb` to a temporary file at full speed, and yield an Rdb that reads it back.
+
+    Raises OSError, SyncError.
+    """
     file = await DATA_DISK.run(
         lambda: tempfile.TemporaryFile(prefix="temp-", suffix=".rdb", dir=directory)  # noqa: SIM115
     )

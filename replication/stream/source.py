@@ -63,11 +63,14 @@ class Stream:
 
     @property
     def has_gap(self) -> bool:
-        """Whether a shard has crashed. The writes of its successor are not recorded."""
+        """Whether the stream lacks writes, because a crashed shard's successor is not recorded."""
         return self.collector is not None and self.collector.has_gap
 
     async def start(self) -> None:
-        """Record in all shards. No cross-shard write may commit until this returns."""
+        """Make all shards record their writes for the replication stream.
+
+        No cross-shard write may commit until this returns.
+        """
         try:
             if self.collector is None:
                 self._open()
@@ -76,9 +79,10 @@ class Stream:
             self._break(f"can't start the replication stream: {error}")
 
     async def take_over(self, cursors: Cursors | None) -> bool:
-        """Take over the rings of a crashed replicator, and return whether that succeeded.
+        """Take over the shards' ring buffers from a crashed replicator, at its saved `cursors`.
 
-        If so, nothing is emitted until `resume`. If not, the shards discard their rings.
+        On success, return True: nothing is emitted until `resume`. Otherwise, or if `cursors` is
+        None, return False and make the shards discard their buffers.
         """
         with contextlib.suppress(OSError, ControlFailure):
             if cursors is not None and await self._rewind(cursors):
@@ -151,26 +155,27 @@ class Stream:
         await drained.wait()
 
     def poll(self) -> None:
-        """Emit what can be merged now."""
+        """Read the shards' ring buffers, and pass the writes that can be merged now to `emit`."""
         if self.collector is not None:
             self.collector.poll()
 
     def set_on_poll(self, callback: Callable[[], None] | None) -> None:
-        """Call back whenever the rings have been read."""
+        """Set or clear the callback that runs after each read of the shards' ring buffers."""
         self._on_poll = callback
         if self.collector is not None:
             self.collector.on_poll = callback
 
     def expect_write(self) -> None:
-        """Emit the next write at once, without batching it."""
+        """Ask the shards to wake the replicator at their next write, so that it is not batched."""
         if self.collector is not None:
             self.collector.request_wakeups()
 
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
         """Configure how the stream handles stalls and crashes.
 
-        With `is_urgent`, writes soon pass a stalled shard, and the stream can outlast this process.
-        With `outlasts_shards`, a shard's crash breaks the stream only after some seconds.
+        With `is_urgent`, a stalled shard delays the other shards' writes only briefly, and the
+        stream can survive a crash of this process. With `outlasts_shards`, a shard's crash breaks
+        the stream only after some seconds.
         """
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):
             return
@@ -213,10 +218,11 @@ class Stream:
     async def snapshot(
         self, *, diskless: bool, only_functions: bool, on_cut: OnCut, record: bool = True
     ) -> AsyncIterator[Rdb]:
-        """Yield one RDB file of all shards. Leaving the block aborts it. Raises SyncError.
+        """Snapshot all shards, and yield the result as one RDB stream. Raises SyncError.
 
-        `on_cut` is called while the shards are held, after every write in the snapshot has been
-        emitted. With `record`, the stream starts then if it is off.
+        Leaving the block aborts the snapshot. `on_cut` is called while the shards are paused, after
+        every write in the snapshot has been emitted. With `record`, the replication stream starts
+        at that point if it is off.
         """
         await self.drain()  # so that little is left to wait for while the shards are held
         path = Path(self._directory, next(self._snapshot_names))
@@ -246,9 +252,10 @@ class Stream:
             yield rdb
 
     async def cut(self, path: str) -> tuple[str, int, int] | None:
-        """Run the snapshot-point callback of the snapshot at `path`, for the router's `Cut`.
+        """Tell the snapshot whose socket is `path` that the router has paused all shards.
 
-        Return None if the snapshot is unknown or has failed.
+        Return the (replication ID, offset, database) of that moment, or None if the snapshot is
+        unknown or has failed.
         """
         try:
             return await self._cuts[path]() if path in self._cuts else None
