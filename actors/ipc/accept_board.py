@@ -28,6 +28,9 @@ class AcceptBoard:
         self.deadlines = words[ROOM_FOR_WORKERS:]
 
     def expect(self, workers: int) -> None:
-        """Reserve a share of the waiting connections for workers that are about to start."""
+        """Mark the first `workers` workers as STARTING.
+
+        That reserves them a share of the waiting connections.
+        """
         for index in range(workers):
             self.states[index], self.deadlines[index] = STARTING, 0

@@ -49,7 +49,10 @@ class AofRecord:
 
 
 class AofRecords:
-    """The AOF records of all shards, by shard index. Created before the first fork."""
+    """Shared records of what each shard's AOF must contain, by shard index.
+
+    Created before the first fork.
+    """
 
     def __init__(self) -> None:
         self._words = shared_words(ROOM_FOR_SHARDS * _RECORD_WORDS)

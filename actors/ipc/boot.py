@@ -22,7 +22,10 @@ REPLICATOR: Final = 1023
 
 
 def coordinator(worker: int, epoch: int) -> int:
-    """Return the 24-bit prefix of the transaction IDs issued by this incarnation of a worker."""
+    """Return the 24-bit prefix of the transaction IDs that a worker process issues.
+
+    `epoch` tells the process apart from earlier ones with the same worker index.
+    """
     return (epoch & 0x3FFF) << 10 | worker
 
 

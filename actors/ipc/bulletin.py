@@ -30,7 +30,7 @@ class Bulletin:
         self._memory = mmap.mmap(-1, 2 * self._slot_bytes)
 
     def publish(self, value: Any) -> None:
-        """Publish a value, or None if it is too large. O(size)"""
+        """Publish `value`. If it is too large for the buffer, publish None instead. O(size)"""
         data = msgpack.packb(value, unicode_errors="surrogateescape")
         if len(data) > self._bytes_max:
             data = msgpack.packb(None)
@@ -41,7 +41,7 @@ class Bulletin:
         self.version[0] = version
 
     def read(self) -> tuple[int, Any]:
-        """Return the version and the value, which is None until one is published. O(size)"""
+        """Return the latest (version, value), or (0, None) if nothing was published. O(size)"""
         while version := self.version[0]:
             at = version % 2 * self._slot_bytes
             written, length, checksum = _HEAD.unpack_from(self._memory, at)

@@ -97,7 +97,10 @@ class Frames:
             return cls.encode(FAILURE, number, str(error))
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[tuple[int, int, Any]]:
-        """Return the messages that `data` completes. O(bytes). Raises FrameError."""
+        """Buffer `data`, and return each message that is now complete as (kind, number, body).
+
+        O(bytes). Raises FrameError.
+        """
         buffer = self._buffer
         buffer += data
         messages: list[tuple[int, int, Any]] = []
@@ -190,7 +193,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         on_request: OnRequest | None = None,
         on_close: Callable[[], None] | None = None,
     ) -> ControlLink[M]:
-        """Take over one end of a socket pair; the link owns it from now on."""
+        """Return a new link over `end`, one end of a socket pair. The link owns the socket."""
         end.setblocking(False)
         loop = asyncio.get_running_loop()
         _, link = await loop.create_connection(lambda: cls(on_request, on_close), sock=end)
@@ -215,7 +218,10 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         return future
 
     def _next_request(self, message: M) -> tuple[int, bytes]:
-        """Number and encode a request. Raises ControlFailure if it is too long."""
+        """Assign a request the next number, and return that number and the encoded frame.
+
+        Raises ControlFailure if the message is too long.
+        """
         self._number += 1
         try:
             return self._number, Frames.encode(REQUEST, self._number, message)
@@ -233,10 +239,11 @@ class ControlLink(asyncio.Protocol, Generic[M]):
             return await self.start_request(message)
 
     def request_now(self, message: M, on_request: OnRequest, seconds_max: float) -> Any:
-        """Send a request and block the event loop until it is answered, for code that can't await.
+        """Send a request, block the event loop for up to `seconds_max`, and return the reply.
 
-        `on_request` handles the peer's requests in the meantime. If it returns NotImplemented, the
-        request is deferred, as all notifications are. Raises ControlClosed, ControlFailure.
+        This is for code that cannot await. Meanwhile `on_request` handles the peer's requests.
+        Notifications, and requests for which it returns NotImplemented, are handled after the call.
+        Raises ControlClosed, ControlFailure.
         """
         if self._closed or self._transport is None or self._transport.get_write_buffer_size():
             raise ControlClosed("the control link is not available for a synchronous request")
@@ -270,7 +277,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
             _log.error("Cannot send control message %r: %s", message["op"], error)
 
     def close(self) -> None:
-        """Close the link; `on_close` follows."""
+        """Start closing the link. The `on_close` callback runs once it is closed."""
         if self._transport is not None:
             self._transport.close()
 

@@ -53,13 +53,13 @@ class Health:
 
     @property
     def culprit(self) -> int | None:
-        """The process that causes the fault, if there is one."""
+        """The number of the process that makes the server unhealthy, or None if it is healthy."""
         culprit = self.state[0] & CULPRIT_MASK
         return culprit - 1 if culprit else None
 
     @property
     def fault(self) -> str:
-        """A description of the fault; "" if there is none."""
+        """Why the server is unhealthy, such as "Shard 1 is down", or "" if it is healthy."""
         culprit = self.culprit
         if culprit is None:
             return ""
@@ -69,7 +69,7 @@ class Health:
 
     @property
     def faults(self) -> int:
-        """The number of faults that began while the server was replicated."""
+        """How often the server has become unhealthy while replicated, or abandoned its writes."""
         return self.state[0] >> CULPRIT_BITS
 
     @property
@@ -86,12 +86,18 @@ class Health:
             self._evaluate()
 
     def set_failing(self, process: int, is_failing: bool) -> None:
-        """Record whether a shard is failing to load, so that its retries are not progress."""
+        """Record whether a shard process keeps failing to load its data.
+
+        While it does, its restarts do not count as signs of life.
+        """
         since = self._failing_since[process] or self.vitals.clock()
         self._failing_since[process] = since if is_failing else 0
 
     def set_stuck_worker(self, process: int | None) -> None:
-        """Record a worker whose replacement is overdue: its clients hang and its locks remain."""
+        """Record the stuck worker whose replacement is overdue, or None to clear the record.
+
+        Such a worker makes the server unhealthy: its clients hang and its locks remain.
+        """
         self._fields[_WORKER] = 0 if process is None else process + 1
 
     def abandon_writes(self) -> None:
@@ -119,7 +125,11 @@ class Health:
         self._fields[_GOOD_REPLICAS] = count
 
     def good_replicas(self, lag_ms_max: int) -> int:
-        """Return the count for min-replicas-to-write, or 0 if the replicator's report is stale."""
+        """Return the number of replicas that count for min-replicas-to-write.
+
+        Return 0 if a failover may be in progress, or if the replicator's last heartbeat is older
+        than `lag_ms_max`.
+        """
         is_current = self.vitals.silent_ms(REPLICATOR) <= lag_ms_max
         return self._fields[_GOOD_REPLICAS] if is_current and not self._fields[_CONTESTED] else 0
 
@@ -139,7 +149,10 @@ class Health:
         after()
 
     def look(self) -> None:
-        """Bring the state up to date, unless another process has just done so. O(shards)"""
+        """Re-evaluate the server's health, unless any process did so within LOOK_MS_MIN.
+
+        O(shards)
+        """
         now = self.vitals.clock()
         if self._fields[_GRACE_MS] and now - self._fields[_LOOKED_AT] >= LOOK_MS_MIN:
             self._fields[_LOOKED_AT] = now

@@ -286,9 +286,10 @@ class Reload(Op[Literal["reload"]]):  # DEBUG RELOAD, while paused -> {"error"}
 
 
 class SaveStep(Op[Literal["seek-hold", "hold-progress", "saved", "changes"]]):
-    """A message about a shard's snapshot that has no arguments.
+    """A snapshot-related request to a shard that takes no arguments.
 
-    Replies: "saved" -> {"error", "bytes", "copied"}; "hold-progress" -> a changing value.
+    "saved" is answered with {"error", "bytes", "copied"}, and "hold-progress" with a value that
+    changes while the shard makes progress.
     """
 
 

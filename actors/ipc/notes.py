@@ -28,7 +28,10 @@ class Notes:
         self._memory = mmap.mmap(-1, max(1, processes) * NOTE_BYTES_MAX)
 
     def write(self, process: int, value: Any) -> bool:
-        """Replace a process's note. If it is too long, keep the old one and return False."""
+        """Replace a process's note and return True.
+
+        If `value` is too long, keep the old note and return False.
+        """
         data = msgpack.packb(value)
         if len(data) > NOTE_BYTES_MAX - _HEAD.size:
             return False

@@ -27,20 +27,20 @@ class Passage:
         self._sealed = mmap.mmap(-1, ROOM_FOR_SHARDS)
 
     def write(self, place: int, data: bytes) -> None:
-        """Write up to PLACE_BYTES to one half of the buffer. O(bytes)"""
+        """Write `data`, at most PLACE_BYTES, to half `place` (0 or 1) of the buffer. O(bytes)"""
         assert len(data) <= PLACE_BYTES
         at = place * PLACE_BYTES
         self._memory[at : at + len(data)] = data
 
     def read(self, place: int, length: int) -> bytes:
-        """Return the first `length` bytes of one half of the buffer. O(bytes)"""
+        """Return the first `length` bytes of half `place` (0 or 1) of the buffer. O(bytes)"""
         at = place * PLACE_BYTES
         return self._memory[at : at + length]
 
     def publish_sealed(self, shard: int, is_sealed: bool) -> None:
-        """Let the router know whether a shard has sealed slots. O(1)"""
+        """Tell the router whether a shard has sealed slots, hidden at the end of a move. O(1)"""
         self._sealed[shard] = is_sealed
 
     def is_sealed(self, shard: int) -> bool:
-        """Whether the shard has sealed slots. O(1)"""
+        """Whether the shard has sealed slots, whose commands it refuses as a move ends. O(1)"""
         return bool(self._sealed[shard])

@@ -13,9 +13,9 @@ from actors.ipc.vitals import shared_words
 
 @dataclass(frozen=True, slots=True)
 class StatusBoard:
-    """Shared status, created before the first fork.
+    """The server status in shared memory, from which workers answer INFO, ROLE and CONFIG GET.
 
-    The router updates its fields before it sends any message.
+    It is created before the first fork. The router updates it before sending any control message.
     """
 
     aof_records: AofRecords = field(default_factory=AofRecords)

@@ -87,7 +87,10 @@ class Vitals:
         return self._pid[process] != 0
 
     def beat(self, process: int, *, needs_disk: bool = False) -> None:
-        """Record a heartbeat. `needs_disk` means that requests are waiting for its disk I/O."""
+        """Record a heartbeat of `process`.
+
+        `needs_disk` means that requests are waiting for the disk I/O of that process.
+        """
         now = self._beat_at[process] = self._now()
         self._needs_disk[process] = needs_disk
         if not self._is_stalled(process):
@@ -118,7 +121,10 @@ class Vitals:
         return self.clock() - self._beat_at[process]
 
     def inactive_ms(self, process: int) -> int:
-        """Return the process's idle time as of when the server last ran. Call `observe` first."""
+        """Return how long the process has been inactive. Call `observe` first.
+
+        Time during which the whole server was suspended does not count.
+        """
         return self._ran_at[0] - self._active_at[process]
 
     def _now(self) -> int:

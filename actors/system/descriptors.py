@@ -39,13 +39,13 @@ def has_reserve(settings: Settings) -> bool:
 
 
 def reserved_descriptors(settings: Settings) -> int:
-    """Return the descriptors that a worker or shard needs apart from its clients."""
+    """Return how many file descriptors a worker or shard needs, apart from client sockets."""
     peers: int = max(settings["shards"], settings["io-workers"])
     return OWN_DESCRIPTORS + LINK_DESCRIPTORS * peers + RESERVED_CLIENTS * has_reserve(settings)
 
 
 def router_descriptors(settings: Settings) -> int:
-    """Return the descriptors that the router needs, including any shard ports."""
+    """Return how many file descriptors the router needs, including any shard port listeners."""
     children: int = settings["shards"] + settings["io-workers"]
     listeners: int = 0
     if has_shard_ports(settings):
@@ -55,7 +55,10 @@ def router_descriptors(settings: Settings) -> int:
 
 
 def descriptors_per_client(settings: Settings) -> int:
-    """Return 2 with `primary-port`, whose clients each need a socket to the primary, else 1."""
+    """Return how many file descriptors each client needs.
+
+    That is 1, or 2 with `primary-port`, where a client also needs a socket to the primary.
+    """
     return 2 if settings.get("primary-port") else 1
 
 
@@ -66,7 +69,10 @@ def needed_descriptors(clients: int, settings: Settings) -> int:
 
 
 def allow_clients(clients: int, settings: Settings) -> int:
-    """Raise the open file limit for `clients`, and return how many of them it allows."""
+    """Try to raise the open file limit enough for `clients` clients.
+
+    Return how many clients the resulting limit allows, at most `clients`.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = needed_descriptors(clients, settings)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -84,7 +90,10 @@ def allow_clients(clients: int, settings: Settings) -> int:
 
 
 def fit_maxclients(changes: dict[str, Any], current: Settings) -> None:
-    """Lower maxclients in `changes` if added processes leave too few descriptors for it."""
+    """Add a lower maxclients to `changes` if more shards or workers leave too few descriptors.
+
+    Do nothing if `changes` already sets maxclients.
+    """
     if "maxclients" in changes or DIRECTIVES.isdisjoint(changes):
         return
     allowed = allow_clients(current["maxclients"], {**current, **changes})

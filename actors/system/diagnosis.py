@@ -44,14 +44,15 @@ def _first_directory() -> int:
 
 
 def pinned_path(path: str) -> str:
-    """Return a name for the log that survives a change or rename of the working directory."""
+    """Return a form of `path` that survives a change or rename of the working directory."""
     return path if os.path.isabs(path) else f"/proc/self/fd/{_first_directory()}/{path}"
 
 
 def keep_crash_reports(path: str) -> frozenset[int]:
-    """Direct crash reports to this file, or stdout if "". Return the descriptors to keep open.
+    """Send crash reports to the file at `path`, or to stdout if `path` is "".
 
-    The file stays open in case a dying process cannot reopen it. Raises OSError.
+    Return the descriptors that must stay open, since a dying process may be unable to reopen the
+    file. Raises OSError.
     """
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     CrashReports.descriptor = os.open(path, flags, 0o666) if path else 1

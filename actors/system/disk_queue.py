@@ -81,7 +81,7 @@ class DiskQueue:
             self.run(job, *args, **kwargs).add_done_callback(_log_failure)
 
     async def drain(self, timeout_seconds: float | None = None) -> bool:
-        """Wait for the results of the jobs queued so far. Return False after the timeout."""
+        """Wait for the jobs queued so far. Return True when they are done, False on a timeout."""
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         with self._lock:
             if self._jobs:

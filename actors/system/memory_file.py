@@ -27,7 +27,10 @@ def memory_file(name: str) -> int:
 
 
 def _libc_memfd_create(name: str) -> int:
-    """Call memfd_create through ctypes. The result is negative if it is missing or fails."""
+    """Call memfd_create through ctypes, and return the descriptor.
+
+    Return -1 if the call is unavailable or fails.
+    """
     try:
         import ctypes
 

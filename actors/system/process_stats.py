@@ -40,9 +40,9 @@ def resident_bytes(pid: int) -> int:
 
 
 def shared_excess_bytes(pid: int) -> int:
-    """Return how many bytes of a process's RSS are other processes' share (RSS minus PSS).
+    """Return a process's RSS minus its PSS, in bytes, or 0 if unknown.
 
-    The result is 0 if unknown. O(resident pages)
+    That is the part of its shared memory that is charged to other processes. O(resident pages)
     """
     try:
         with open(f"/proc/{pid}/smaps_rollup", "rb") as file:

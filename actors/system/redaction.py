@@ -12,7 +12,7 @@ class Redaction:
 
 
 def redacted(text: str) -> str:
-    """Return text that may contain user data, or a placeholder if the log must hide such data."""
+    """Return `text`, or "*redacted*" if `hide-user-data-from-log` is on."""
     return "*redacted*" if Redaction.enabled else text
 
 

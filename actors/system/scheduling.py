@@ -22,10 +22,11 @@ def parse_cpulist(text: str) -> set[int]:
 
 
 def apply_scheduling(batch: bool, cpulist: str) -> None:
-    """Apply SCHED_BATCH and a CPU affinity ("": all CPUs). Threads started later inherit both.
+    """Enable SCHED_BATCH if `batch`, and restrict this process to `cpulist` unless it is "".
 
-    With SCHED_BATCH, a waking process does not preempt the running one, which trades latency for
-    larger batches. Raises ValueError for a bad list, and OSError if the kernel rejects it.
+    Threads started later inherit both settings. With SCHED_BATCH, a waking process does not preempt
+    the running one, which trades latency for larger batches. Raises ValueError for a bad list, and
+    OSError if the kernel rejects it.
     """
     if batch:
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
@@ -35,8 +36,9 @@ def apply_scheduling(batch: bool, cpulist: str) -> None:
 
 
 def has_spare_cpus(cpus: float, processes: int, peers: int) -> bool:
-    """Whether this process can busy-poll without taking CPU time from the server's others.
+    """Whether this process can busy-poll without taking CPU time from other server processes.
 
-    `cpus` is what the whole server may use. A CPU list may confine `peers` of them to fewer.
+    The server's `processes` must fit on its `cpus`, and the `peers` that share this process's CPU
+    list must fit on the CPUs in that list.
     """
     return processes <= cpus and peers <= len(os.sched_getaffinity(0))
