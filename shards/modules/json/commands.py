@@ -43,7 +43,7 @@ def float_type(argument: bytes) -> bytes:
 
 
 def input_format(argument: bytes) -> bytes:
-    """Validate a FORMAT argument. Both formats mean JSON text."""
+    """Validate a FORMAT argument. Both accepted formats mean that the value is JSON text."""
     if argument not in (b"JSON", b"STRING"):
         raise CommandError(b"ERR wrong format")
     return argument
@@ -67,7 +67,10 @@ def set_() -> None:
 def validate_triplets(
     ctx: Context, args: list[bytes], write: bool
 ) -> list[tuple[bytes, Path, Any]]:
-    """Parse JSON.MSET's arguments, and check each triplet against the keys as they are now."""
+    """Parse and validate JSON.MSET's arguments, and return its (key, path, value) triplets.
+
+    Each is checked against the keys as they are now. `write` opens the keys for writing.
+    """
     if len(args) % 3 != 1:
         raise wrong_count(args[0])
     for number, outline in enumerate(outlines_if_large(ctx, args[3::3])):
@@ -92,7 +95,7 @@ def validate_triplets(
     group="internal",
 )
 def check_triplets(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the error that JSON.MSET would, or OK."""
+    """Check JSON.MSET's arguments without writing. Reply with the error it would give, or OK."""
     validate_triplets(ctx, args, write=False)
     reply.ok()
 

@@ -1,8 +1,9 @@
-"""Repeats a primary's or an AOF's writes under the path rules that they ran with.
+"""Replays JSON writes from a primary or an AOF under the path rules that first applied to them.
 
-protocol/json_rules lists the differences. Our own AOFs do not say which version logged a command,
-so loading one always follows the rules of 0.2.0. A write that depends on any others is logged as
-its result, which means the same to every version.
+Versions of Redis and shardis interpret some paths differently; protocol/json_rules lists how. Our
+own AOFs do not say which version logged a command, so loading one always follows the rules of
+0.2.0. A write that depends on any other rules is logged as its result (a JSON.SET or JSON.DEL),
+which means the same to every version.
 """
 
 from __future__ import annotations
@@ -45,10 +46,10 @@ AS_IN_REDIS: Final = (
 
 
 def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
-    """Return the path that a write must follow under the JSON rules that apply to it.
+    """Return a write's path as interpreted by the server version that first ran the write.
 
-    The result has `old_steps` if the write must be logged as its result. With `may_miss`, Redis
-    logs the command even if this path matches nothing.
+    The returned path has `old_steps` set if the write's result must be logged instead of the
+    command. `may_miss` means that Redis logs the command even if this path matches nothing.
     """
     if not path.source:
         return path
@@ -71,7 +72,10 @@ def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = Fal
 
 
 def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, ...]) -> bool:
-    """Whether the path would match other places if its writer had parsed it as `steps`."""
+    """Whether `steps`, another parse of `path`, matches something, and not what `path` matches.
+
+    Also True if the comparison is too expensive.
+    """
     if steps == path.steps:
         return False
     try:
@@ -90,9 +94,10 @@ def keeps_empty_root(ctx: Context) -> bool:
 
 
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
-    """Deduce from the document which rule flags reproduce a logged write.
+    """Return the flags of protocol/json_rules that reproduce a write replayed from Redis.
 
-    Raises CommandError if the possible rules give different results.
+    The flags that `rules` marks as uncertain are deduced from what the path matches in the
+    document. Raises CommandError if the possible flags give different results.
     """
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
@@ -112,7 +117,10 @@ def _unknown(reason: str) -> CommandError:
 
 
 def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
-    """Return the path as Redis reads it under `rules`, or None if they make no difference."""
+    """Return `path` as Redis parses it under the `rules` flags.
+
+    Return None if that parse matches the same places as `path` does.
+    """
     steps = steps_under(path, rules)
     theirs = path._replace(steps=steps, old_steps=steps)
     if steps == path.steps or (places := _places(ctx, key, theirs)) == _places(ctx, key, path):
@@ -144,7 +152,10 @@ def _as_in_shardis(ctx: Context, key: bytes, path: Path) -> Path:
 
 
 def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
-    """The addresses of a path's matches, or else of the member that JSON.SET would add."""
+    """Return the addresses that a path matches in a key's document.
+
+    If it matches nothing, return the address of the member that JSON.SET would add, if any.
+    """
     if (document := find_document(ctx.keyspace, ctx.database, key)) is None:
         return []
     places = [match.address for match in document.select_for_write(path)]
@@ -171,7 +182,10 @@ def warn_once(message: str) -> None:
 
 
 def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
-    """Build a command that has the same effect as the write just made. O(the path's scope)"""
+    """Build a JSON.SET or JSON.DEL with the same effect as the write just made at `path`.
+
+    O(size of the value at `path.scope`)
+    """
     document = find_document(ctx.keyspace, ctx.database, key)
     if document is None:
         return [b"JSON.DEL", key]
@@ -179,9 +193,10 @@ def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
 
 
 def log_write(ctx: Context, key: bytes, path: Path, has_repeats: bool = False) -> None:
-    """Propagate a write as its result, if other versions could replay the command differently.
+    """Propagate a write's result instead of its command, if other versions may replay it wrongly.
 
-    Call this after a change through the result of `path_for_write`.
+    That applies if `path.old_steps` is set, or with `has_repeats` (a value was matched twice). Call
+    this after the change, with the path that `path_for_write` returned.
     """
     if (path.old_steps or has_repeats) and ctx.logs:
         ctx.propagate(result_of(ctx, key, path))

@@ -58,9 +58,9 @@ def without_surplus(ctx: Context, args: list[bytes], count: int) -> list[bytes]:
 
 
 def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
-    """Return outlines of JSON texts, for checking limits before parsing; [] if they are small.
+    """Measure JSON texts without parsing them, and return an Outline of each for limit checks.
 
-    Raises CommandError if one of them would fit no document.
+    Return [] if the texts are small in total. Raises CommandError if one is too large to store.
     """
     if sum(map(len, texts)) <= limits.UNMEASURED_BYTES_MAX:
         return []
@@ -71,9 +71,9 @@ def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
 
 
 def parse_scalar(ctx: Context, text: bytes) -> Any:
-    """Parse a JSON argument that must be a number or a string.
+    """Parse a JSON argument that the caller expects to be a number or a string.
 
-    Return None for a large array or object.
+    Return None for a large array or object, without parsing it.
     """
     if any(outline.depth for outline in outlines_if_large(ctx, [text])):
         return None
@@ -89,9 +89,9 @@ class Update:
     def __init__(
         self, ctx: Context, key: bytes, path: Path, types: Container[bytes], error: bytes
     ) -> None:
-        """Open the document and resolve the path.
+        """Open a key's document, and find the path's matches that have one of the JSON `types`.
 
-        `error` is raised if a legacy path has no such match, unless it is empty.
+        If a legacy path has no such match and `error` is not empty, raise CommandError(error).
         """
         document = open_document(ctx, key, write=True)
         if document is None:
@@ -120,9 +120,10 @@ class Update:
     def fold(
         self, read: Callable[[Match], Result], step: Callable[[Result], Result]
     ) -> tuple[dict[Address, Result], list[Result]]:
-        """Apply `step` to the state of each target, starting from the state that `read` returns.
+        """Compute a new state for each match to be updated, without changing the document.
 
-        Return the final states by address, and the state after each step.
+        `read` gives a match's initial state, and `step` is applied once for each time it matched.
+        Return the final states by address, and a list of the state after each step.
         """
         states = {address: read(match) for address, match in self.matches.items()}
         history = []
@@ -137,10 +138,13 @@ class Update:
             log_write(self._ctx, self._key, self.path, len(self.targets) > len(self.matches))
 
     def per_match(self, results: Sequence[Result]) -> list[Result | None]:
-        """Return one result per match: the target's result, or None for a match of another type."""
+        """Return `results` with None inserted for each match that was skipped for its JSON type."""
         rest = iter(results)
         return [next(rest) if is_target else None for is_target in self._is_target]
 
     def answer(self, reply: Reply, results: Sequence[Answer]) -> None:
-        """Reply with one result per match or, for a legacy path, with the last target's result."""
+        """Reply with one result per match, or null for a match of the wrong type.
+
+        For a legacy path, reply with only the last of `results`.
+        """
         write(reply, results[-1] if self.path.is_legacy else self.per_match(results))

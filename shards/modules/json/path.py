@@ -30,7 +30,7 @@ class Wildcard(NamedTuple):
 
 
 class Descent(NamedTuple):
-    """Selects the value and all arrays and objects below it, for the next step."""
+    """The `..` path step: passes a value and all arrays and objects below it to the next step."""
 
     has_scalars: bool = False
 
@@ -186,7 +186,7 @@ class _Parser:
         self.scan(SPACE)
 
     def take(self, token: str) -> bool:
-        """Consume a token, and the whitespace before it."""
+        """Consume `token` and the whitespace before it, if it comes next. Return whether it did."""
         self.skip_space()
         if not self.text.startswith(token, self.at):
             return False

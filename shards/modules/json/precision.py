@@ -45,7 +45,10 @@ def _round(number: float, type_name: bytes) -> float:
 
 
 def narrow_arrays(value: Any, type_name: bytes) -> None:
-    """Round, in place, every array that has only numbers and at least one float."""
+    """Round to the float type `type_name`, in place, the numeric arrays within `value`.
+
+    An array is rounded only if it holds nothing but numbers, and at least one float.
+    """
     if not isinstance(value, list | dict):
         return
     if isinstance(value, list) and {type(element) for element in value} - {int} == {float}:

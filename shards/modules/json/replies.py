@@ -64,7 +64,7 @@ def write_structure(reply: Reply, value: Any) -> None:
 
 
 def check_size(sizes: Iterable[int]) -> None:
-    """Refuse a reply as soon as the sizes of its parts exceed the limit."""
+    """Raise CommandError as soon as the `sizes` of a reply's parts sum to over REPLY_BYTES_MAX."""
     total = 0
     for size in sizes:
         total += size

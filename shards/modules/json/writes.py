@@ -25,7 +25,7 @@ def deepest_first(addresses: Iterable[Address]) -> list[Address]:
 
 
 def outermost(addresses: Iterable[Address]) -> list[Address]:
-    """The distinct addresses that are not inside another one."""
+    """Return the distinct addresses, omitting any that lies inside the value at another address."""
     distinct = dict.fromkeys(addresses)
     depths = {len(address) for address in distinct}
     if len(depths) == 1:
@@ -38,9 +38,9 @@ def outermost(addresses: Iterable[Address]) -> list[Address]:
 
 
 def targets(document: Document | None, path: Path, condition: bytes = b"") -> list[Address]:
-    """The distinct places that a path sets: its matches, or else one new member.
+    """Return the distinct addresses that JSON.SET would write: the matches, or else a new member.
 
-    `condition` is NX, XX or empty.
+    `condition` is NX, XX or empty. The result is [] if the condition is not met.
     """
     if document is None:
         if path.steps:
@@ -82,7 +82,10 @@ def apply_set(
 
 
 def merge(document: Document, addresses: list[Address], patch: Any) -> None:
-    """Apply a merge patch (RFC 7386). As in Redis, a new member gets the patch as it is."""
+    """Apply a merge patch (RFC 7386) at each address.
+
+    As in Redis, a member that does not exist yet is set to the unmodified patch.
+    """
     document.admit((address, patch) for address in addresses)
     for address in deepest_first(addresses):
         target = document.at(address)
@@ -112,7 +115,10 @@ def _without_nulls(patch: Any) -> Any:
 
 
 def delete(document: Document, addresses: Iterable[Address]) -> int:
-    """Remove values other than the root. Those inside another one are not counted."""
+    """Remove the values at `addresses`, which exclude the root, and return how many were removed.
+
+    A value inside another removed value is not counted.
+    """
     doomed = outermost(addresses)
     indexes: dict[Address, list[int]] = {}
     for address in doomed:
