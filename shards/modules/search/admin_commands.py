@@ -45,9 +45,9 @@ DROPS: Final[dict[str, Any]] = {**REMOVES, "acl": ("dangerous",)}
 
 
 def definition_change(change: Change) -> Handler:
-    """Wrap a function that changes an index definition as a command handler.
+    """Turn `change`, a function that changes an index definition, into a command handler.
 
-    The function returns the command to propagate, if any.
+    The handler checks permissions first. `change` returns the command to propagate, or None.
     """
 
     @wraps(change)
@@ -61,9 +61,10 @@ def definition_change(change: Change) -> Handler:
 
 
 def apply_change(ctx: Context, args: list[bytes]) -> None:
-    """Run a `definition_change` that is already authorized.
+    """Run an already authorized command that changes an index definition, and propagate it.
 
-    A command from the AOF or a primary never fails, since that would keep the keys from loading.
+    If a command from the AOF or a primary fails, the error is logged instead of raised, since it
+    would keep the keys from loading.
     """
     handler = ctx.table[args[0].upper().decode()].handler
     assert handler is not None
@@ -105,14 +106,14 @@ def note(ctx: Context, name: bytes, reason: bytes) -> list[bytes]:
 
 @command("SHARDIS.FT.AUTHORIZE", arity=-3, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
 def authorize_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Check the user's permissions for a change of a definition. O(its size)"""
+    """Reply OK if the user may run the index-changing command in `args[1:]`. O(its size)"""
     authorize(ctx, args[1:])
     reply.ok()
 
 
 @command("SHARDIS.FT.CHANGE", arity=-3, flags=F.WRITE | F.INTERNAL, place=Place.FANOUT)
 def change_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Make a change that the first shard has authorized."""
+    """Run the index-changing command in `args[1:]`, which the first shard has authorized."""
     apply_change(ctx, args[1:])
     reply.ok()
 
@@ -228,7 +229,7 @@ def delete_documents(ctx: Context, index: Index) -> None:
 
 @command("SHARDIS.FT.IDLE", arity=1, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
 def list_idle_indexes(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the TEMPORARY indexes whose time is up on this shard. O(indexes)"""
+    """Return the names of the TEMPORARY indexes that have timed out on this shard. O(indexes)"""
     if ctx.search is not None:
         ctx.search.follower.apply_writes()
     info.write(reply, [] if ctx.search is None else ctx.search.idle_indexes())

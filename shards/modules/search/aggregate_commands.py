@@ -23,7 +23,10 @@ ROUND_KEYWORDS: Final = frozenset({b"WITHCURSOR", b"ADDSCORES", b"LIMIT"})
 
 
 def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
-    """Run one of aggregate/operations, and pack its result."""
+    """Run the function that aggregate/operations registers as `name`, and return its packed result.
+
+    `subject` is the query's command, or the index name for an operation on a cursor.
+    """
     is_query = not isinstance(subject, bytes)
     find_index(ctx, subject[1] if is_query else subject)  # a shard without one imports nothing
 
@@ -36,7 +39,7 @@ def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
 
 @command("SHARDIS.FT.ROUND", arity=2, flags=PARTIAL, place=Place.FANOUT)
 def round_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run this shard's part of one round: see aggregate/rounds."""
+    """Run the aggregate/operations call that is packed in `args[1]`. Return its packed result."""
     reply.bulk(operate(ctx, *lazy.table.unpack(args[1])))
 
 
@@ -46,7 +49,10 @@ def results(replies: list[bytes]) -> list[Any]:
 
 
 def on_shards(steps: Steps[bytes]) -> Exchange:
-    """Run rounds from a worker."""
+    """Run a generator from aggregate/rounds in a worker, and return its final reply.
+
+    Each request goes to all shards, or only to the first if it operates on a cursor.
+    """
     try:
         request = next(steps)
         while True:
@@ -58,7 +64,10 @@ def on_shards(steps: Steps[bytes]) -> Exchange:
 
 
 def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
-    """Run rounds on the only shard."""
+    """Run a generator from aggregate/rounds locally, and return its final reply.
+
+    This is for a server with a single shard.
+    """
     try:
         request = next(steps)
         while True:
@@ -68,12 +77,12 @@ def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
 
 
 def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
-    """Return this shard's packed rows or groups, for an aggregation that takes one round."""
+    """Return this shard's packed rows or groups, for an FT.AGGREGATE that needs one round trip."""
     return operate(ctx, "part", args, resp)
 
 
 def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
-    """Finish an aggregation in one round."""
+    """Merge the shards' partial results into the reply of FT.AGGREGATE, or an error reply."""
     try:
         plan, parts = lazy.plan_cache.parse_plan(args), results(replies)
         result = lazy.merge.finish(plan, parts, may_be_partial=plan.may_be_partial())
@@ -83,7 +92,7 @@ def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
 
 
 def needs_rounds(args: list[bytes]) -> bool:
-    """Whether an aggregation has a cursor, or is cheaper in several rounds."""
+    """Whether an aggregation has a cursor, or is cheaper in several round trips to the shards."""
     if ROUND_KEYWORDS.isdisjoint(map(bytes.upper, args)):
         return False
     try:
@@ -143,7 +152,7 @@ def read_steps(args: list[bytes], resp: int) -> Steps[bytes]:
 
 
 def delete_cursor(ctx: Context, args: list[bytes]) -> bool:
-    """Run FT.CURSOR DEL, unless this shard does not have the cursor."""
+    """Run FT.CURSOR DEL, and return whether this shard had the cursor."""
     name, cursor_id, _ = cursor_arguments(args)
     if find_index(ctx, name).cursors is None:
         return False

@@ -1,7 +1,7 @@
 """ACL checks for changes to an index definition.
 
-Shards learn of an ACL change at different times. If each decided for itself, their definitions
-could diverge, so the first decides for all.
+Shards learn of an ACL change at different times. If each shard checked permissions itself, their
+definitions could diverge, so the first shard decides for all.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NO_DELETION: Final = b"NOPERM No permissions to delete all keys that the index c
 
 
 def change_rounds(args: list[bytes], resp: int) -> Exchange:
-    """Authorize a change on the first shard, then make it on all."""
+    """Authorize an index-changing command on the first shard, then run it on all shards."""
     yield [b"SHARDIS.FT.AUTHORIZE", *args], True
     yield [b"SHARDIS.FT.CHANGE", *args], False
     return b"+OK\r\n"

@@ -55,17 +55,24 @@ def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
 
 
 def needs_survey(args: list[bytes]) -> bool:
-    """Whether an FT.SEARCH should survey the shards in a first round, before it ranks."""
+    """Whether an FT.SEARCH should first collect statistics or sort values from all shards.
+
+    With these, each shard can return fewer candidates.
+    """
     return _round_tests()[0](args)
 
 
 def loads_late(args: list[bytes]) -> bool:
-    """Whether an FT.SEARCH should rank first and load its page afterwards (`page_rounds`)."""
+    """Whether an FT.SEARCH should rank its matches first, and then load only the requested page."""
     return _round_tests()[1](args)
 
 
 def page_rounds(args: list[bytes], resp: int) -> Exchange:
-    """Survey, rank, and then load the page's documents, unless the survey has determined them."""
+    """Run an FT.SEARCH in up to three round trips to the shards, and return its reply.
+
+    The first collects statistics or sort values, if `needs_survey`. The second ranks the matches.
+    The third loads those documents on the page that the shards have not sent yet.
+    """
     from shards.modules.search.query.merge import Ranking, payloads
 
     surveys = (yield [b"SHARDIS.FT.SURVEY", *args[1:]], False) if needs_survey(args) else []
@@ -80,9 +87,9 @@ def page_rounds(args: list[bytes], resp: int) -> Exchange:
 
 
 def load_page(ctx: Context, args: list[bytes], resp: int, keys: list[bytes]) -> dict[bytes, bytes]:
-    """Load the fields of this shard's documents among a page's `keys`.
+    """Return {key: encoded fields} for the `keys` of a result page that are on this shard.
 
-    The timeout does not apply if partial results are allowed.
+    The query's timeout does not apply if partial results are allowed.
     """
     from shards.modules.search.query.search import contents
 
@@ -98,9 +105,10 @@ def shard_part(
     *,
     is_only: bool = False,
 ) -> bytes:
-    """Run an FT.SEARCH on this shard, and return its input to the merge.
+    """Run an FT.SEARCH on this shard, and return its packed candidates for `merge_search`.
 
-    With `is_only`, the server has no other shard, so this one's survey is used.
+    `surveys` holds every shard's statistics or sort values, which let it return fewer candidates.
+    `is_only` means that there is no other shard, so the survey is computed here.
     """
     view = open_query(ctx, args)
     try:
@@ -142,7 +150,10 @@ def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's statistics or first sort values for an FT.SEARCH."""
+    """Return this shard's scoring statistics or first sort values for an FT.SEARCH.
+
+    Given these from all shards, SHARDIS.FT.RANK can return fewer candidates.
+    """
     from shards.modules.search.query.search import survey
 
     try:
@@ -165,5 +176,8 @@ def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.LOAD", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def loaded_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the fields of this shard's keys among those in the last argument."""
+    """Return the fields of an FT.SEARCH's results, for the requested keys on this shard.
+
+    The last argument lists the keys, as MessagePack.
+    """
     reply.bulk(msgpack.packb(load_page(ctx, args[:-1], reply.resp, msgpack.unpackb(args[-1]))))

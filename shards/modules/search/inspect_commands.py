@@ -101,7 +101,7 @@ def explain_in_lines(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def profiled_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
-    """Run this shard's part of a query in one round, and return it with its profile."""
+    """Run this shard's part of an FT.PROFILE query, and return its results with its timings."""
     query = as_query([b"FT.PROFILE", *args[1:]])
     view = open_query(ctx, query)
 

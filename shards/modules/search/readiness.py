@@ -23,14 +23,18 @@ READ_ALL_TEXT: Final = frozenset({b"WITHSCORES", b"ADDSCORES", b"HIGHLIGHT", b"S
 
 
 def open_query(ctx: Context, args: list[bytes]) -> View:
-    """Open a query's index, built for all the fields that the query reads. Raises CommandError."""
+    """Return a view of a query's index, in which all fields that the query reads are fully built.
+
+    Raises CommandError.
+    """
     return open_index(ctx, args[1], lambda: timeout_seconds(args), lambda: fields_read(args))
 
 
 def as_query(args: list[bytes]) -> list[bytes]:
-    """Return the query that a command runs, or one that reads the same fields.
+    """Return the FT.SEARCH or FT.AGGREGATE that stands for a command, to check index readiness.
 
-    Raises CommandError.
+    That is the query inside FT.PROFILE, or a query that reads the same fields as FT.TAGVALS or
+    FT.CURSOR READ. Any other command is returned unchanged. Raises CommandError.
     """
     if args[0] == b"FT.TAGVALS":
         return [b"FT.SEARCH", args[1], b"*", b"SORTBY", args[2]]
@@ -47,9 +51,9 @@ def as_query(args: list[bytes]) -> list[bytes]:
 
 
 def fields_read(args: list[bytes]) -> set[bytes]:
-    """Return a superset of the attributes that a query reads, possibly with wildcards.
+    """Return a superset of the attributes that a query reads. Raises CommandError.
 
-    Raises CommandError.
+    The set may contain the wildcards ANY_FIELD and ANY_TEXT_FIELD.
     """
     from shards.modules.search.query.parser import parse
 

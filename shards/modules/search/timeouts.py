@@ -1,4 +1,4 @@
-"""The TIMEOUT of a query that has to wait for its index. Any process may import this."""
+"""Finds the TIMEOUT of a query, which limits its wait for an index. Any process may import this."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""The state of open cursors. The first shard has it, because clients may read through any worker.
+"""The state of open FT.AGGREGATE cursors.
 
-A cursor holds no document ids, which are reused and do not survive slot moves.
+The first shard holds all cursors, because clients may read through any worker. A cursor holds no
+document ids, which are reused and do not survive slot moves.
 
 While its index does not change, a cursor reads ahead: it keeps the encoded rows of further pages.
-They are valid as long as every shard reports the stamp that it had before they were read.
+These rows are valid while every shard reports the same version stamp as before they were read.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Reader(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The input from which the merge produces a cursor's next rows."""
+    """A cursor's query, position and stored rows, from which the worker builds its next page."""
 
     query: bytes
     mark: Mark
@@ -59,7 +60,7 @@ class Page(NamedTuple):
 
 @dataclass(slots=True)
 class Batch:
-    """Encoded rows, of which the first `taken` have been returned."""
+    """Consecutive rows of a cursor, encoded as RESP. The client has received the first `taken`."""
 
     resp: int
     total: int
@@ -76,9 +77,9 @@ class Batch:
         return resp == self.resp and (self.end is None or self.taken + count <= len(self.marks))
 
     def take(self, count: int, cursor_id: int) -> tuple[bytes, Mark | None]:
-        """Take the next page of rows.
+        """Consume up to `count` rows. Return their RESP reply, and the new cursor position.
 
-        Return its reply, and the cursor position after it. O(its size)
+        The position is None if the cursor is exhausted. O(size of the reply)
         """
         start = self.taken
         stop = self.taken = min(start + count, len(self.marks))
@@ -88,9 +89,9 @@ class Batch:
         return b"*2\r\n%b%b%b:%d\r\n" % (head, self._text(start, stop), tail, cursor_id), mark
 
     def rest(self) -> tuple[Any, ...] | None:
-        """Return the fields of a new Batch with the unread rows, up to the read-ahead limit.
+        """Return the constructor arguments of a new Batch that holds only the unread rows.
 
-        Return None if no row is left or fits.
+        It is cut to AHEAD_BYTES_MAX. Return None if no row is left, or none fits.
         """
         start, offsets = self.taken, self.offsets
         stop = bisect_right(offsets, offsets[start] + AHEAD_BYTES_MAX) - 1
@@ -109,7 +110,11 @@ class Batch:
 
 @dataclass(slots=True)
 class Cursor:
-    """A cursor either resumes its query after a key, or holds `length` rows in packed blocks."""
+    """An open cursor, which either reruns its query for each page or stores its rows.
+
+    If `mark` is a key, the query resumes after it. Otherwise `mark` is a position among the
+    `length` rows packed in `blocks`.
+    """
 
     owner: Reader
     query: bytes
@@ -137,7 +142,10 @@ class Cursor:
         self.count, self.used_ms = min(count or self.count, limits.RESULTS_MAX), _now_ms()
 
     def page(self, resp: int) -> Page:
-        """Return the input for the next page, without advancing. O(rows in the page's window)"""
+        """Return the Page that the worker needs to build the next reply, without advancing.
+
+        O(rows to be read, including those read ahead)
+        """
         count, mark, blocks = self.count, self.mark, []
         is_ready = self.ahead is not None and self.ahead.has_page(count, resp)
         rows = min(AHEAD_FACTOR * self.streak, AHEAD_ROWS_MAX, AHEAD_BYTES_MAX // self.row_bytes)
@@ -148,7 +156,10 @@ class Cursor:
         return Page(self.query, mark, count, stamps, is_ready, window, self.length, blocks)
 
     def valid_ahead(self, resp: int, stamps: Stamps) -> Batch | None:
-        """The rows that were read ahead, if they are current and include the next page."""
+        """Return the prefetched rows, or None if they are stale or do not cover the next page.
+
+        `stamps` holds the shards' current version stamps, which show whether the rows are stale.
+        """
         if self.ahead is None or not self.ahead.has_page(self.count, resp):
             return None
         return self.ahead if self.is_grouped or stamps == self.stamps else None
@@ -158,7 +169,10 @@ class Cursor:
         self.ahead_bytes = len(batch.text) + size(batch.marks) if batch else 0
 
     def advance(self, mark: Mark, rows: int) -> None:
-        """Move past a page, and free its blocks. O(its size)"""
+        """Move the cursor to `mark` after it has returned `rows` rows.
+
+        Free the stored blocks that it has passed. O(size of the page)
+        """
         if isinstance(mark, int) and isinstance(self.mark, int):
             done = slice(self.mark // BLOCK_ROWS, mark // BLOCK_ROWS)
             self.size -= sum(map(len, self.blocks[done]))
@@ -199,10 +213,11 @@ class Cursors:
             cursor.keep_ahead(None)
 
     def find(self, cursor_id: int, reader: Reader, *, is_reading: bool = False) -> Cursor | None:
-        """Return the cursor with this ID, or None if it is gone or the reader may not use it. O(1)
+        """Return the cursor with this ID, or None if it is gone or `reader` may not use it. O(1)
 
-        The rounds of one read do not count as idle time. The owner keeps a cursor when their
-        permissions change, unless its rows cannot be checked again.
+        `is_reading` skips the idle timeout, for a read that is already in progress. A reader needs
+        the key permissions that the cursor was opened with. Its owner may use it with others too,
+        unless the rows are groups, which cannot be checked against permissions again.
         """
         cursor = self._open.get(cursor_id)
         if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):

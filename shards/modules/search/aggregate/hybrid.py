@@ -1,4 +1,4 @@
-"""The merge's side of FT.HYBRID: fuses the best text matches with the nearest vectors."""
+"""The worker's side of FT.HYBRID: fuses the best text matches with the nearest vectors."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def similarity(distance: float, metric: str) -> float:
 
 
 def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
-    """Run FT.HYBRID in rounds over the shards, and return its reply."""
+    """Run FT.HYBRID and return its reply. Yields requests to the shards, as in aggregate/rounds."""
     started, plan, reply = monotonic(), HybridPlan(args), Reply(resp)
     plan.validate_queries()
     text_plan, vector_plan = plan.text_plan(), plan.vector_plan()
@@ -71,7 +71,7 @@ def _fuse(plan: HybridPlan, text: Table, vector: Table) -> Table:
 
 
 def _add_loads(plan: HybridPlan, table: Table) -> None:
-    """Add the key and the score under the names that LOAD gives them."""
+    """Add a column to `table` for each LOAD of the document's key or score, under its LOAD name."""
     known = {KEY: table[KEYS], SCORE: table[SCORE]}
     for name, source in plan.loads.items():
         if source in known:
@@ -81,7 +81,10 @@ def _add_loads(plan: HybridPlan, table: Table) -> None:
 def _cursor(
     plan: HybridPlan, options: CursorOptions, table: Table, alias: bytes | None
 ) -> Steps[int]:
-    """Open a cursor on one query's results. As in Redis, WITHCURSOR skips the fusion."""
+    """Open a cursor on the text or the vector query's rows. Return its ID, or 0 if there are none.
+
+    `alias` names the score in the reply. As in Redis, WITHCURSOR does not fuse the two results.
+    """
     if not table.length:
         return 0
     _add_loads(plan, table)

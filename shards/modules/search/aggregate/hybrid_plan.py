@@ -68,7 +68,7 @@ class HybridPlan(Plan):
             raise CommandError(b"ERR The `offset` of the LIMIT must be 0 when `num` is 0")
 
     def aliases(self) -> list[bytes]:
-        """The names of the yielded scores."""
+        """Return the YIELD_SCORE_AS names given to the text, vector and combined scores."""
         return [name for name in (self.text_alias, self.vector_alias, self.alias) if name]
 
     def validate_queries(self) -> None:
@@ -224,7 +224,10 @@ def _pairs(words: Arguments, *known: bytes) -> dict[bytes, bytes]:
 
 
 def _alias(given: dict[bytes, bytes], arguments: Arguments) -> bytes | None:
-    """Return a clause's YIELD_SCORE_AS name, which may be among its counted arguments or follow."""
+    """Consume and return a clause's YIELD_SCORE_AS name, or None if it has none.
+
+    The option is either in `given`, the clause's name-value pairs, or next in `arguments`.
+    """
     if not arguments.take(YIELD):
         return given.pop(YIELD, None)
     if YIELD in given:

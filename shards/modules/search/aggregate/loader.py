@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Loader:
-    """The source of one query's tables on a shard."""
+    """Builds the tables of one query on a shard, and loads their columns on demand."""
 
     view: View
     plan: Plan
@@ -39,7 +39,11 @@ class Loader:
         return Table(len(ids), {KEYS: keys}, self.budget, self._column)
 
     def is_indexed(self, name: bytes) -> bool:
-        """Whether a property comes from a sort column. LOAD asks for the original value instead."""
+        """Whether the property `name` is read from the index's sort values, not from the documents.
+
+        A property in LOAD needs its original value, which the index has only for NUMERIC hash
+        fields.
+        """
         definition = self.view.index.definition
         if (field := definition.field(self.plan.loads.get(name, name))) is None:
             return False
@@ -98,7 +102,10 @@ class Loader:
         return [fields.get(name, MISSING) for fields in to_list(table[ALL_FIELDS])]
 
     def _json(self, keys: list[bytes], source: bytes, as_text: bool) -> list[Any]:
-        """Each document's first match as a value, or all its matches as the text of an array."""
+        """Return the value of `source`, an attribute or JSON path, in each key's document.
+
+        The value is the first match or, with `as_text`, the JSON text of an array of all matches.
+        """
         field, keyspace = self.view.index.definition.field(source), self.view.ctx.keyspace
         if not (keys and (field or source.startswith(b"$"))):
             return [MISSING] * len(keys)

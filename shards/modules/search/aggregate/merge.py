@@ -33,7 +33,7 @@ from shards.modules.search.query.scoring import Scorer
 
 
 class Request(NamedTuple):
-    """The merge's parameters for the shards, in addition to the command."""
+    """The parameters that a worker sends to the shards along with an FT.AGGREGATE command."""
 
     statistics: Any = None
     """Every shard's survey, with which shards compute scores themselves."""
@@ -67,7 +67,7 @@ class Part(NamedTuple):
 
 
 class Result(NamedTuple):
-    """The final rows, in order. `outputs` is as in a Layout."""
+    """An aggregation's final rows, in order. `outputs` maps each reply property to its column."""
 
     total: int
     table: Table
@@ -78,7 +78,10 @@ class Result(NamedTuple):
 def finish(
     plan: Plan, received: Iterable[Sequence[Any]], *, may_be_partial: bool = False
 ) -> Result:
-    """Run the rest of the pipeline on the shards' unpacked parts. Raises CommandError."""
+    """Merge the shards' partial results, and run the rest of the pipeline. Raises CommandError.
+
+    With `may_be_partial`, a timeout gives an empty result with a warning instead of an error.
+    """
     parts, deadline = [Part(*part) for part in received], Deadline(plan.options.timeout_ms)
     budget, warnings = budget_until(deadline), [part.warning for part in parts]
     if not may_be_partial:  # otherwise a slow shard must not cost the others' rows
@@ -121,7 +124,10 @@ def _groups(part: Part) -> Groups:
 
 
 def run_steps(start: Result, steps: Iterable[Step]) -> Result:
-    """Run steps on a whole table. SORTBY and LIMIT do not change the total."""
+    """Run `steps` on the rows of `start`, and return the new Result.
+
+    GROUPBY and FILTER update its `total`, but SORTBY and LIMIT do not.
+    """
     total, table, outputs, _ = start
     for step in steps:
         table = step.run(table)
@@ -133,7 +139,10 @@ def run_steps(start: Result, steps: Iterable[Step]) -> Result:
 def write_maps(
     reply: Reply, result: Result, before: bytes = b"", after: bytes = b""
 ) -> Sequence[int]:
-    """Write a map for each row, between two pieces of RESP. Returns their bounds in the reply."""
+    """Write each row as a map, with the raw RESP `before` and `after` around each map.
+
+    Return the byte offsets of the row boundaries in the reply.
+    """
     table = result.table
     columns = table.export(result.outputs.values())
     named = {name: columns[source] for name, source in result.outputs.items()}
@@ -142,7 +151,10 @@ def write_maps(
 
 
 def write_results(reply: Reply, result: Result) -> Sequence[int]:
-    """Write the rows as FT.AGGREGATE shows them. Raises CommandError."""
+    """Write the rows in FT.AGGREGATE's format, and return the byte offsets of their boundaries.
+
+    Raises CommandError.
+    """
     if reply.resp == 2:
         return write_maps(reply, result)
     return write_maps(reply, result, b"%2\r\n+extra_attributes\r\n", b"+values\r\n*0\r\n")
@@ -157,7 +169,7 @@ def frame(resp: int, rows: int, total: int, warnings: Sequence[bytes] = ()) -> t
 
 
 def encode(result: Result, resp: int) -> bytes:
-    """The reply of FT.AGGREGATE. Raises CommandError."""
+    """Encode a result as the complete reply of FT.AGGREGATE. Raises CommandError."""
     head, tail = frame(resp, result.table.length, result.total, result.warnings)
     reply = Reply(resp)
     reply.raw(head)

@@ -1,4 +1,7 @@
-"""The shard's side of each aggregation round; see aggregate/rounds."""
+"""The operations that a shard runs for FT.AGGREGATE, FT.HYBRID and FT.CURSOR.
+
+The generators in aggregate/rounds request them by name.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +87,10 @@ def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ..
 
 
 def read_ahead(view: View, plan: Plan, name: str, *arguments: Any) -> Any:
-    """Run an operation for rows that the client has not asked for yet. None if it fails."""
+    """Run the query operation `name` to prefetch a cursor's rows, under a lower memory limit.
+
+    Return its result, or None if it raises CommandError.
+    """
     plan.bytes_max = AHEAD_LOAD_BYTES_MAX
     try:
         return ON_QUERIES[name](view, plan, *arguments)
@@ -129,7 +135,10 @@ def _fits(ctx: Context, size: int) -> bool:
 
 
 def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
-    """Open a cursor."""
+    """Open a cursor on the index `name`, and return its ID.
+
+    `state` holds the Cursor's fields after its owner. Raises CommandError if memory is short.
+    """
     index, reader, _ = _find(ctx, name, 0)
     cursor = Cursor(reader, *state)
     if not _fits(ctx, cursor.size):
@@ -147,9 +156,9 @@ def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
 def fetch(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int
 ) -> tuple[Any, Page | None]:
-    """Return this shard's version stamp and, if the shard has the cursor, the next page.
+    """Return this shard's version stamp (see `_stamp`), and the Page for a cursor's next read.
 
-    The cursor does not advance.
+    The Page is None if this shard does not have the cursor. The cursor does not advance.
     """
     index, reader, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:
@@ -160,9 +169,10 @@ def fetch(
 def take(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int, stamps: Stamps = ()
 ) -> bytes | None:
-    """Advance a cursor past a page that was read ahead, and return its reply; None if no page.
+    """Return the reply for a cursor's next page from its prefetched rows, and advance the cursor.
 
-    On a server with one shard, `stamps` may be omitted.
+    Return None if the cursor is gone, or has no valid prefetched page. `stamps` holds the shards'
+    current version stamps, and may be omitted on a server with one shard.
     """
     index, reader, cursor = _find(ctx, name, cursor_id, is_reading=bool(stamps))
     if cursor is None or cursor.ahead is None:
@@ -179,7 +189,10 @@ def take(
 
 
 def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: Any) -> bool:
-    """Move a cursor past a fetched page, unless another reader has done so."""
+    """Move a cursor past the page that began at `start`, and delete it after its last page.
+
+    Return False if the cursor is gone, or another reader has already moved it.
+    """
     index, _, cursor = _find(ctx, name, cursor_id, is_reading=True)
     if cursor is None or cursor.mark != start:
         return False
@@ -198,7 +211,7 @@ def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: An
 
 
 def delete(ctx: Context, name: bytes, cursor_id: int) -> bool:
-    """Delete a cursor, if this shard has it."""
+    """Delete a cursor, and return whether this shard had it."""
     index, _, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:
         index.cursors.delete(cursor_id)

@@ -1,4 +1,4 @@
-"""Parses the arguments of FT.AGGREGATE. Needs no schema, so the merge can do it too."""
+"""Parses the arguments of FT.AGGREGATE. This needs no schema, so workers can parse them too."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class CursorOptions:
 
 
 class Layout(NamedTuple):
-    """A pipeline's columns for one schema."""
+    """The columns that a pipeline loads and returns, resolved against an index's schema."""
 
     sources: list[Name]
     """The columns that can be loaded by key."""
@@ -85,7 +85,11 @@ class Plan:
         self._limit_sorts()
 
     def resolve(self, yielded: Iterable[bytes], definition: Definition) -> Layout:
-        """Find where each property comes from. Raises CommandError for an unknown one."""
+        """Return the columns that the pipeline loads from documents, and those that it returns.
+
+        `yielded` names the properties that the query itself produces, such as vector distances.
+        Raises CommandError for an unknown property.
+        """
         columns = dict.fromkeys([*yielded, *[SCORE] * self.adds_scores])
         loaded = [name for name in self.loads if name not in columns]
         columns.update(dict.fromkeys(loaded))
@@ -132,12 +136,15 @@ class Plan:
     def may_be_partial(self) -> bool:
         """Whether a timeout gives partial results and a warning instead of an error.
 
-        This is never so for a cursor, which would skip rows.
+        Always False for a query with a cursor, because the cursor would skip rows.
         """
         return SEARCH.on_timeout != "FAIL" and self.cursor is None and self.COMMAND == Plan.COMMAND
 
     def best_scores(self) -> int | None:
-        """Return how many rows the first step keeps, if it ranks by score as FT.SEARCH does."""
+        """Return how many top rows the first step keeps, if that step sorts by descending score.
+
+        Return None for any other first step, for no limit, or if the scorer normalizes scores.
+        """
         step = next(iter(self.steps), None)
         if not isinstance(step, Arrange) or step.keys != [(SCORE, True)]:
             return None
@@ -258,7 +265,7 @@ class Plan:
                 return
 
     def _limit_sorts(self) -> None:
-        """Apply RediSearch's default to a final SORTBY that has neither MAX nor a LIMIT."""
+        """Limit a final SORTBY without MAX or LIMIT to SORTED_ROWS_DEFAULT, as in RediSearch."""
         for step in reversed(self.steps):
             if isinstance(step, Arrange) and step.end is None:
                 step.end = SORTED_ROWS_DEFAULT

@@ -44,7 +44,11 @@ State: TypeAlias = Sequence[Any]
 
 
 class Reducer(NamedTuple):
-    """One REDUCE clause. `condense` and `result` take the number of groups, and a state's parts."""
+    """One REDUCE clause, as functions over its state (the partial result for all groups).
+
+    `condense` shrinks a state, and `result` computes the final column. Both take the number of
+    groups, followed by the state's columns.
+    """
 
     properties: Sequence[bytes]
     start: Callable[[Table, Rows], State]
@@ -126,7 +130,10 @@ def _select(rows: Rows, *state: Any) -> State:
 
 
 def _first_column(count: int, groups: Rows, values: Column, *others: Column) -> Column:
-    """Return the result of a condensed state that has exactly one row per group, in order."""
+    """Return `values` as a reducer's result, with null in place of missing values.
+
+    The reducer's state must already have exactly one row per group, in group order.
+    """
     return with_nulls(values)
 
 

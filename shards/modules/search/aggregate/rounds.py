@@ -1,7 +1,7 @@
-"""Aggregations and cursors that take several rounds. This is the merge's side, and does no I/O.
+"""Coordinates aggregations and cursors that take several rounds of requests to the shards.
 
-Each generator yields the name of a function in aggregate/operations with its arguments, and is
-sent the shards' results.
+This module does no I/O. For each round, a generator yields the name of a function in
+aggregate/operations with its arguments, and is sent the shards' results.
 """
 
 from __future__ import annotations
@@ -65,19 +65,22 @@ def needs_survey(plan: Plan) -> bool:
 
 
 def is_deep(plan: Plan) -> bool:
-    """Whether the page starts so far in that shards would load many documents before it."""
+    """Whether a query's LIMIT offset is so large that shards would load many skipped documents."""
     if not (plan.loads or plan.loads_all) or any(isinstance(s, Group) for s in plan.steps):
         return False
     return any(isinstance(step, Arrange) and step.start >= DEEP_PAGE_ROWS for step in plan.steps)
 
 
 def needs_rounds(plan: Plan) -> bool:
-    """Whether to run `aggregate` instead of a plain fan-out."""
+    """Whether a query needs several round trips to the shards (`aggregate`), not a single one.
+
+    That is so if it has a cursor, gathers scoring statistics first, or has a large offset.
+    """
     return plan.cursor is not None or needs_survey(plan) or is_deep(plan)
 
 
 def aggregate(args: list[bytes], resp: int) -> Steps[bytes]:
-    """Run FT.AGGREGATE in rounds over the shards, and return its reply."""
+    """Run FT.AGGREGATE, yielding each request to the shards, and return the RESP reply."""
     plan = parse_plan(args)
     if plan.cursor is None:
         result, _ = yield from _query(plan, Request(loads_late=is_deep(plan)))
@@ -101,7 +104,11 @@ def keep(
     after: bytes | None,
     shards: int = 1,
 ) -> Steps[int]:
-    """Open a cursor that resumes the query after a key, or else holds the rows from `start`."""
+    """Open a cursor and return its ID.
+
+    If `after` is a key, later reads resume the query after it. If it is None, the cursor stores the
+    rows of `result` from `start` on.
+    """
     total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]
     length, blocks = 0, []
@@ -118,7 +125,7 @@ def keep(
 
 
 def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
-    """Run FT.CURSOR READ. The cursor advances only once its page is ready."""
+    """Run FT.CURSOR READ, and return its reply. The cursor advances only once its page is ready."""
     attempts = 0
     while True:
         attempts += 1
@@ -169,7 +176,7 @@ def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
 
 
 def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
-    """Run `steps` as a read-ahead, and return their batch.
+    """Run `steps`, a generator that fetches more rows than the client asked for, and return them.
 
     Return None after an error, which may be due to a row beyond the requested page.
     """
@@ -188,9 +195,10 @@ def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
 
 
 def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Table]:
-    """Fetch a table that starts with the next `count` rows by key, or has all that are left.
+    """Fetch the next `count` rows in key order after the key `after`, or all that are left.
 
-    Each shard first loads only its likely share. That is enough unless the keys are uneven.
+    The table may have further rows. Each shard is first asked only for its likely share of `count`.
+    If the keys are spread too unevenly for that, the query is repeated with the full count.
     """
     share = count // shards + SHARE_DEVIATIONS * isqrt(count // shards + 1)
     if share < count or shards == 1:
@@ -205,7 +213,10 @@ def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Tabl
 
 
 def load(args: list[bytes], table: Table, names: Iterable[Name]) -> Steps[Table]:
-    """Add the columns that a table lacks, and drop the documents that are gone or unreadable."""
+    """Return `table` with the columns in `names`, fetching the missing ones from the shards.
+
+    Rows are dropped if their documents are gone, or the user may not read them.
+    """
     lacking = [name for name in names if name not in table.columns]
     parts = yield "load", args, to_list(table[KEYS]), lacking
     loaded = joined([imported(len(rows), columns, table.budget) for rows, columns in parts])

@@ -144,7 +144,10 @@ class _Source:
         return self._walk(self.request.page_rows)
 
     def _walk(self, count: int) -> Table:
-        """Return the first `count` rows in key order, without visiting the later ones."""
+        """Return the first `count` rows in key order, without visiting the later ones.
+
+        If the request has an `after` key, start after it.
+        """
         step, after, batch = Arrange(end=count), self.request.after, count
         tables: list[Table] = []
         while True:
@@ -170,7 +173,10 @@ class _Source:
         return step.candidates(joined(tables))
 
     def _chunks(self, ids: BitMap, reduce: Callable[[Table], T]) -> Iterator[T]:
-        """Run the local steps and `reduce` on each chunk. There is at least one."""
+        """Split `ids` into chunks, run this shard's steps on each, and yield `reduce` of its rows.
+
+        At least one result is yielded, even if `ids` is empty.
+        """
         listed, start = ids.to_array(), 0
         while True:
             self.budget.check()
@@ -201,7 +207,10 @@ class _Source:
             table[SCORE] = self.found.scores(ids, self.request.statistics)
 
     def _sent(self, is_eager: bool) -> list[Name]:
-        """Return the columns that the merge needs and cannot load later by key."""
+        """Return the names of the columns that this shard sends to the worker.
+
+        Document fields that only the reply needs are included if `is_eager`, or else loaded later.
+        """
         plan, layout = self.plan, self.layout
         needed = plan.needed(len(self.local), layout.outputs.values() if is_eager else ())
         computed = [step.name for step in self.local if isinstance(step, Apply)]

@@ -150,7 +150,10 @@ class Group:
         return Groups(len(firsts), keys, condensed)
 
     def accumulate(self, parts: Iterable[Groups], budget: Budget) -> Groups:
-        """Merge a stream of parts whenever they have doubled in size, which takes linear time."""
+        """Merge a stream of partial GROUPBY results into one.
+
+        Pending parts are merged whenever their size has doubled, so the total time is linear.
+        """
         pending: list[Groups] = []
         held = 0
         for part in parts:
@@ -206,7 +209,7 @@ def _sorted(groups: Groups) -> Rows:
 
 
 def _ranks(column: Column) -> Numbers:
-    """Each row's position among the column's distinct values."""
+    """Return the rank of each row's value among the column's sorted distinct values."""
     codes, firsts = distinct(column)
     order = leading([(take(column, firsts), False)], len(firsts), nulls_last=True)
     return take(as_numbers(inverse(order)), codes)

@@ -73,7 +73,10 @@ class Table:
         return Frame(self.length, self.__getitem__, self.budget)
 
     def tiebreak(self) -> Column:
-        """Return the column that orders otherwise equal rows, alike for any number of shards."""
+        """Return the column that breaks ties in a sort: the rows' earlier rank, or else their keys.
+
+        The resulting order does not depend on the number of shards.
+        """
         return self[RANK if RANK in self.columns else KEYS]
 
     def take(self, rows: Rows) -> Table:
@@ -83,7 +86,7 @@ class Table:
         return Table(len(rows), columns, self.budget, self.load, size(columns))
 
     def ranked(self, rows: Rows) -> Table:
-        """Return a table of the given rows, whose order now breaks ties."""
+        """Return a table of the given rows, and record their order to break ties in later sorts."""
         table = self.take(rows)
         table.columns[RANK] = as_numbers(row_range(0, table.length))
         return table
@@ -147,7 +150,10 @@ def require_rows(count: int) -> None:
 
 
 def budget_until(deadline: limits.Deadline, bytes_max: int | None = None) -> Budget:
-    """The budget of one query in one process."""
+    """Return a query's Budget: its deadline, and a memory limit of RESULT_BYTES_MAX.
+
+    `bytes_max` can lower the memory limit.
+    """
     return Budget(
         min(bytes_max or limits.RESULT_BYTES_MAX, limits.RESULT_BYTES_MAX), deadline.check
     )

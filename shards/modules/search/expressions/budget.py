@@ -13,7 +13,7 @@ from shards.modules.search.expressions.literals import exceeded
 
 
 class TooLargeError(CommandError):
-    """The rows exceed the budget. Fewer at a time may fit."""
+    """A query's rows exceed its memory budget. Processing fewer rows at a time may succeed."""
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class Budget:
     """The size of the operands held by unfinished function calls."""
 
     def check(self) -> None:
-        """Call this between bounded steps. Raises CommandError."""
+        """Raise CommandError if the query must stop. Call this between bounded steps of work."""
         checkpoint()
         self.check_deadline()
 

@@ -34,7 +34,10 @@ class Function(NamedTuple):
 
 
 def _mathematical(function: Callable[[float], float], at_zero: float | None = None) -> Function:
-    """Return NaN or an infinity where C would, instead of raising an error."""
+    """Wrap a math function to return NaN or an infinity where C would, instead of raising.
+
+    `at_zero`, if given, is the result for an argument of 0.
+    """
 
     def call(value: Value) -> float:
         x = number(value)

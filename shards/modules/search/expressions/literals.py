@@ -22,5 +22,5 @@ def shown(text: bytes) -> bytes:
 
 
 def exceeded(what: str, limit: int) -> CommandError:
-    """The error for a query that is over a limit."""
+    """Build the error for a query that exceeds `limit`. `what` names the things counted."""
     return CommandError(f"ERR query exceeds the limit of {limit} {what}".encode())

@@ -1,7 +1,8 @@
-"""The nodes of a compiled expression. Each maps a frame to a column, or to one value for all rows.
+"""The nodes of a compiled expression.
 
-A frame is never empty, and a lazy operand sees only the rows that need it. An expression
-therefore fails only if it would for one of the rows alone.
+A node maps a Frame (a set of rows) to a column, or to one value for all rows. A frame is never
+empty, and a short-circuited operand is evaluated only for the rows that need it. An expression
+therefore fails only if it would fail for one of the rows alone.
 """
 
 from __future__ import annotations
@@ -53,7 +54,11 @@ def column_of(node: Node, frame: Frame) -> Column:
 
 
 def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) -> Any:
-    """Call a function: natively for numbers, and otherwise once per distinct value if possible."""
+    """Apply `function` to each row of the operands, which are columns or constants.
+
+    Return a column, or one value if all operands are constants. Numbers use the native operation
+    `name`, if there is one. Otherwise a single column needs only one call per distinct value.
+    """
     budget.check()
     varying = [one for one in operands if isinstance(one, COLUMN_TYPES)]
     if not varying:
@@ -75,7 +80,10 @@ def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) 
 
 
 def _extend(operands: list[Any], nodes: list[Node], frame: Frame) -> list[Any]:
-    """Evaluate further operands, while the earlier ones count against the budget."""
+    """Evaluate `nodes`, append their results to `operands`, and return that list.
+
+    The earlier operands count against the memory budget while each node is evaluated.
+    """
     budget, before = frame.budget, frame.budget.held_bytes
     try:
         for node in nodes:

@@ -116,7 +116,10 @@ class Expression:
         self._expect(b"")
 
     def evaluate(self, document: Mapping[bytes, Value]) -> Value:
-        """Evaluate for a single document. Zero, null and empty values count as false."""
+        """Return the expression's value for a single document.
+
+        As a condition, zero, null and empty values count as false.
+        """
         budget = Budget(DOCUMENT_BYTES_MAX, lambda: None)
         value: Value = self.root(Frame(1, lambda name: document.get(name, MISSING), budget))
         return value

@@ -99,7 +99,7 @@ class SortKeys:
         return self.values[code] if code else None
 
     def memory(self) -> int:
-        """Estimated bytes. O(1)"""
+        """Return the estimated memory usage in bytes. O(1)"""
         arrays = self.codes.itemsize * (len(self.codes) + len(self._uses) + len(self._free))
         return self._size + arrays + POINTER_BYTES * len(self.values) + self._order.memory()
 

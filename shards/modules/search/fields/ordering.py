@@ -1,4 +1,4 @@
-"""Selects the first documents by (value, key). Those without a value come last."""
+"""Selects the first documents in (sort value, key) order. Documents without a value come last."""
 
 from __future__ import annotations
 

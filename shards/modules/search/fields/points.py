@@ -15,7 +15,7 @@ MULTI_VALUE_BYTES = 60
 
 
 class PointIndex:
-    """Indexes each document's numbers.
+    """Indexes the numbers in one NUMERIC or GEO field.
 
     `pairs` finds documents by value. `first` and `several` find values by document.
     """
@@ -28,7 +28,7 @@ class PointIndex:
         self.several_ids = BitMap()
 
     def add(self, doc_id: int, prepared: Points) -> None:
-        """Index distinct values. O(log N) each"""
+        """Index a document under each of its distinct values. O(log N) per value"""
         if not prepared:
             return
         self.docs.add(doc_id)
@@ -57,11 +57,11 @@ class PointIndex:
         return self.several.get(doc_id) or (self.first.item(doc_id),)
 
     def sort_value(self, doc_id: int) -> float | None:
-        """A document's first value. O(1)"""
+        """Return a document's first value, which SORTBY compares, or None if it has none. O(1)"""
         return self.first.item(doc_id) if doc_id in self.docs else None
 
     def memory(self) -> int:
-        """Estimated bytes. O(1)"""
+        """Return the estimated memory usage in bytes. O(1)"""
         in_several = self.pairs.count - len(self.docs) + len(self.several)
         return self.pairs.count * PAIR_BYTES + self.first.nbytes + in_several * MULTI_VALUE_BYTES
 

@@ -40,7 +40,10 @@ class TagIndex:
         return text if self.field.case_sensitive else fold(text)
 
     def prepare(self, values: list[Any]) -> Prepared:
-        """Split values into tags. Raises ValueError for a JSON number or object."""
+        """Return a field's distinct, normalized tags, and its sort key (None unless SORTABLE).
+
+        Raises ValueError for a JSON number or object.
+        """
         field = self.field
         if len(values) == 1 and self._is_one_tag(value := values[0]):
             tag = self.normalize(value)
@@ -55,7 +58,11 @@ class TagIndex:
         return [] if field.no_index else list(tags), sort_key
 
     def _split(self, text: bytes) -> Iterable[bytes]:
-        """Split a value into tags. With no separator, JSON's default, it is one unstripped tag."""
+        """Split a value at the field's separator, and strip the whitespace around each tag.
+
+        If the field has no separator, as is the default for JSON, the whole value is one unstripped
+        tag.
+        """
         separator = self.field.separator
         return map(bytes.strip, text.split(separator)) if separator else (text,)
 
@@ -84,11 +91,11 @@ class TagIndex:
         return self.vocabulary.texts(among)
 
     def sort_value(self, doc_id: int) -> bytes | None:
-        """The value of a SORTABLE field. O(1)"""
+        """Return a document's sort key; None if it has none or the field is not SORTABLE. O(1)"""
         return self.sort_keys.get(doc_id)
 
     def memory(self) -> int:
-        """Estimated bytes. O(1)"""
+        """Return the estimated memory usage in bytes. O(1)"""
         return self.vocabulary.memory() + self.sort_keys.memory()
 
     def check(self) -> None:

@@ -43,7 +43,10 @@ class TextIndex:
         self.sort_keys = SortKeys()
 
     def prepare(self, values: list[Any], language: str | None = None) -> Prepared:
-        """Tokenize values. Raises ValueError for JSON values other than strings."""
+        """Tokenize a field's values. Return (each value's words, language, sort key or None).
+
+        Raises ValueError for JSON values other than strings.
+        """
         field = self.field
         texts = within_limit([as_text(value) for value in scalars(values)])
         sort_key = None
@@ -66,11 +69,11 @@ class TextIndex:
         self.sort_keys.set(doc_id, None)
 
     def sort_value(self, doc_id: int) -> bytes | None:
-        """The value of a SORTABLE field. O(1)"""
+        """Return a document's sort key; None if it has none or the field is not SORTABLE. O(1)"""
         return self.sort_keys.get(doc_id)
 
     def memory(self) -> int:
-        """Estimated bytes. O(1)"""
+        """Return the estimated memory usage in bytes. O(1)"""
         return self.vocabulary.memory() + self.sort_keys.memory()
 
     def check(self) -> None:

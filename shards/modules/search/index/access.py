@@ -38,13 +38,16 @@ class View:
     """The documents that the user may read. It must not be modified."""
 
     def load(self, doc_id: int) -> dict[bytes, bytes]:
-        """All fields of a hash, or the text of a JSON value under `$`."""
+        """Return a document's hash fields, or {b"$": its JSON text} if it is a JSON document."""
         from shards.modules.search.index.documents import read_whole
 
         return read_whole(self.ctx.keyspace, self.index.definition, self.index.keys[doc_id])
 
     def values(self, doc_id: int, identifier: bytes) -> list[Any]:
-        """The value of a hash field, or the matches of a JSON path. Raises CommandError."""
+        """Return a document's values for a hash field or JSON path, or [] if it has none.
+
+        Raises CommandError.
+        """
         from shards.modules.search.index.documents import read_values
 
         key = self.index.keys[doc_id]
@@ -52,9 +55,9 @@ class View:
         return (found or {}).get(identifier, [])
 
     def text(self, doc_id: int, path: bytes, as_array: bool) -> bytes | None:
-        """Return a JSON path's first match, or an array of all its matches, as JSON text.
+        """Return as JSON text a path's first match or, with `as_array`, all its matches.
 
-        Raises CommandError.
+        Return None if the path matches nothing. Raises CommandError.
         """
         from shards.modules.search.index.documents import read_text
 
@@ -72,7 +75,10 @@ def refuse_at_shard_port(ctx: Context) -> None:
 
 
 def find_index(ctx: Context, name: bytes, error: bytes = b"") -> Index:
-    """The index with this name or alias, which may be behind the keyspace. Raises CommandError."""
+    """Return the index with this name or alias. It may not reflect the latest writes yet.
+
+    If there is none, raise CommandError, with the message `error` if that is given.
+    """
     refuse_at_shard_port(ctx)
     index: Index | None = None if ctx.search is None else ctx.search.find(name)
     if index is None:
@@ -89,8 +95,9 @@ def open_index(
 ) -> View:
     """Return a view of an index that reflects every write so far. Raises CommandError.
 
-    It continues a build for up to `timeout()` seconds. Workers avoid that by holding queries back.
-    If the caller names the `fields()` that it reads, other new fields may remain incomplete.
+    If the index is being built, this continues the build for up to `timeout()` seconds. Workers
+    normally prevent that by delaying queries. If `fields()` names the attributes that the caller
+    reads, other attributes added by FT.ALTER may remain incomplete.
     """
     index = find_index(ctx, name)
     gate = ctx.runner.gate
@@ -114,7 +121,10 @@ def visible_documents(ctx: Context, name: bytes, index: Index) -> BitMap:
 
 
 def without_documents(view: View, args: list[bytes]) -> tuple[View, list[bytes]]:
-    """Redirect a timed-out query to an empty index, so its result merges with the other shards'."""
+    """Return an empty view of the index, and `args` with the timeout disabled.
+
+    Rerunning a timed-out query with these gives an empty result to merge with the other shards'.
+    """
     from shards.modules.search.index.index import Index
 
     empty = Index(view.index.definition)

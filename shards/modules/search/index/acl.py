@@ -35,7 +35,7 @@ class KeyPatterns:
         return self.patterns is None or any(match(pattern, key) for pattern in self.patterns)
 
     def covers(self, prefixes: Iterable[bytes]) -> bool:
-        """Whether all keys with these prefixes are certain to pass."""
+        """Whether the patterns surely permit every key that starts with one of `prefixes`."""
         if self.patterns is None:
             return True
         patterns = list(filter(OPEN_ENDED.fullmatch, self.patterns))
@@ -44,7 +44,7 @@ class KeyPatterns:
         )
 
     def overlaps(self, prefixes: Iterable[bytes]) -> bool:
-        """Whether some key with one of these prefixes may pass."""
+        """Whether the patterns may permit some key that starts with one of `prefixes`."""
         if self.patterns is None:
             return True
         starts = [WILDCARD.split(pattern, maxsplit=1) for pattern in self.patterns]
@@ -63,8 +63,9 @@ def permitted_keys(
 ) -> KeyPatterns:
     """Return the user's ACL key patterns that grant any of the permissions in `access`.
 
-    With `commands`, only the selectors that permit one of them on `index` count. That is for
-    commands that read or delete documents. For the others all selectors count, as in Redis.
+    With `commands`, only the ACL selectors that permit one of those commands on `index` count.
+    Callers pass it for commands that read or delete documents. Without it, all selectors count, as
+    in Redis.
     """
     user = ctx.runner.user
     accounts = ctx.scripts.accounts if user and ctx.scripts is not None else None
@@ -87,7 +88,7 @@ def permitted_keys(
 
 
 def readable_keys(ctx: Context, index: bytes) -> KeyPatterns:
-    """The keys that the user's queries may show."""
+    """Return the ACL key patterns of the documents that the user may see in queries on `index`."""
     return permitted_keys(ctx, READ, QUERIES, index)
 
 

@@ -117,7 +117,10 @@ class Catalog:
         self._changed([])
 
     def note_skipped(self, name: bytes, reason: bytes) -> None:
-        """Record for INFO why an index was skipped, until one so named is created or dropped."""
+        """Record why an index could not be loaded or replicated in full, for INFO to report.
+
+        The record stays until an index with that name is created or dropped.
+        """
         if len(self.skipped) < INDEXES_MAX:
             self.skipped[name[:NAME_BYTES_MAX]] = reason[:NAME_BYTES_MAX].removeprefix(b"ERR ")
 
@@ -146,7 +149,8 @@ class Catalog:
     def flushed(self) -> None:
         """Drop all indexes after a flush of database 0.
 
-        A shard's own port flushes only that shard, so the indexes stay, even on AOF replay.
+        If the flush came through this shard's own port, it affects no other shard. The indexes then
+        stay, and their definitions are written to the AOF again so that they survive a replay.
         """
         if not is_at_shard_port(self._ctx):
             self._save_for_rollback()
@@ -266,7 +270,7 @@ class Catalog:
 
     @property
     def next_work_ms(self) -> int | None:
-        """The time after which `run_slice` has work to do, or None."""
+        """Return the Unix time in ms after which `run_slice` has work; None if none is planned."""
         return min(filter(None, (self.follower.next_expiry_ms, self._sweep_at_ms)), default=None)
 
     def watch_cursors(self) -> None:
@@ -297,9 +301,9 @@ class Catalog:
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
 
     def shared_memory(self, index: Index) -> int:
-        """Return the bytes of an index's definition and synonyms, or 0 except on the first shard.
+        """Return the bytes of an index's definition and synonyms, or 0 if not the first shard.
 
-        Every shard has a copy, and only the first counts it.
+        Every shard has a copy, but only the first counts it.
         """
         if not self._ctx.runner.memory_limit.is_first:
             return 0
@@ -315,7 +319,10 @@ class Catalog:
         return self.idle_times.expired(is_suspended=self._ctx.keyspace.replica)
 
     def progress(self, index: Index) -> float:
-        """Return build progress from 0 to 1. Vectors not yet in the graph are found more slowly."""
+        """Return an index's build progress, from 0 to 1.
+
+        A document whose vector still awaits insertion into the HNSW graph counts as half done.
+        """
         if not self.has_all_keys():
             return 0
         backlog: int = sum(getattr(field, "backlog", 0) for field in index.fields.values())
@@ -344,7 +351,10 @@ class Catalog:
         return self._sizes[index] + cursors
 
     def build_mask(self) -> int:
-        """A Bloom filter of the indexes and fields that are being built, under all their names."""
+        """Return a Bloom filter, as an integer, of the indexes and fields that are not ready yet.
+
+        An index is entered under its name and each of its aliases.
+        """
         version = self.follower.builds_version, self.follower.is_replaced
         if version != self._mask_version:
             unready = *self.follower.building(), *self.follower.lagging
@@ -370,7 +380,7 @@ class SavedCatalog:
         """Each index's synonym table, which is append-only, and its length when saved."""
 
     def commit(self) -> None:
-        """Keep the changes."""
+        """Do nothing: the transaction has already applied its changes to the catalog."""
 
     def rollback(self) -> None:
         assert self.catalog is not None

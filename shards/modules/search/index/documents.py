@@ -1,4 +1,4 @@
-"""Reads hashes and JSON values as documents. No read touches a key or counts in the stats."""
+"""Reads hashes and JSON values as documents, without updating access times or statistics."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ def find_json(keyspace: Keyspace, key: bytes) -> Document | None:
 def read_values(
     keyspace: Keyspace, definition: Definition, key: bytes, identifiers: Iterable[bytes]
 ) -> dict[bytes, list[Any]] | None:
-    """Read the values of hash fields or JSON paths; None if the key holds no such document.
+    """Return {identifier: values} for the given hash fields or JSON paths of a key.
 
-    Raises CommandError for a path that is invalid, or too costly for this document.
+    Return None if the key is missing, or is not of the type that the index covers. Raises
+    CommandError for a path that is invalid, or too costly for this document.
     """
     if not definition.on_json:
         return hash_values(keyspace, key, identifiers)
@@ -36,16 +37,16 @@ def read_values(
 
 
 def read_text(keyspace: Keyspace, key: bytes, path: bytes, as_array: bool = False) -> bytes | None:
-    """Return a JSON path's first match, or an array of all its matches, as JSON text.
+    """Return the JSON text of a path's first match or, with `as_array`, an array of all matches.
 
-    Raises CommandError.
+    Return None if the key holds no JSON, or the path matches nothing. Raises CommandError.
     """
     document = find_json(keyspace, key)
     return None if document is None else document.text(compile_path(path), as_array)
 
 
 def read_whole(keyspace: Keyspace, definition: Definition, key: bytes) -> dict[bytes, bytes]:
-    """All fields of a hash, or the text of a JSON value under `$`."""
+    """Return all fields of a key's hash, or {b"$": its JSON text} if the index is ON JSON."""
     if not definition.on_json:
         return hash_items(keyspace, key)
     text = read_text(keyspace, key, b"$")
@@ -53,7 +54,10 @@ def read_whole(keyspace: Keyspace, definition: Definition, key: bytes) -> dict[b
 
 
 def passes_filter(keyspace: Keyspace, definition: Definition, key: bytes) -> bool:
-    """Evaluate the FILTER. As in Redis, an error excludes the key but is no indexing failure."""
+    """Whether a key passes the index's FILTER expression. True if the index has no filter.
+
+    As in Redis, an evaluation error excludes the key, but does not count as an indexing failure.
+    """
     if definition.condition is None:
         return True
     inputs = definition.filter_inputs
@@ -78,7 +82,10 @@ def _operand(value: Any) -> bytes | float | None:
 def read_indexed(
     keyspace: Keyspace, definition: Definition, key: bytes
 ) -> dict[bytes, list[Any]] | None:
-    """Read a key's indexed fields in the form that `Index.put` takes. Raises CommandError."""
+    """Read a key's indexed fields in the form that `Index.put` takes. Raises CommandError.
+
+    Return None if the key is missing, or is not of the type that the index covers.
+    """
     document = read_values(keyspace, definition, key, definition.identifiers)
     if document and definition.on_json:
         for identifier, values in document.items():

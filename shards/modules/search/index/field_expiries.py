@@ -18,7 +18,10 @@ NOTICE_MS: Final = 10
 
 
 class FieldExpiries:
-    """A priority queue of keys. An expiry is the last millisecond in which the field exists."""
+    """A priority queue of hash keys, ordered by the time at which their next field expires.
+
+    That time is the last millisecond in which the field exists.
+    """
 
     def __init__(self) -> None:
         self.by_key: dict[bytes, int] = {}
@@ -28,7 +31,10 @@ class FieldExpiries:
         self._queue = SortedList()  # (expiry, key) pairs
 
     def update(self, key: bytes, expiry_ms: int | None, indexes: set[Index]) -> None:
-        """Set a key's next expiry, or remove the key if it has none. O(log N)"""
+        """Set the time of a key's next field expiry. None or 0 dequeues the key. O(log N)
+
+        `indexes` are the indexes that the expiry can affect.
+        """
         self.indexes |= indexes
         if (before := self.by_key.get(key)) == expiry_ms:
             return
@@ -47,7 +53,11 @@ class FieldExpiries:
         return key
 
     def backlog_after_ms(self) -> int:
-        """The time after which a query would have too many hashes to reindex. O(log N)"""
+        """Return the time after which over OVERDUE_KEYS_MAX hashes will need reindexing, or NEVER.
+
+        That is too many for a query to do. Before a mass expiry, the time is NOTICE_MS earlier.
+        O(log N)
+        """
         if len(self.by_key) <= OVERDUE_KEYS_MAX:
             return NEVER
         time_ms: int = self._queue[OVERDUE_KEYS_MAX][0]

@@ -37,13 +37,13 @@ class FieldIndex(Protocol):
         """Index the result of `prepare` under an id that the field does not have."""
 
     def remove(self, doc_id: int) -> None:
-        """Forget an id that was added."""
+        """Remove a previously added document from this field's index."""
 
     def sort_value(self, doc_id: int) -> Any:
         """Return the value that SORTBY compares, or None if the document lacks the field."""
 
     def memory(self) -> int:
-        """An estimate in bytes. O(1)"""
+        """Return the estimated memory usage in bytes. O(1)"""
 
     def check(self) -> None:
         """Raise AssertionError on a broken invariant."""

@@ -92,7 +92,11 @@ class Follower:
         """The contents of dropped and cleared indexes, which the owner frees."""
 
     def add(self, indexes: list[Index], *, scans: bool) -> None:
-        """Follow new indexes. Without a scan, they get only the keys that change from now on."""
+        """Start keeping new indexes in sync with the keyspace.
+
+        With `scans`, a scan for the existing keys is scheduled. Otherwise the indexes get only the
+        keys that change from now on.
+        """
         if not scans:
             self.apply_writes()
         for index in indexes:
@@ -105,7 +109,7 @@ class Follower:
             self._scan_all(indexes)
 
     def remove(self, index: Index) -> None:
-        """Stop following an index, and dispose of its contents. Amortized O(its prefixes)"""
+        """Stop updating an index, and dispose of its contents. Amortized O(its prefixes)"""
         self._indexes.remove(index)
         self.touched.discard(index)
         self._expiring.discard(index)
@@ -133,7 +137,8 @@ class Follower:
     def rescan(self, index: Index, *, is_backfill: bool) -> None:
         """Schedule a scan of all keys for an index, replacing any full scan in progress.
 
-        `is_backfill` means that only the index's pending fields need the scan, so it stays usable.
+        With `is_backfill`, the scan only fills the fields that FT.ALTER added, and the index stays
+        usable.
         """
         for scan, was_backfill in list(self._builds.get(index, {}).items()):
             if scan.is_full:  # the new scan would not find the keys that a migration deleted
@@ -178,7 +183,11 @@ class Follower:
     # Slot migration, in which keys arrive and leave without effects
 
     def set_migrating(self, slots: Iterable[int]) -> None:
-        """Keep these slots indexed until the next call. Each must be served or empty."""
+        """Set the slots being migrated, whose documents stay indexed even while not served here.
+
+        This replaces the previous set. Each slot must currently be served by this shard, or be
+        empty.
+        """
         was_migrating, self._migrating = self._migrating != NO_SLOTS, NO_SLOTS
         if was_migrating:
             self._hide_foreign(self._ctx.own_slots)
@@ -193,9 +202,10 @@ class Follower:
             self._on_work()
 
     def slots_changed(self, before: bytes | None, after: bytes | None) -> None:
-        """Update the indexes after a change of the slots that the shard serves.
+        """Update the indexes when the mask of served slots changes from `before` to `after`.
 
-        O(documents), vectorized
+        Keys in gained slots get indexed, and documents in lost slots are hidden. O(documents),
+        vectorized
         """
         if not self._indexes or (old := slot_bits(before)) == (new := slot_bits(after)):
             return
@@ -221,7 +231,10 @@ class Follower:
             self.builds_version += 1
 
     def _hide_foreign(self, served: bytes | None) -> None:
-        """Hide the documents of other slots, and remove them later unless those are migrating."""
+        """Hide from queries the documents outside the slot mask `served` (None means all slots).
+
+        Also schedule their removal from the index, unless their slots are being migrated.
+        """
         kept = (slot_bits(served) | slot_bits(self._migrating)).to_bytes(SLOTS)
         for index in self._indexes:
             if index.live:
@@ -237,15 +250,15 @@ class Follower:
 
     @property
     def is_replaced(self) -> bool:
-        """Whether all indexes are about to be rebuilt."""
+        """Whether the whole keyspace was replaced, so that all indexes are about to be rebuilt."""
         return bool(self._indexes) and self._changed.is_replaced
 
     def building(self) -> Collection[Index]:
-        """The indexes for which `catch_up` could take long."""
+        """Return the indexes with a build running or due, for which `catch_up` could take long."""
         return self._indexes if self._changed.is_replaced else self._builds
 
     def is_usable(self, index: Index) -> bool:
-        """Whether an index is complete, apart from pending fields that are being backfilled."""
+        """Whether an index is complete, apart from any new fields that FT.ALTER is filling."""
         if self._changed.is_replaced or index in self.lagging:
             return False
         return all(self._builds.get(index, {}).values())
@@ -258,7 +271,7 @@ class Follower:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """The time after which `run_slice` has work to do, or None."""
+        """Return the Unix time in ms after which `run_slice` has work; None if none is planned."""
         earliest = min(self._sweep_after_ms, self._expiries.earliest)
         if not self.lagging:
             earliest = min(earliest, self._expiries.backlog_after_ms())
@@ -281,9 +294,10 @@ class Follower:
     def catch_up(
         self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
     ) -> bool:
-        """Apply every write so far, then field expiries and the build, within a time limit.
+        """Bring an index up to date for a query, and return whether that was completed.
 
-        Returns whether the index's visible documents are current.
+        All writes so far are applied. Field expiries and the index's build get at most `seconds`.
+        Unless `needs_pending`, scans that only fill fields added by FT.ALTER are skipped.
         """
         now_ms = self._keyspace.now_ms
         if self._changed.keys or self._changed.is_replaced:
@@ -391,7 +405,10 @@ class Follower:
         self._sweep_after_ms = min(self._sweep_after_ms, time_ms)
 
     def _sweep(self, until: float) -> bool:
-        """Remove masked and expired documents. Returns whether none is left."""
+        """Remove hidden (masked) and expired documents from the indexes, up to the time `until`.
+
+        Return True if all of them have been removed.
+        """
         for index in list(self._expiring):
             while self._sweep_step(index):
                 if monotonic() > until:
@@ -402,7 +419,7 @@ class Follower:
         return self._sweep_after_ms != AT_ONCE
 
     def _sweep_step(self, index: Index) -> bool:
-        """Do one step of an index's cleanup, and return whether there was any to do."""
+        """Remove one hidden or expired document from an index. Return False if it has none."""
         if index.masked:
             key = index.keys[index.masked.max()]
             index.purge_one()
@@ -416,9 +433,9 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Reindex the keys hidden as expired by a query with a later time than the current one.
+        """Reindex the keys that were hidden as expired at a time later than the current command's.
 
-        This is needed because readers can overtake each other.
+        Commands can run out of timestamp order, so such keys may still exist for this one.
         """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
@@ -426,7 +443,10 @@ class Follower:
         self._on_work()
 
     def _expire_fields(self, until: float, *, at_least: int) -> bool:
-        """Refresh the keys that have an expired field. Returns whether none is left."""
+        """Reindex the hashes that have an expired field, and return True if all are done.
+
+        Stop at the monotonic time `until`, but not before reindexing `at_least` keys.
+        """
         while self._expiries.earliest < self._keyspace.now_ms:
             if at_least <= 0 and monotonic() >= until:
                 return False
@@ -451,7 +471,10 @@ class Follower:
             changed.clear()  # shrinks the table, which `pop` would have to search
 
     def _retime(self, key: bytes) -> bool:
-        """Update a document's deadline without reading it. False if it needs a `_refresh`."""
+        """Copy a key's new expiry time to its indexes, without reading the document.
+
+        Return False if that is not enough, and the caller must reindex the key with `_refresh`.
+        """
         keyspace = self._keyspace
         expiry = key_expiry(keyspace, key)
         if next_expiry(keyspace, key) != expiry or key in self._expiries.by_key:
@@ -516,9 +539,10 @@ class Follower:
             self._expiries.update(key, expiry, covering)
 
     def _field_expiry(self, index: Index, key: bytes, any_field_ms: int) -> int:
-        """Return the time at which a field expiry can next affect a key's document.
+        """Return when the next hash field that `index` reads from `key` expires, or 0 if none will.
 
-        Fields that the index does not read matter only if the hash may vanish with them.
+        If the hash has none of those fields, return `any_field_ms`, the next expiry of any of its
+        fields: that expiry could delete the whole hash.
         """
         definition = index.definition
         fields = *definition.identifiers, *definition.filter_inputs.values()
@@ -526,7 +550,10 @@ class Follower:
         return any_field_ms if time_ms is None else time_ms
 
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
-        """Reindex a key. Return whether the expiry of one of its fields could affect the index."""
+        """Reindex a key in one index. Return whether its field expiries could affect the index.
+
+        That is False only if the key is missing, or is not of the type that the index covers.
+        """
         if not passes_filter(self._keyspace, index.definition, key):
             index.delete(key)
             return True

@@ -34,7 +34,7 @@ class IdleTimes:
     def expired(self, *, is_suspended: bool) -> list[bytes]:
         """Return the names of the indexes whose idle time has run out. O(indexes)
 
-        `is_suspended` restarts all timers.
+        With `is_suspended`, all timers restart instead, so that no index expires.
         """
         now = monotonic()
         for index in self._deadlines:

@@ -93,7 +93,10 @@ class Index:
         self.extend(self.definition)
 
     def extend(self, definition: Definition) -> None:
-        """Adopt a definition that has further fields. They stay empty until the next `put`."""
+        """Switch to `definition`, which adds fields to the current one, as FT.ALTER does.
+
+        A document gets values in the new fields at its next `put`.
+        """
         self.definition = definition
         self._creation: tuple[bytes, ...] = ()
         self.match_cache = MatchCache()
@@ -114,9 +117,10 @@ class Index:
     def put(
         self, key: bytes, document: Mapping[bytes, list[Any]], deadline_ms: int = NEVER
     ) -> int | None:
-        """Index a document's values, by identifier. Fields that have not changed are left alone.
+        """Index a document, given as {hash field or JSON path: values}, and return its id.
 
-        Returns its id, or None if a field rejects it, which removes any earlier version.
+        Unchanged fields are left alone. If a field rejects its value, any earlier version of the
+        document is removed, and the result is None. `deadline_ms` is the time at which it expires.
         """
         doc_id = self.ids.get(key)
         language = self._language(document) if self.definition.language_field else None
@@ -165,7 +169,10 @@ class Index:
         return doc_id
 
     def _language(self, document: Mapping[bytes, list[Any]]) -> str | None:
-        """The document's own language, unless that is unknown or the index's default."""
+        """Return the language in a document's LANGUAGE_FIELD.
+
+        Return None if it is missing, unsupported, or the same as the index's default.
+        """
         value = next(iter(document.get(self.definition.language_field or b"", ())), None)
         if isinstance(value, bytes):
             value = value.decode("latin-1")
@@ -183,7 +190,7 @@ class Index:
         return True
 
     def reject(self, key: bytes, error: Exception, attribute: bytes | None = None) -> None:
-        """Count an indexing failure, and leave the key out."""
+        """Record an indexing failure, and remove the key's document from the index."""
         self._count_failure(key, error, attribute)
         self.delete(key)
 
@@ -194,18 +201,25 @@ class Index:
             self.failed[name] = self.failed.get(name, (0,))[0] + 1, reason, key
 
     def unready(self) -> set[bytes]:
-        """Return the attributes that are still being built, and the wildcards that match them."""
+        """Return the attributes added by FT.ALTER that are still being built.
+
+        The set also has ANY_FIELD and, if one of the attributes is TEXT, ANY_TEXT_FIELD.
+        """
         types = {field.type for field in self.definition.fields if field.name in self.pending}
         return {*self.pending, ANY_FIELD, *([ANY_TEXT_FIELD] if "TEXT" in types else [])}
 
     def complete_fields(self) -> None:
-        """Mark the pending fields as built, and hide the documents that they rejected."""
+        """Mark the fields added by FT.ALTER as built, and hide the documents that they rejected."""
         self.pending.clear()
         self.masked |= self._doomed
         self._doomed.clear()
 
     def discard(self, key: bytes, now_ms: int, *, is_one_of_many: bool) -> None:
-        """Delete a document, or only mask it if many go at once, as expired ones may."""
+        """Remove a key's document from query results.
+
+        If it has expired or `is_one_of_many` is set, it is only hidden (masked) and deleted later,
+        since many may go at once. Otherwise it is deleted now.
+        """
         doc_id = self.ids.get(key)
         if doc_id is None or doc_id in self.masked:
             return
@@ -216,7 +230,7 @@ class Index:
             self.delete(key)
 
     def purge_one(self) -> None:
-        """Delete a masked document."""
+        """Delete one of the masked documents, which are hidden from queries and await removal."""
         self.delete(self.keys[self.masked.max()])
 
     def outside(self, slots: bytes) -> BitMap:
@@ -235,14 +249,17 @@ class Index:
         return end < len(self.keys)
 
     def visible(self, now_ms: int) -> BitMap:
-        """The documents that exist at this time: `live` itself, if that is all of them."""
+        """Return the IDs of the documents that queries may see at `now_ms`.
+
+        If no document is expired or hidden, the result is `self.live` itself, not a copy.
+        """
         if self.deadlines.earliest >= now_ms and not (self.masked or self.foreign):
             return self.live
         expired = BitMap(self.deadlines.expired(now_ms, len(self.keys)))
         return self.live - self.masked - self.foreign - expired
 
     def delete(self, key: bytes) -> int | None:
-        """Remove a document, and return the id that it had."""
+        """Remove a key's document. Return its former id, or None if the key was not indexed."""
         doc_id = self.ids.get(key)
         if doc_id is None:
             return None
@@ -296,7 +313,7 @@ class Index:
         return self.scores.get(doc_id, self.definition.score)
 
     def subset(self, includes: Callable[[bytes], bool]) -> BitMap:
-        """The documents whose keys pass a test. The result must not be modified."""
+        """Return the IDs of the documents whose keys pass `includes`. Do not modify the result."""
         return self._subsets.get(includes)
 
     def work(self) -> bool:
@@ -304,7 +321,7 @@ class Index:
         return any(field.work() for field in self.fields.values() if hasattr(field, "work"))
 
     def table_memory(self) -> int:
-        """An estimate of the bytes outside the field indexes. O(1)"""
+        """Return the estimated bytes that the index uses, excluding its field indexes. O(1)"""
         return (
             self.ids.memory()
             + len(self.keys) * 8 * (1 + len(self._columns))
@@ -317,7 +334,7 @@ class Index:
         )
 
     def memory(self) -> int:
-        """An estimate in bytes. O(fields)"""
+        """Return the estimated memory usage in bytes. O(fields)"""
         return self.table_memory() + sum(column[1].memory() for column in self._columns)
 
     def check(self) -> None:

@@ -130,7 +130,10 @@ def merge(descriptions: list[bytes]) -> bytes:
 
 
 def describe_errors(parts: list[dict[str, Any]], attribute: bytes | None) -> dict[str, Any]:
-    """The failures of an attribute, or of the whole index."""
+    """Merge the shards' indexing failures for FT.INFO: their count, and a last error and its key.
+
+    They are the failures of `attribute`, or of the whole index if that is None.
+    """
     failed = [part["failed"][attribute] for part in parts if attribute in part["failed"]]
     reason, key = next((last for _, last in failed if last), (NOT_AVAILABLE, NOT_AVAILABLE))
     return {

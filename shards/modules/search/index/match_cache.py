@@ -21,7 +21,10 @@ class Known:
     matches: BitMap = field(default_factory=BitMap)
 
     def update(self, visible: BitMap, new_matches: BitMap) -> BitMap:
-        """Add the matches among the untested visible documents, and return all visible ones."""
+        """Record `new_matches`, found among the untested documents, and mark `visible` as tested.
+
+        Return all visible documents that match the query.
+        """
         self.matches = (self.matches & self.tested & visible) | new_matches
         self.tested = visible.copy()
         return self.matches

@@ -22,7 +22,10 @@ UNFINISHED: Final = 0.99
 def matching_keys(
     keyspace: Keyspace, prefixes: tuple[bytes, ...], slots: bytes | None
 ) -> Iterator[tuple[int, list[bytes]]]:
-    """Yield pages of the keys with these prefixes, each with the number of keys scanned for it."""
+    """Scan the keyspace in pages, and yield (keys scanned, keys with one of `prefixes`) for each.
+
+    `slots` is a mask of the slots to scan, or None for all.
+    """
     known, lengths = set(prefixes), set(map(len, prefixes))
     for first, last in ranges_in(slots):
         cursor = first
@@ -62,7 +65,7 @@ class Scan:
         yield from matching_keys(keyspace, tuple(prefixes), gained)
 
     def advance(self) -> bool:
-        """Fetch the next page, which may be empty. False at the end."""
+        """Fetch the next keys, if any, into `self.page`. Return False if the scan is over."""
         self.has_started = True
         passed, self.page = next(self._pages, (-1, []))
         self._passed += passed

@@ -1,6 +1,6 @@
-"""Caches which documents each ACL tenant may read.
+"""Caches which documents each set of ACL key patterns may read.
 
-A write only logs its document's id, so its cost does not depend on the number of tenants.
+A write only logs its document's id, so its cost does not depend on the number of cached sets.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ LOG_IDS_MIN: Final = 1024
 
 
 class Subsets:
-    """An LRU cache of bitmaps, by key predicate. `live` and `keys` belong to the index."""
+    """An LRU cache that maps a predicate on keys to a bitmap of the documents that satisfy it.
+
+    `live` and `keys` belong to the index.
+    """
 
     def __init__(self, live: BitMap, keys: list[bytes]) -> None:
         self._live = live
@@ -30,7 +33,7 @@ class Subsets:
         self._bytes = 0
 
     def added(self, doc_id: int) -> None:
-        """Record that an id has a new key. Amortized O(1)"""
+        """Record that `doc_id` now has a new key, so that `get` tests it again. Amortized O(1)"""
         if self._cached:
             self._log.append(doc_id)
             self._logged += 1
@@ -62,7 +65,7 @@ class Subsets:
         return found | BitMap(doc_id for doc_id in untested if includes(self._keys[doc_id]))
 
     def memory(self) -> int:
-        """Estimated bytes. O(1)"""
+        """Return the estimated memory usage in bytes. O(1)"""
         return self._bytes + self._log.itemsize * len(self._log)
 
     def check(self) -> None:

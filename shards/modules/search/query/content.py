@@ -27,7 +27,10 @@ def field_value(view: View, doc_id: int, name: bytes) -> list[bytes | float | No
 
 
 def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes | None]:
-    """Like `field_value`, but as FT.SEARCH shows it. Unlike in Redis, a number loses no digits."""
+    """Load a field as the text that FT.SEARCH returns: [text], or [] if the field is missing.
+
+    `name` is an attribute, a hash field or a JSON path. Unlike in Redis, a number loses no digits.
+    """
     return [
         text
         if number is None or abs(number) >= EXACT_INTEGER_MAX
@@ -66,7 +69,10 @@ def decode_json(encoded: bytes) -> tuple[bytes | None, float | None]:
 
 
 def all_fields(view: View, doc_id: int, dialect: int) -> dict[bytes, bytes]:
-    """A hash's fields, or a JSON document under the name `$`."""
+    """Return a document's hash fields, or {b"$": its JSON text} if it is a JSON document.
+
+    From ARRAY_DIALECT on, the JSON text is wrapped in an array.
+    """
     fields = view.load(doc_id)
     if view.index.definition.on_json and dialect >= ARRAY_DIALECT:
         return {name: b"[%b]" % text for name, text in fields.items()}

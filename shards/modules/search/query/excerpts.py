@@ -28,7 +28,10 @@ BLANKS = re.compile(rb"\s\s+|[^\S ]")
 
 @dataclass(slots=True)
 class Fragment:
-    """Hits that are close together, their distinct words, and the number of words in between."""
+    """A passage for SUMMARIZE: a run of matching words (hits) that are close together.
+
+    It also records which distinct words matched, and how many other words lie between the hits.
+    """
 
     hits: list[int] = field(default_factory=list)
     words: set[bytes] = field(default_factory=set)
@@ -140,7 +143,10 @@ class Excerpts:
 def marked(
     text: bytes, span: range, bounds: Sequence[int], hits: Iterable[int], tags: tuple[bytes, bytes]
 ) -> Iterator[bytes]:
-    """The pieces of a span of the text, with tags around the hits."""
+    """Yield the pieces of `text` within `span`, with `tags` around each matching word.
+
+    `hits` holds the matching words' numbers, and `bounds` the start and end offset of every word.
+    """
     at = span.start
     for hit in hits:
         start, end = bounds[2 * hit], bounds[2 * hit + 1]

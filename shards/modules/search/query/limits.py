@@ -40,14 +40,17 @@ class QueryTimeoutError(CommandError):
 
 
 def check_page(offset: int, count: int, maximum: int) -> None:
-    """Raise CommandError for a LIMIT that a directive forbids."""
+    """Raise CommandError if a LIMIT's offset or count exceeds the configured `maximum`."""
     if max(offset, count) > maximum:
         name = b"LIMIT" if count > maximum else b"OFFSET"
         raise CommandError(b"ERR %b exceeds maximum of %d" % (name, maximum))
 
 
 def closing_entries(total: int, warnings: Iterable[bytes]) -> bytes:
-    """The last entries of a query's RESP3 reply. Empty and repeated warnings are left out."""
+    """Encode the `total_results` and `warning` entries that end a query's RESP3 reply.
+
+    Empty and repeated warnings are left out.
+    """
     lines = sorted({b"+%b\r\n" % warning for warning in warnings if warning})
     return b"+total_results\r\n:%d\r\n+warning\r\n*%d\r\n%b" % (total, len(lines), b"".join(lines))
 

@@ -39,7 +39,7 @@ NO_WORD = Pattern([[b""]], is_affix=True)
 
 @dataclass(frozen=True, slots=True)
 class Fuzzy:
-    """The words within a Levenshtein distance."""
+    """A fuzzy term (`%word%`): matches the words within a given Levenshtein distance."""
 
     word: bytes
     distance: int
@@ -59,7 +59,7 @@ class Term(Node):
 
 @dataclass(slots=True)
 class Intersection(Node):
-    """All children must match. A phrase is one of these too."""
+    """Matches the documents that match all child clauses. This also represents a phrase."""
 
     children: list[Node]
     slop: int | None = None
@@ -69,7 +69,7 @@ class Intersection(Node):
 
 @dataclass(slots=True)
 class Union(Node):
-    """Any child may match."""
+    """Matches the documents that match at least one child clause."""
 
     children: list[Node]
 
@@ -142,14 +142,14 @@ class VectorRange(Similarity):
 
 @dataclass(slots=True, kw_only=True)
 class Nearest(Similarity):
-    """`filter=>[KNN count @field $vector]`, which can only be the root."""
+    """`filter=>[KNN count @field $vector]`: matches the nearest vectors. Only valid as the root."""
 
     count: int
     filter: Node
 
 
 def leaves(node: Node) -> Iterator[Node]:
-    """The innermost clauses in query order. A negation or a KNN query counts as one."""
+    """Yield a query's innermost clauses in order. Negations and KNN clauses are yielded whole."""
     if isinstance(node, Intersection | Union):
         for child in node.children:
             yield from leaves(child)

@@ -39,7 +39,7 @@ class Arguments:
         return self.option
 
     def take(self, word: bytes) -> bool:
-        """Consume a keyword if it comes next."""
+        """Consume the next argument if it is the keyword `word`, and return whether it was."""
         found = bool(self) and self.args[self.at].upper() == word
         self.at += found
         return found
@@ -66,7 +66,11 @@ class Arguments:
         return self.args[self.at - count : self.at]
 
     def number(self, towards: float | None = None) -> float:
-        """Consume a number. With `towards`, it is a bound, and `(` makes it exclusive."""
+        """Consume and return a number.
+
+        With `towards`, the number is a range bound, which a leading `(` makes exclusive. Such a
+        bound is moved to the next double in the direction of `towards`.
+        """
         text = self.value()
         exclusive = towards is not None and text.startswith(b"(")
         if (number := to_number(text[exclusive:])) is None:
@@ -98,7 +102,10 @@ class QueryOptions:
     filters: list[nodes.Node] = field(default_factory=list)
 
     def take(self, word: bytes, cursor: Arguments) -> bool:
-        """If the upper-case `word` is an option of both commands, consume its values."""
+        """Parse an option that FT.SEARCH and FT.AGGREGATE share, taking its values from `cursor`.
+
+        `word` is the option's upper-case name. Return False if it is not such an option.
+        """
         cursor.option = shown(word)
         match word:
             case b"PARAMS":
@@ -146,7 +153,7 @@ class QueryOptions:
 
 @dataclass
 class Highlight:
-    """The arguments of HIGHLIGHT. No fields means all."""
+    """The arguments of HIGHLIGHT. If no fields are listed, it applies to all fields."""
 
     fields: list[bytes] = field(default_factory=list)
     tags: tuple[bytes, bytes] = (b"<b>", b"</b>")
@@ -154,7 +161,7 @@ class Highlight:
 
 @dataclass
 class Summarize:
-    """The arguments of SUMMARIZE. No fields means all."""
+    """The arguments of SUMMARIZE. If no fields are listed, it applies to all fields."""
 
     fields: list[bytes] = field(default_factory=list)
     fragments: int = 3

@@ -54,7 +54,11 @@ def union(children: list[nodes.Node]) -> nodes.Node:
 
 
 class Parser(Scanner):
-    """The query parser. `fields` is the intersection of the enclosing field modifiers, or None."""
+    """Parses a query string into a syntax tree.
+
+    In its methods, `fields` holds the fields that all enclosing `@field:` modifiers allow, or None
+    if there is no modifier.
+    """
 
     depth = 0
     terms = 0
@@ -75,7 +79,7 @@ class Parser(Scanner):
         return node
 
     def count_term(self) -> None:
-        """Count a clause or a tag against the limit."""
+        """Count one more clause or tag, and raise CommandError if the query has too many."""
         self.terms += 1
         if self.terms > limits.QUERY_TERMS_MAX:
             raise exceeded("terms", limits.QUERY_TERMS_MAX)
@@ -109,7 +113,7 @@ class Parser(Scanner):
         return intersection(operands)
 
     def with_attributes(self, node: nodes.Node) -> nodes.Node:
-        """Apply `=>{...}` if it comes next."""
+        """Apply the query attributes (`=>{...}`) to `node`, if they come next. Return the node."""
         if not self.match(ATTRIBUTES, b"="):
             return node
         for name, value in predicates.attributes(self):
@@ -248,7 +252,10 @@ class Parser(Scanner):
         verbatim: bool = False,
         is_kept: bool = False,
     ) -> nodes.Node:
-        """Build the node of a full-text term, and count it against the limit."""
+        """Build the node of a full-text term. Raises CommandError if the query has too many terms.
+
+        With `is_kept`, the term stays in the query even if it is a stop word.
+        """
         self.text_terms += 1
         if self.text_terms > limits.TEXT_TERMS_MAX:
             raise exceeded("full-text terms", limits.TEXT_TERMS_MAX)

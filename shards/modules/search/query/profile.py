@@ -37,7 +37,11 @@ ITERATOR_TYPES: Final[dict[type[nodes.Node], str]] = {
 def shard_profile(
     view: View, query: bytes, options: QueryOptions, seconds: float, is_limited: bool
 ) -> dict[str, Any]:
-    """Profile a query that took `seconds` on this shard. Times are in ms. Raises CommandError."""
+    """Return this shard's FT.PROFILE entry for a query that took `seconds`. Raises CommandError.
+
+    Times in the entry are in ms. `is_limited` (LIMITED) replaces a union's children with their
+    count.
+    """
     started = perf_counter()
     tree = syntax_tree(query, options)
     parsed = perf_counter()

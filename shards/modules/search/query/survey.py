@@ -1,7 +1,7 @@
-"""Decides in the worker whether an FT.SEARCH should take several rounds.
+"""Decides in the worker whether an FT.SEARCH should take several round trips to the shards.
 
 Without the corpus statistics, a shard returns every match that could rank highest: tens for one
-term, but thousands for a union of ten. For a deep page, it would load all earlier ones.
+term, but thousands for a union of ten. With a large offset, it would also load all earlier pages.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ ALTERNATIVES = re.compile(rb"[|~]|[^\s(:]\*|\*[^\s)=]|w'")
 
 
 def loads_late(args: list[bytes]) -> bool:
-    """Whether to rank first, and load only the page in a further round."""
+    """Whether an FT.SEARCH should rank first, and then load only the requested page's documents.
+
+    That pays off with a large offset, HIGHLIGHT or SUMMARIZE.
+    """
     try:
         options = search_options(args)
     except CommandError:  # the shards report it
@@ -30,7 +33,10 @@ def loads_late(args: list[bytes]) -> bool:
 
 
 def needs_survey(args: list[bytes]) -> bool:
-    """Whether the page is deep, or is ranked by many terms, of which a match may lack some."""
+    """Whether an FT.SEARCH should first collect statistics or sort values from all shards.
+
+    That pays off with a large offset, or when ranking by many terms that a match need not all have.
+    """
     if len(args[2]) > QUERY_BYTES_MAX:
         return False
     try:
@@ -47,7 +53,10 @@ def needs_survey(args: list[bytes]) -> bool:
 
 
 def scored_terms(node: nodes.Node) -> int:
-    """Count the terms that select candidates. A pattern counts as many, a KNN filter as none."""
+    """Count the words and tags in a query, other than those in a negation or a KNN filter.
+
+    A pattern counts as SURVEYED_TERMS_MIN terms, since it can match many words.
+    """
     texts: list[object] = []
     for leaf in nodes.leaves(node):
         if isinstance(leaf, nodes.Tags):

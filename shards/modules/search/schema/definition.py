@@ -115,7 +115,7 @@ class Definition:
 
     @cached_property
     def condition(self) -> Expression | None:
-        """The compiled filter."""
+        """The index's compiled FILTER expression, or None if it has no filter."""
         return None if self.filter is None else compile_filter(self.filter)
 
     @cached_property

@@ -81,7 +81,7 @@ def checked_name(name: bytes, what: bytes, limit: int = NAME_BYTES_MAX) -> bytes
 
 
 class Words:
-    """A position in a command's arguments."""
+    """A cursor that reads a command's arguments one at a time."""
 
     def __init__(self, words: list[bytes], at: int) -> None:
         self.words = words
@@ -168,7 +168,7 @@ def parse_index_option(words: Words, options: dict[str, Any]) -> None:
 
 
 def parse_idle_time(word: bytes) -> int | None:
-    """Parse TEMPORARY's seconds. As in Redis, -1 makes an ordinary index."""
+    """Parse TEMPORARY's argument into seconds. Return None (not temporary) for -1, as in Redis."""
     seconds = parse_int64(word)
     if seconds is None or seconds < -1:
         raise CommandError(b"Bad arguments for TEMPORARY: expected a number of seconds")

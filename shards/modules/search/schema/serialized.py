@@ -77,9 +77,10 @@ def expanded(commands: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
 
 
 def _snapshot_commands(version: int, payload: bytes) -> Iterator[list[bytes]]:
-    """Yield the commands that recreate a snapshot's indexes, or a SKIPPED note for an index.
+    """Yield the commands that recreate the indexes in a Redis snapshot.
 
-    An unknown encoding is read only for the index names.
+    An index that cannot be restored yields `FT._RESTOREIFNX SKIPPED name reason` instead. If the
+    encoding `version` is unknown, all indexes are skipped, and only their names are used.
     """
     unknown = (
         b"" if version in VERSIONS else unsupported(b"Index encoding version %d" % version).message
@@ -108,7 +109,7 @@ class Decoder:
         self._version = version
 
     def index_count(self) -> int:
-        """Read the start of a snapshot's record."""
+        """Read the header of a snapshot's search record, and return the number of indexes in it."""
         self._next(int)  # whether it precedes the keys
         return self._next(int)
 
@@ -122,7 +123,7 @@ class Decoder:
             raise ValueError("surplus fields")
 
     def commands(self) -> list[list[bytes]]:
-        """Read the next index."""
+        """Read the next index. Return the commands that recreate it, its synonyms and aliases."""
         name, flags = self._text(), self._next(int)
         schema = [word for _ in range(self._next(int)) for word in self._field()]
         options = self._rule() + [word for bit, word in OPTIONS_UNLESS.items() if not flags & bit]

@@ -40,7 +40,10 @@ class VectorIndex:
         return self._algorithm.backlog
 
     def prepare(self, values: list[Any]) -> list[bytes] | None:
-        """Convert a hash's blob or a path's JSON arrays, or raise ValueError."""
+        """Convert a hash field's value or a JSON path's arrays to validated binary vectors.
+
+        Return None if there is no vector. Raises ValueError for an invalid one.
+        """
         blobs = []
         for value in values:
             if isinstance(value, bytes):
@@ -74,9 +77,10 @@ class VectorIndex:
         deadline: Deadline,
         attributes: Mapping[str, bytes] | None = None,
     ) -> list[tuple[int, float]]:
-        """The `k` nearest allowed documents with their distances, and all that tie with the last.
+        """Return (document, distance) for the `k` documents in `allowed` nearest to `blob`.
 
-        The caller breaks ties by key, so that the result does not depend on the shard count.
+        Documents that tie with the k-th are included. The caller breaks ties by key, so that the
+        result does not depend on the shard count. If `allowed` is None, all documents are allowed.
         """
         vector = self._query(blob)
         if attributes != self._attributes:

@@ -24,9 +24,10 @@ class Probe:
     deadline: Deadline
 
     def select(self, owners: Integers, distances: Distances) -> dict[int, float]:
-        """The matching documents, nearest first, including all that tie with the k-th.
+        """Select the query's matches from measured vectors: {document: distance}, nearest first.
 
-        A document with several vectors has the distance of its nearest one.
+        `owners` gives the document of each distance. A document with several vectors has the
+        distance of its nearest one. All documents that tie with the k-th are included.
         """
         if self.k is None:
             return nearest_owners(owners, distances, 0, self.radius)

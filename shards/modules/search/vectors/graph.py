@@ -1,8 +1,8 @@
-"""An HNSW graph over stored rows, which reuses the rows and nodes of deleted vectors.
+"""An HNSW graph over stored vectors (rows), which reuses the rows and nodes of deleted vectors.
 
-A deleted row remains as a waypoint until a new vector reuses it. Reuse cuts paths, so each one
-advances a clock hand that relinks the rows that have not changed since its last pass. A faster hand
-searches for each row, and relinks those that it does not find.
+A deleted row remains as a waypoint until a new vector reuses it. Reuse cuts paths through the
+graph, so two round-robin sweeps repair it. One relinks the rows that have not changed since its
+last pass. A faster one searches for each row, and relinks the rows that it does not find.
 """
 
 from __future__ import annotations
@@ -67,11 +67,14 @@ class Graph:
         )
 
     def memory(self) -> int:
-        """Return the bytes in use, plus the bytes that pending links will need. O(1)."""
+        """Return the bytes in use, plus those needed to add the queued rows to the graph. O(1)."""
         return self.rows.memory() + self.rows.count * self._node_bytes
 
     def add(self, document: int, blobs: list[bytes]) -> None:
-        """Store a document's vectors, to be linked later. Amortized O(their size)."""
+        """Store a document's vectors, and queue them for insertion into the graph.
+
+        Amortized O(their size).
+        """
         count = self.rows.count
         self.rows.add(document, blobs)
         for row in self.rows.documents[document]:
@@ -94,15 +97,15 @@ class Graph:
         self.rows.mark_dead(document)
 
     def link_next(self) -> None:
-        """Insert an unlinked row. O(EF_CONSTRUCTION log rows)."""
+        """Insert one queued vector into the graph. O(EF_CONSTRUCTION log rows)."""
         self.unlinked.remove(row := self.unlinked.min())
         key, vector = np.array([row], np.uint64), self.rows.view(row, row + 1)
         self._index.add_many(key, vector, copy=False, threads=1, dtype=self._scalar)
 
     def repair_next(self) -> None:
-        """Advance the clock hand by one row, and queue that row for relinking. O(1).
+        """Visit the next row of the round-robin repair sweep, and queue it for reinsertion. O(1).
 
-        A row that was rewritten since the hand last passed it is skipped.
+        A row that was rewritten since the sweep last passed it is skipped.
         """
         self.repairs_due -= 1
         row = self._hand = (self._hand + 1) % self.rows.count
@@ -112,7 +115,10 @@ class Graph:
             self.unlinked.add(row)
 
     def look_up_next(self) -> None:
-        """Search for the next row, and queue it for relinking if it is not found. O(log rows)."""
+        """Check that a graph search finds the next row in turn, or else queue it for reinsertion.
+
+        O(log rows).
+        """
         self.lookups_due -= 1
         row = self._lookup_hand = (self._lookup_hand + 1) % self.rows.count
         if not self._index.contains_one(row):
@@ -126,11 +132,14 @@ class Graph:
             self.unlinked.add(row)
 
     def unlink(self) -> None:
-        """Free all nodes, once all rows are dead."""
+        """Free all nodes of the graph. Call this only once all its vectors have been removed."""
         self._index.reset()
 
     def candidates(self, probe: Probe) -> tuple[Integers, Distances]:
-        """Return the owners and distances of allowed rows that probably include the matches."""
+        """Return the documents and distances of candidate vectors for the query `probe`.
+
+        The candidates pass its filter, and probably include its true matches.
+        """
         rows = self.rows
         found = self._traverse(probe) if probe.tuning.policy != "ADHOC_BF" else None
         if found is None:
@@ -154,7 +163,10 @@ class Graph:
         return rows
 
     def _traverse(self, probe: Probe) -> Integers | None:
-        """Widen the search until it has enough allowed rows. None if a scan is cheaper."""
+        """Widen a graph search until enough rows pass the query's filter, and return those rows.
+
+        Return None if a brute-force scan is cheaper.
+        """
         rows, allowed, tuning = self.rows, probe.allowed, probe.tuning
         live = rows.live
         linked = live - len(self.unlinked)

@@ -31,11 +31,14 @@ class Hnsw:
 
     @property
     def backlog(self) -> int:
-        """The number of rows that wait to be linked."""
+        """The number of vectors that await insertion into the graph."""
         return len(self._current.unlinked)
 
     def add(self, document: int, blobs: list[bytes]) -> None:
-        """Store a document's vectors, to be linked later. Amortized O(their size)."""
+        """Store a document's vectors, and queue them for insertion into the graph.
+
+        Amortized O(their size).
+        """
         self._current.add(document, blobs)
 
     def remove(self, document: int) -> None:
@@ -51,7 +54,10 @@ class Hnsw:
         self._retire_if_sparse()
 
     def work(self) -> bool:
-        """Link or move one vector. Return whether more work remains."""
+        """Do one step of background work on the graph, and return whether more remains.
+
+        A step inserts a vector, moves a document out of the graph being replaced, or repairs a row.
+        """
         if self.backlog:
             self._current.link_next()
         elif self._retired:
@@ -67,7 +73,7 @@ class Hnsw:
     def search(self, probe: Probe) -> dict[int, float]:
         """Return the matching documents with their distances. About O(log rows + backlog).
 
-        A query also shortens a long backlog.
+        If many vectors await insertion into the graph (the backlog), this also inserts some.
         """
         for _ in range(min(self.backlog // BACKLOG_ROWS_PER_LINK, LINKS_PER_QUERY_MAX)):
             probe.deadline.check()
@@ -98,7 +104,10 @@ class Hnsw:
             self._retired, self._current = self._current, Graph(self._space)
 
     def _drain(self, retired: Graph) -> int:
-        """Move one document or, after the last, free one page. Return the cost in rows."""
+        """Move a document from the `retired` graph to the current one, or else free one page.
+
+        Return the cost of that work, counted in rows.
+        """
         rows = retired.rows
         if rows.documents:
             document, owned = rows.documents.popitem()  # unlike iteration, skips no deleted entries

@@ -85,7 +85,10 @@ class Tuning:
 
 
 def parse_params(words: Sequence[bytes], at: int) -> tuple[VectorParams, int]:
-    """Parse `algorithm count name value ...` at `at`. Also return the position after it."""
+    """Parse a VECTOR field's `algorithm count name value ...`, starting at `words[at]`.
+
+    Return the parameters, and the position of the next word.
+    """
     if at + 2 > len(words):
         raise CommandError(b"ERR Bad arguments for vector field: expected an algorithm and a count")
     algorithm = _choice("algorithm", words[at], ("FLAT", "HNSW", SVS))
@@ -145,7 +148,10 @@ def _as_hnsw(given: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def parse_tuning(params: VectorParams, attributes: Mapping[str, bytes], knn: bool) -> Tuning:
-    """Validate the attributes of a KNN or range query."""
+    """Validate a vector query's attributes, and return its search parameters.
+
+    `knn` is True for a KNN query, and False for a range query.
+    """
     known = ["HYBRID_POLICY", "BATCH_SIZE"] if knn else []
     if params.algorithm == "HNSW":
         known += ["EF_RUNTIME" if knn else "EPSILON", *SVS_TUNING]

@@ -37,10 +37,10 @@ def allowed_positions(owners: Integers, allowed: AbstractBitMap) -> Integers:
 
 
 class Rows:
-    """Numbered rows, each owned by a document.
+    """Stores vectors as numbered rows, each of which belongs to a document.
 
-    Pages are memory mappings that never move: growing copies no vector, a graph can point into
-    them, and an unused page goes back to the kernel.
+    The rows are in memory-mapped pages that never move. Growing therefore copies no vector, a graph
+    can point into the pages, and an unused page goes back to the kernel.
     """
 
     def __init__(self, space: Space) -> None:
@@ -61,7 +61,7 @@ class Rows:
 
     @property
     def live(self) -> int:
-        """The number of rows that have an owner."""
+        """The number of rows that belong to a document."""
         return self.count - self.dead
 
     def memory(self) -> int:
@@ -110,7 +110,10 @@ class Rows:
             self._dead.append(row)
 
     def drop_page(self) -> None:
-        """Free the last page, once all rows are dead. None may be added afterwards. O(a page)."""
+        """Free the last page of rows. O(a page).
+
+        All documents must have been removed, and no row may be added afterwards.
+        """
         assert not self.documents
         for _ in range(min(self.count, self.page_rows)):
             self._dead.pop()
@@ -124,7 +127,10 @@ class Rows:
         return self._pages[page][at * size : (at + 1) * size]
 
     def view(self, start: int, stop: int) -> Vectors:
-        """The rows from `start` to `stop` or to the end of its page, without copying them."""
+        """Return the rows from `start` to `stop` without copying them.
+
+        The result ends early at the end of the page that holds `start`.
+        """
         page, at = divmod(start, self.page_rows)
         return self.space.matrix(self._pages[page])[at : at + stop - start]
 
@@ -147,9 +153,9 @@ class Rows:
     def scan(
         self, query: Vectors, allowed: AbstractBitMap | None, deadline: Deadline
     ) -> tuple[Integers, Distances]:
-        """The owners and distances of the allowed rows.
+        """Return the documents and distances to `query` of all vectors of `allowed` documents.
 
-        O(those rows) for a selective filter, and O(all rows) otherwise.
+        None allows all. O(the allowed rows) for a selective filter, and O(all rows) otherwise.
         """
         owners = self.owners[: self.count]
         if allowed is None and not self._dead:

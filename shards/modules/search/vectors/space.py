@@ -84,10 +84,16 @@ class Space:
         return self.validate(stored.tobytes())
 
     def measure(self, rows: Vectors, query: Vectors) -> Distances:
-        """Apply the kernel to each row separately, so that a row's position cannot matter."""
+        """Return the raw metric between `query` and each row; `distances` converts the results.
+
+        Each row is measured separately, so that its position cannot affect its result.
+        """
         return np.asarray(self._kernel(rows, query, **self._options), np.float64).reshape(-1)
 
     def distances(self, measured: Distances) -> Distances:
-        """Turn the results of `measure` into RediSearch's distances. An overflow is infinite."""
+        """Convert the results of `measure`, in place, to the distances that RediSearch reports.
+
+        A result that overflows becomes infinity.
+        """
         to_distances(measured, self.params.metric == "IP", self.params.type != "FLOAT64")
         return measured
