@@ -49,9 +49,10 @@ def default_options(ctx: Context) -> Options:
 
 
 def parse_options(args: list[bytes], base: Options) -> tuple[Options, list[bytes] | None]:
-    """Return the options, and the labels if there are any. Raises CommandError.
+    """Parse a series' options, with defaults from `base`. Return them, and the labels or None.
 
-    As in Redis, an option is found anywhere, even among the labels, and other words are skipped.
+    As in Redis, an option is recognized anywhere, even among the labels, and unknown words are
+    skipped. Raises CommandError.
     """
     if not args:
         return base, None
@@ -98,7 +99,7 @@ def parse_options(args: list[bytes], base: Options) -> tuple[Options, list[bytes
 
 
 def spelled_out(options: Options, labels: list[bytes]) -> list[bytes]:
-    """Arguments that mean the same under any configuration."""
+    """Return TS.CREATE arguments that state every option, and so do not depend on configuration."""
     return [
         *(b"RETENTION", b"%d" % options.retention, b"CHUNK_SIZE", b"%d" % options.chunk_size),
         *(b"ENCODING", b"UNCOMPRESSED" if options.is_plain else b"COMPRESSED"),
@@ -124,7 +125,10 @@ def set_links(ctx: Context, key: bytes, series: SeriesView, links: bytes) -> Non
 
 
 def create_for_sample(ctx: Context, key: bytes, args: list[bytes]) -> None:
-    """Create the series that a command adds to, with the default rules. Raises CommandError."""
+    """Create the missing series that a command such as TS.ADD writes to. Raises CommandError.
+
+    Also create the compaction rules and destinations that ts-compaction-policy prescribes.
+    """
     options, labels = parse_options(args, defaults := default_options(ctx))
     rules: dict[bytes, Rule] = {}
     outputs = []

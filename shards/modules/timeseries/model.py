@@ -1,4 +1,4 @@
-"""The options and links of a series as Python values, and the errors that handlers share."""
+"""A series' options and compaction links as Python values, and the errors that handlers share."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def error(message: bytes) -> CommandError:
 
 
 def policy_in(word: bytes | None) -> int:
-    """The number of a duplicate policy. Raises CommandError."""
+    """Return the index in POLICIES of the DUPLICATE_POLICY named `word`. Raises CommandError."""
     if word is None:
         raise error(b"Couldn't parse DUPLICATE_POLICY")
     if not word or word.lower() not in POLICIES:
@@ -66,14 +66,17 @@ class Rule(NamedTuple):
 
 
 class Links(NamedTuple):
-    """A link counts only while both of its ends name each other, so DEL need not tell the other."""
+    """A series' compaction links: the key of its source, and its rules with their destinations.
+
+    A link is valid only while both series name each other, so DEL need not update the other series.
+    """
 
     source: bytes | None = None
     rules: tuple[Rule, ...] = ()
 
     @classmethod
     def unpack(cls, data: bytes) -> Links:
-        """Raises ValueError."""
+        """Decode the bytes that `pack` returns. Raises ValueError if they are invalid."""
         if not data:
             return cls()
         try:

@@ -50,7 +50,11 @@ _plans: list[Plan] = []  # that of the running command, if any
 
 
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
-    """Handle SHARDIS.LINKED: run a command with the links that a worker's plan supplies."""
+    """Handle SHARDIS.LINKED: run a command with its peers' links, as supplied by the worker.
+
+    The peers are the series' compaction source and destinations. Writes to them are returned in the
+    reply instead of being run.
+    """
     end = 3 + 2 * int(args[2])
     command, inner = args[end:], Reply(reply.resp)
     _plans.append(plan := Plan(dict(zip(args[3:end:2], args[4:end:2], strict=True))))
@@ -76,7 +80,10 @@ def is_here(ctx: Context, key: bytes) -> bool:
 
 
 def is_unplanned(ctx: Context) -> bool:
-    """Whether a worker has sent the running command as one that needs no peer."""
+    """Whether a worker sent the running command on the assumption that its series has no links.
+
+    Such a command may not access a compaction source or destination.
+    """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return False
     in_script = ctx.scripts is not None and ctx.scripts.runs
@@ -84,7 +91,10 @@ def is_unplanned(ctx: Context) -> bool:
 
 
 def admit(ctx: Context, keys: Iterable[bytes]) -> None:
-    """Raise unless the running command may use these peers."""
+    """Check that the running command may access `keys`, its compaction source or destinations.
+
+    Otherwise raise CommandError, or NeedKeys to move a script or batch to the worker.
+    """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return
     if is_unplanned(ctx):
@@ -101,7 +111,10 @@ def admit_links(ctx: Context, links: bytes) -> None:
 
 
 def local_links(ctx: Context, key: bytes) -> bytes:
-    """Return a key's packed links, NO_SERIES or OTHER_TYPE, without counting as an access."""
+    """Return the packed compaction links of a series on this shard, without counting an access.
+
+    Return NO_SERIES if the key is not here, and OTHER_TYPE if it holds another type.
+    """
     from shards.modules.timeseries.view import SeriesView
 
     if not is_here(ctx, key):
@@ -112,7 +125,10 @@ def local_links(ctx: Context, key: bytes) -> bytes:
 
 
 def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
-    """Like `local_links`, for any keys. Call it before changing anything."""
+    """Return each key's packed compaction links, NO_SERIES or OTHER_TYPE, from whichever shard.
+
+    Call this before changing anything: it raises NeedKeys if the worker must supply links first.
+    """
     if not keys:
         return []
     if not _plans:
@@ -131,7 +147,7 @@ def parsed(links: bytes) -> Links:
 
 
 def confirmed(ctx: Context, key: bytes, links: Links) -> Links:
-    """The links that their other ends still agree with."""
+    """Return `links` without any source or destination that no longer links back to `key`."""
     others = dict(zip(links.peers, map(parsed, links_of(ctx, links.peers)), strict=True))
     has_source = links.source is not None and key in others[links.source].destinations
     return Links(
@@ -168,7 +184,10 @@ def run_output(ctx: Context, args: Args) -> None:
 
 
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
-    """Propagate a write to a series, and send its `outputs` to the rules' destinations."""
+    """Propagate a write to a series, and deliver `outputs` to its compaction destinations.
+
+    `outputs` holds the internal commands that update them. With None, `args` is only propagated.
+    """
     if outputs is None:
         ctx.propagate(args)
         return
@@ -179,7 +198,10 @@ def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
 
 
 def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:
-    """Return the commands that restore a renamed series' links, and notify its peers."""
+    """Return the commands that restore a series' compaction links after its renaming to `new`.
+
+    They also give the new name to its source and destinations.
+    """
     told = ([b"SHARDIS.TS.RENAMED", peer, old, new] for peer in Links.unpack(links).peers)
     return [[b"SHARDIS.TS.LINK", new, links, b""], *told]
 

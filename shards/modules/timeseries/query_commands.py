@@ -35,7 +35,10 @@ AT_SHARD_PORT: Final = b"ERR TSDB: a filter needs all shards: use the server's m
 
 
 def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes]:
-    """The keys that match. Listings skip unreadable ones, and the other commands fail."""
+    """Return the keys of this shard's series that match a request's label filter.
+
+    If the user may not read one, the commands in LISTINGS omit it, and others raise CommandError.
+    """
     from shards.modules.timeseries.reads import matching_keys
 
     if is_at_shard_port(ctx):
@@ -53,7 +56,7 @@ def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes
 
 
 def _labels_of(ctx: Context, keys: list[bytes], label: bytes | None) -> set[bytes]:
-    """The names of these series' labels, or the values of one."""
+    """Return the label names of the series at `keys` or, given `label`, that label's values."""
     from shards.modules.timeseries.view import SeriesView
 
     found: set[bytes] = set()
@@ -123,7 +126,10 @@ def _merge_groups(request: selection.Request, resp: int, count: int, found: list
 
 
 def _merge_parts(name: bytes, args: list[bytes], parts: list[Part]) -> bytes:
-    """Series are in the order of their keys, so a reply does not depend on the number of shards."""
+    """Merge the shards' results into the reply of the command `name`.
+
+    Series are sorted by key, so that the reply does not depend on the number of shards.
+    """
     resp, count, _ = parts[0]
     found = sorted(chain.from_iterable(part[2] for part in parts))
     if name in LISTINGS:
@@ -151,7 +157,11 @@ def _wants_latest(args: list[bytes]) -> bool:
 
 
 def _with_latest(name: bytes, args: list[bytes], resp: int) -> Exchange:
-    """The open buckets are in the sources, which may be on other shards than the results."""
+    """Run a multi-series query with LATEST across the shards, and return its reply.
+
+    A compacted series' unfinished bucket is stored in its source, which may be on another shard. So
+    this finds the sources and fetches their rules before it runs the query.
+    """
     replies = yield [b"SHARDIS.TS.SOURCES", name, *args[1:]], False
     links: dict[bytes, bytes] = {}
     if sources := set(chain.from_iterable(map(_load, replies))):
@@ -168,7 +178,11 @@ def _everywhere(name: str) -> FanOut:
 
 
 def _declare(name: str, arity: int, summary: str) -> tuple[Callable[..., None], ...]:
-    """The handlers of a command for a single shard, and of its part on one of several."""
+    """Declare a multi-series command, and return its two handlers.
+
+    The first runs the whole command on a single-shard server. The second, `SHARDIS.<name>`, returns
+    one shard's results for merging.
+    """
     lower = name.lower().encode()
 
     def whole(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -195,7 +209,10 @@ mrevrange, mrevrange_part = _declare("TS.MREVRANGE", -4, "TS.REVRANGE for each. 
 
 @command("SHARDIS.TS.SOURCES", arity=-3, **INTERNAL)
 def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the sources of the series that a command selects. O(matches)"""
+    """Return the compaction sources of the series that the command in `args[1:]` selects.
+
+    O(matches)
+    """
     keys = _select(ctx, args[1], selection.parse_request(args[1], args[2:]))
     found = {peers.parsed(peers.local_links(ctx, key)).source for key in keys}
     reply.bulk(marshal.dumps(found - {None}))
@@ -203,14 +220,17 @@ def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.PEERS", arity=-2, **INTERNAL)
 def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the links of those of these series that are here. O(keys)"""
+    """Return {key: packed compaction links} for the given keys that exist on this shard. O(keys)"""
     found = ((key, peers.local_links(ctx, key)) for key in args[1:])
     reply.bulk(marshal.dumps({key: links for key, links in found if links != peers.NO_SERIES}))
 
 
 @command("SHARDIS.TS.LATEST", arity=-4, **INTERNAL)
 def latest(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """A shard's part of a command with LATEST: all replies to PEERS, then the command."""
+    """Return this shard's results for a multi-series query with LATEST.
+
+    The arguments are the merged replies to SHARDIS.TS.PEERS, followed by the query's command.
+    """
     links = marshal.loads(args[1])
     part = _query(ctx, args[2], args[3:], reply.resp, lambda key: links.get(key, b""))
     reply.bulk(marshal.dumps(part))

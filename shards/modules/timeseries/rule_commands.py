@@ -1,4 +1,7 @@
-"""The commands that link series, and the internal ones with which links are followed (peers.py)."""
+"""TS.CREATERULE and TS.DELETERULE, and the internal commands that carry out compaction rules.
+
+peers.py describes how a command reaches a series' source and destinations.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,11 @@ def _parse_rule(args: list[bytes]) -> Rule:
 
 
 def _relink(ctx: Context, args: list[bytes], ours: Links, theirs: Links, event: bytes) -> None:
-    """Finish a command that changes the links of a source and a destination."""
+    """Store and replicate the new links after a compaction rule is created or deleted.
+
+    The source `args[1]` gets `ours`, and the destination `args[2]` gets `theirs`. Each publishes
+    the keyspace `event`, with the suffix `:src` or `:dest`.
+    """
     peers.replicate(ctx, args)
     creation.set_links(ctx, args[1], _open(ctx, args[1]), ours.pack())
     ctx.changed(args[1], event + b":src")
@@ -101,24 +108,27 @@ def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.LINKED", arity=-5, flags=WRITES, keys=CHANGED)
 @command("SHARDIS.LINKED_RO", arity=-5, flags=READS, keys=READ)
 def linked(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command without touching the keys that its key is linked to.
+    """Run a command on a series without accessing its compaction source or destinations.
 
-    Arguments: its key, the number of other keys, each with its LINKS, then the command.
-    The reply is the command's raw reply, or an array of that and the outputs (each a key and a
-    command in MessagePack), or an array of an empty string and the keys whose LINKS it needs.
+    The arguments are the series' key, the number of other keys, each of those keys with its packed
+    links, and then the command.
+
+    The reply is the command's raw reply. If other series must be written, it is an array of that
+    reply and, for each write, a key and a command in MessagePack. If links are missing, it is an
+    array of an empty string and the keys whose links are needed.
     """
     peers.run_planned(ctx, args, reply)
 
 
 @command("SHARDIS.LINKS", arity=2, flags=READS, keys=READ)
 def links(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return what commands on other keys may ask about this one. O(rules)"""
+    """Return a series' packed compaction links, or NO_SERIES or OTHER_TYPE. O(rules)"""
     reply.bulk(peers.local_links(ctx, args[1]))
 
 
 @command("SHARDIS.RULES", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
 def rules(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return each key's destinations, or nil if it is no series, as MessagePack. O(rules)"""
+    """Return each key's compaction destinations (nil if not a series), as MessagePack. O(rules)"""
     from shards.modules.timeseries.view import SeriesView
 
     found = (SeriesView.find(ctx, key) for key in args[1:])
@@ -127,7 +137,7 @@ def rules(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.DELIVER", arity=-3, flags=WRITES, keys=Keys(1, -1, 2, flags="RW update"))
 def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the outputs that SHARDIS.LINKED has returned."""
+    """Run the writes to linked series that SHARDIS.LINKED returned, as key and command pairs."""
     for packed in args[2::2]:
         peers.run_output(ctx, msgpack.unpackb(packed))
     reply.ok()
@@ -136,12 +146,18 @@ def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.WINDOWS", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
 @native_only
 def windows() -> None:
-    """Publish the keys' windows (protocol/link_windows.pxd). O(keys x databases)"""
+    """Tell the workers, for each key, the timestamp range in which appends affect no other series.
+
+    See protocol/link_windows.pxd. O(keys x databases)
+    """
 
 
 @command("SHARDIS.DETACH", arity=2, flags=WRITES, keys=CHANGED)
 def detach(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Remove and return a key's links before it is renamed; empty if it has none. O(rules)"""
+    """Remove a series' compaction links before it is renamed, and return them packed. O(rules)
+
+    The reply is an empty string if the key has no links.
+    """
     series = _find(ctx, args[1])
     packed = b"" if series is None else series.links
     if series is not None and packed:
@@ -152,7 +168,10 @@ def detach(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.ATTACH", arity=4, flags=WRITES, keys=CHANGED)
 def attach(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Undo DETACH: the key's new name, its old one, and the links. O(rules)"""
+    """Restore the compaction links that DETACH removed from a series for its renaming. O(rules)
+
+    The arguments are the key's new name, its old name, and the packed links.
+    """
     peers.deliver(ctx, peers.renaming_outputs(args[2], args[1], args[3]))
     reply.ok()
 
@@ -193,7 +212,10 @@ def cut(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.DERIVE", arity=-4, flags=WRITES, keys=CHANGED)
 def derive(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Create the destination of a default rule, unless its key exists: key, source, options."""
+    """Create a destination series for a ts-compaction-policy rule, unless its key exists.
+
+    The arguments are its key, the source's key, and the options of TS.CREATE.
+    """
     if not ctx.exists(args[1], write=True):
         options, labels = creation.parse_options(args[3:], creation.default_options(ctx))
         series = creation.create(ctx, args[1], options, labels or [])
@@ -204,7 +226,10 @@ def derive(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.LINK", arity=4, flags=WRITES, keys=CHANGED)
 def link(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Replace the links of a series: key, links, and a keyspace event or nothing. O(rules)"""
+    """Replace the compaction links of a series. O(rules)
+
+    The arguments are its key, the packed links, and a keyspace event to publish (empty for none).
+    """
     if series := _find(ctx, args[1]):
         creation.set_links(ctx, args[1], series, args[2])
         ctx.notify(args[1], args[3] or NO_EVENT)
@@ -213,7 +238,10 @@ def link(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.RENAMED", arity=4, flags=WRITES, keys=CHANGED)
 def renamed(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Follow a peer that was renamed: key, the old name and the new one. O(rules)"""
+    """Update a series' compaction links after its source or a destination was renamed. O(rules)
+
+    The arguments are the series' key, and the other series' old and new names.
+    """
     _, key, old, new = args
     series = _find(ctx, key)
     if series and old in (before := Links.unpack(series.links)).peers:

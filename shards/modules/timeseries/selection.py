@@ -50,7 +50,10 @@ def _matcher(text: bytes) -> Matcher:
 
 
 def parse_filter(args: list[bytes]) -> list[Matcher]:
-    """Raises CommandError."""
+    """Parse label filters such as `label=value` into matchers.
+
+    Raises CommandError if one is invalid, or if none requires a label to have a given value.
+    """
     matchers = list(map(_matcher, args))
     if not any(is_wanted and values is not None for _, values, is_wanted in matchers):
         raise error(b"please provide at least one matcher")
@@ -58,7 +61,10 @@ def parse_filter(args: list[bytes]) -> list[Matcher]:
 
 
 def _take_selected(args: list[bytes], words: list[bytes]) -> list[bytes]:
-    """Remove SELECTED_LABELS and its labels from both lists, and return the labels."""
+    """Remove SELECTED_LABELS and its labels from the arguments, and return the labels.
+
+    `words` is `args` in upper case, and both lists are changed.
+    """
     if b"SELECTED_LABELS" not in words:
         return []
     at = words.index(b"SELECTED_LABELS")
