@@ -18,9 +18,9 @@ def current_definitions(ctx: Context) -> list[bytes]:
 
 
 def restore_definitions(ctx: Context, definitions: list[bytes], policy: bytes) -> None:
-    """Apply a policy of FUNCTION RESTORE to both kinds. Raises CommandError.
+    """Restore function libraries and search indexes under a FUNCTION RESTORE policy.
 
-    An index replaces one of the same name under every policy.
+    Under every policy, a restored index replaces an index of the same name. Raises CommandError.
     """
     try:
         commands = search_commands(definitions)

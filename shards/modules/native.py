@@ -34,6 +34,6 @@ LANES = (
 
 
 def register(lane: NativeLane) -> None:
-    """Add every native handler to a shard's lane."""
+    """Register every native (Cython) command handler in `lane`, a shard's table of them."""
     for family in LANES:
         family.register(lane)

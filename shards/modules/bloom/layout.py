@@ -24,7 +24,7 @@ class LayerShape(NamedTuple):
 
 
 class Shape(NamedTuple):
-    """Everything about a filter but its bitmaps."""
+    """A Bloom filter's parameters and counters: all of its state except the layers' bitmaps."""
 
     items: int
     options: int
@@ -40,7 +40,10 @@ class Shape(NamedTuple):
         return header + b"".join(LAYER.pack(*layer) for layer in self.layers)
 
     def locate(self, offset: int) -> tuple[int, int] | None:
-        """Map an offset in the concatenated bitmaps to a layer and an offset within that layer."""
+        """Map an offset in the concatenated bitmaps to (layer number, offset within that layer).
+
+        Return None if the offset is outside the bitmaps.
+        """
         for index, layer in enumerate(self.layers):
             if 0 <= offset < layer.size:
                 return index, offset

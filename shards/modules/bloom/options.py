@@ -41,7 +41,10 @@ def defaults(settings: Settings) -> Options:
 
 
 def _integer(text: bytes, low: int, high: int, invalid: bytes, name: bytes = b"") -> int:
-    """Parse an integer within bounds. With `name`, out-of-range values get their own error."""
+    """Parse an integer from `low` to `high`, or raise CommandError with the message `invalid`.
+
+    If `name` is given, an out-of-range value instead gets an error with that name and the range.
+    """
     value = parse_int64(text)
     if value is not None and low <= value <= high:
         return value
