@@ -60,7 +60,11 @@ TOOLS: Final = {
 
 
 def find(name: str = "redis72") -> Path | None:
-    """Return the private copy of a program, or else for RELEASES a match on PATH."""
+    """Return the path of the program `name`, or None if it is not installed.
+
+    The copy that this script installed comes first. For a server in RELEASES, a matching version on
+    PATH is accepted too.
+    """
     if name in TOOLS:
         path = _prefix(name) / "bin" / TOOLS[name].program
         return path if path.exists() else None

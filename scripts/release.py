@@ -21,7 +21,10 @@ EPOCH = "SOURCE_DATE_EPOCH"
 
 
 def committed(folder: Path) -> tuple[Path, str]:
-    """Export the last commit, and return its path and time. An unpacked sdist is used as is."""
+    """Export the last commit below `folder`, and return the tree's path and the commit's Unix time.
+
+    In an unpacked sdist, return the sdist itself and the mtime of its PKG-INFO.
+    """
     if not (ROOT / ".git").exists():
         return ROOT, str(int((ROOT / "PKG-INFO").stat().st_mtime))
     tree = folder / "tree"

@@ -216,7 +216,10 @@ def wrapped(words: list[str]) -> Iterator[str]:
 
 
 def differences() -> list[str]:
-    """The table rows of docs/differences.md as paragraphs, for pages one folder below."""
+    """Return each table row of docs/differences.md as a paragraph.
+
+    Links are adjusted to work from a page in a subfolder of docs/.
+    """
     text = (DOCS / "differences.md").read_text()
     text = re.sub(r"\]\((?!https?:)([^)#]+\.md)", r"](../\1", text)
     text = text.replace("](#", "](../differences.md#")
@@ -278,7 +281,10 @@ def page_of(command: Command) -> str:
 
 
 def inside(text: str, page: Path) -> str:
-    """Rewrite a page's links that leave docs/: to a page of the site, or else to plain text."""
+    """Return a page's text without links that leave docs/.
+
+    A link to deploy/README.md points to the site's copy of it. Any other becomes plain text.
+    """
     up = "../" * (len(page.relative_to(DOCS).parts) - 1)
 
     def link(match: re.Match[str]) -> str:

@@ -39,7 +39,10 @@ OWN_SESSION = "setsid setpriv --pdeathsig KILL"
 
 
 def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
-    """Confine the suites to our ports and our folder, and let a server take a minute to start."""
+    """Edit the copy of Redis's cluster and Sentinel suites in `folder` to run against shardis.
+
+    The suites then use only our ports and that folder, and give a server a minute to start.
+    """
     closed, other = closed_ports
     edits = [
         ("instances.tcl", r"(?<=_base_port )\d+", port),

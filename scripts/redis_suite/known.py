@@ -1,4 +1,7 @@
-"""Which tests are skipped, and why others fail. Except for the tags, keys are regexes."""
+"""Which Redis tests are skipped, and why others fail.
+
+The keys of these tables are regexes, except in the table of tags.
+"""
 
 from __future__ import annotations
 

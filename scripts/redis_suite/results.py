@@ -34,7 +34,10 @@ class Result:
 
 
 def parse(log: str, tests: Sequence[Definition]) -> Result:
-    """Count a unit's test results. A test that the log never mentions is counted once."""
+    """Count the results in a unit's log.
+
+    Each of `tests` that the log never mentions counts once, as skipped or as not reached.
+    """
     result = Result(failed=HUNG.findall(log))
     reported = set(result.failed)
     # If a server does not start, the suite skips the code that needs it, and reports success.

@@ -87,9 +87,10 @@ def run(
     *,
     update: bool = False,
 ) -> None:
-    """Run the units, or all of them. The manifest is written last, to mark a finished run.
+    """Run `units` of the Redis suite (all if empty), and save their output in `logs`.
 
-    With `update`, the results replace those of the same units in the finished run in `logs`.
+    The manifest is written last, to mark a finished run. With `update`, the results replace those
+    of the same units in the finished run in `logs`.
     """
     if not shutil.which("tclsh"):
         raise SystemExit("tclsh not found. Install Tcl 8.6.")
@@ -201,7 +202,7 @@ def _inventory(checkout: Path, units: Sequence[str]) -> dict[str, list[Definitio
 
 
 def _tools() -> Path:
-    """Return the folder with redis-cli and the other tools. Those of 7.2 are too old."""
+    """Return the folder with redis-cli and the other Redis tools, which must be newer than 7.2."""
     server = oracles.find("redis8")
     if server is None or not all(server.with_name(name).exists() for name in TOOLS):
         raise SystemExit(oracles.advice("redis8"))

@@ -53,7 +53,7 @@ def command_lines() -> Iterator[str]:
 
 
 def directive_row(row: re.Match[str]) -> str:
-    """Complete a row that has a directive's name and description."""
+    """Return a table row of directives.md, with the directive's default and notes filled in."""
     name, description = row.groups()
     default, notes = "", []
     if directive := BY_NAME.get(name):

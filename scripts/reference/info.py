@@ -64,6 +64,9 @@ def lines(text: str) -> Iterator[str]:
 
 
 def parts(value: str) -> str:
-    """List the names in a process's line of name=value pairs."""
+    """Return a sentence that lists the names in an INFO value of name=value pairs.
+
+    Return "" if the value has fewer than two pairs.
+    """
     found = re.findall(r"(?:^|,)([a-z_]+)=", value)
     return f" It has {names(found)}." if len(found) > 1 else ""
