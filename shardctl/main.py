@@ -1,4 +1,4 @@
-"""The console script shardctl: looks after running servers; one file for each subcommand."""
+"""The entry point of shardctl, the administration tool. Subcommands live in their own modules."""
 
 from __future__ import annotations
 

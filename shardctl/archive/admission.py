@@ -1,4 +1,7 @@
-"""Which servers may write to a destination. Two datasets in one would expire each other."""
+"""Decides which servers may be backed up to a destination.
+
+If two datasets shared a destination, the retention of each would delete the other's objects.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,10 @@ def group_object(group: str) -> str:
 
 
 def default_group(client: Client, target: Target) -> str:
-    """Name the backup's source: its Sentinel group and sentinels, or else its address."""
+    """Return the default name that identifies the backed-up server in a destination.
+
+    This is its Sentinel group with the sentinels' addresses or, without a group, its own address.
+    """
     try:
         words = client.call("CONFIG", "GET", "sentinel-group", "sentinel-addresses")
     except ServerError as error:
@@ -60,7 +66,11 @@ def _has_replicated(client: Client) -> bool:
 
 
 def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> bool:
-    """Whether the parent history went on after a promotion, which then made a copy."""
+    """Return whether the old primary kept running after the promotion recorded in `branch`.
+
+    If so, the promoted server is a separate copy of the data, not a successor. This watches the
+    store for WATCH_SECONDS.
+    """
     try:
         before = Archive(store).catalog.tip(branch.parent)
         if stopping.wait(WATCH_SECONDS):

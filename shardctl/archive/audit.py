@@ -41,9 +41,9 @@ class AuditedStore:
         self._store.delete(name)
 
     def listing(self) -> dict[str, str]:
-        """Map each object's name to its stamp.
+        """Map each object's name to its stamp, a text that changes if the object is damaged.
 
-        A segment that is compacted meanwhile is listed in one of its places.
+        A segment that is compacted during the listing appears as itself or as its pack.
         """
         known = list(self._intact)
         found = dict([*self.stamps(), *self.stamps(PACKS)])
@@ -53,7 +53,11 @@ class AuditedStore:
         return found
 
     def usable(self, listing: dict[str, str], replid: str) -> list[Entry]:
-        """Return the entries not known to be corrupt, verifying any that the latest state needs."""
+        """Return the catalog entries for the objects in `listing` that are not known to be corrupt.
+
+        Objects needed to restore the latest state of `replid` are verified first, unless they
+        already were.
+        """
         while True:
             entries = list(
                 parse(x for x, stamp in listing.items() if self._corrupt.get(x) != stamp)
@@ -78,7 +82,10 @@ class AuditedStore:
 
 
 def last_restorable(catalog: Catalog, entries: list[Entry], replid: str) -> Mark | None:
-    """Return the last restorable mark, preferring this history and its ancestors."""
+    """Return the last position (mark) in `entries` that can be restored, or None.
+
+    Marks of the replication ID `replid` and of its ancestors take precedence over all others.
+    """
     lineage = catalog.lineage(replid)
     marks = [mark for one in entries if isinstance(one, Segment) for mark in one.marks]
     own = sorted((one for one in marks if one.replid in lineage), key=stream_order, reverse=True)

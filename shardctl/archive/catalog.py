@@ -1,7 +1,8 @@
-"""Which positions a set of objects can rebuild. No I/O.
+"""Works out which replication offsets can be restored from a set of backup objects. No I/O.
 
-Histories form a tree: after a promotion, the new replication ID shares its parent's bytes up to the
-branch offset. Adjacent segments are merged, so the size depends on gaps and not on the stream.
+A history is the stream of one replication ID. Histories form a tree: after a promotion, the new
+replication ID shares its parent's bytes up to the branch offset. Adjacent segments are merged, so a
+catalog's size depends on the number of gaps and not on the length of the stream.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class Catalog:
             merge_range(self._ranges[entry.replid], entry.start, entry.end)
 
     def summary(self) -> list[Segment]:
-        """Summarize all added segments as a few nameless ones with the same coverage. O(gaps)"""
+        """Return one nameless segment per contiguous range of the cataloged stream. O(gaps)"""
         tips = {replid: (tip,) for replid, tip in self._tips.items()}
         return [
             Segment(start, end, 0, replid, tips.pop(replid, ()), "")
@@ -56,9 +57,9 @@ class Catalog:
         return Catalog(chain(self.snapshots, records, self.summary(), added))
 
     def overtaken(self, now: Mark) -> list[Ended]:
-        """Return an `Ended` record for each other history that would look later than `now`.
+        """Return an `Ended` record for each other replication ID with a mark dated after `now`.
 
-        O(histories)
+        IDs that have already ended, or whose writes `now` includes, are left out. O(histories)
         """
         return [
             Ended(tip.offset, tip.replid)
@@ -71,7 +72,10 @@ class Catalog:
         return tip.replid in self._ended and tip.offset <= self._ended[tip.replid].offset
 
     def tip(self, replid: str) -> Mark | None:
-        """Return the last mark of a history, or else of an ancestor before the branch. O(depth)"""
+        """Return the last recorded position (mark) of a replication ID, or None.
+
+        If the ID has no marks, use an ancestor's last mark, unless it is past the branch. O(depth)
+        """
         tips = ((self._tips.get(one), limit) for one, limit in self.lineage(replid).items())
         return next((tip for tip, limit in tips if tip and tip.offset <= limit), None)
 
@@ -81,10 +85,11 @@ class Catalog:
         return self._latest
 
     def last_of(self, marks: Iterable[Mark]) -> Mark | None:
-        """Return the last mark by stream position, since a clock can step back.
+        """Return the latest of `marks`, or None if there are none.
 
-        The clock decides only between histories that have diverged or are unrelated, and only if no
-        follower has seen it step back between them. O(marks + histories * depth)
+        Marks are ordered by stream position, since a clock can step back. Their times decide only
+        between replication IDs that have diverged or are unrelated, and only if no follower has
+        seen the clock step back between those IDs. O(marks + histories * depth)
         """
         tips: dict[str, Mark] = {}
         _advance_tips(tips, marks)
@@ -98,7 +103,10 @@ class Catalog:
         return max(tips.values(), key=lambda tip: (tip not in superseded, tip), default=None)
 
     def ends(self) -> list[Mark]:
-        """The last mark of each history that no other continues, in clock order. O(histories²)"""
+        """Return the last mark of each replication ID that no other ID continues, in clock order.
+
+        The catalog's latest mark is left out. O(histories²)
+        """
         tips = self._tips.values()
         return sorted(
             tip
@@ -108,16 +116,19 @@ class Catalog:
         )
 
     def includes(self, later: Mark | Snapshot, earlier: Mark | Snapshot) -> bool:
-        """Whether one position has all the writes of another. O(depth)"""
+        """Return whether the state at `later` includes every write up to `earlier`. O(depth)"""
         return earlier.offset <= self.lineage(later.replid, later.offset).get(earlier.replid, -1)
 
     def knows(self, replid: str) -> bool:
-        """Return whether any entry names this history. O(snapshots)"""
+        """Return whether any entry mentions this replication ID. O(snapshots)"""
         is_named = replid in self._ranges or replid in self.branches
         return is_named or any(one.replid == replid for one in self.snapshots)
 
     def lineage(self, replid: str, offset: int = sys.maxsize) -> dict[str, int]:
-        """A history and its ancestors, each with the offset up to which it applies. O(depth)"""
+        """Map `replid` and each ancestor ID to the last offset that it shares with `replid`.
+
+        No offset in the result exceeds `offset`. O(depth)
+        """
         limits = {replid: offset}
         while (branch := self.branches.get(replid)) and branch.parent not in limits:
             replid, offset = branch.parent, min(offset, branch.offset)
@@ -125,13 +136,16 @@ class Catalog:
         return limits
 
     def bases(self, replid: str, offset: int = sys.maxsize) -> list[Snapshot]:
-        """The snapshots on the way to a position, newest first. O(snapshots)"""
+        """Return the snapshots of `replid` and its ancestors up to `offset`, newest first.
+
+        O(snapshots)
+        """
         limits = self.lineage(replid, offset)
         usable = (one for one in self.snapshots if one.offset <= limits.get(one.replid, -1))
         return sorted(usable, reverse=True)
 
     def reach(self, replid: str, offset: int) -> int:
-        """Return how far a history's stream continues from an offset without a gap. O(gaps)"""
+        """Return the offset at which the gapless stream of `replid` from `offset` ends. O(gaps)"""
         for start, end in sorted(
             (start, min(end, limit))
             for history, limit in self.lineage(replid).items()
@@ -149,9 +163,11 @@ class Catalog:
     def resume_offset(
         self, replid: str, backlog_start: int, *, partial: bool = False
     ) -> int | None:
-        """The first missing offset that the backlog can still supply. O(snapshots * gaps)
+        """Return the offset from which to resume with PSYNC, or None if a full sync is needed.
 
-        A `partial` catalog lacks older objects, so each segment is assumed to have a snapshot.
+        This is the first offset, not below `backlog_start`, at which the gapless stream after a
+        snapshot ends. A `partial` catalog lacks older objects, so each segment is assumed to have a
+        snapshot. O(snapshots * gaps)
         """
         starts = [base.offset for base in self.bases(replid)]
         for history, limit in self.lineage(replid).items() if partial else ():
@@ -169,7 +185,7 @@ class Catalog:
 
 
 def merge_range(ranges: SortedList, start: int, end: int) -> int:
-    """Add to disjoint ranges, and return how much their total length has grown."""
+    """Merge (start, end) into the disjoint `ranges`. Return how much their total length grew."""
     at, removed = ranges.bisect_right((end, sys.maxsize)), 0
     while at and ranges[at - 1][1] >= start:
         at -= 1

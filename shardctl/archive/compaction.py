@@ -50,7 +50,10 @@ class Compactor:
         return fresh >= FRESH_SEGMENTS_MAX or indexes != has_packs
 
     def run(self) -> None:
-        """Run one round of compaction, of bounded size. Raises StoreError, OSError."""
+        """Merge stream segments into larger objects (packs), and delete the merged originals.
+
+        One call merges about ROUND_BYTES_MAX bytes at most. Raises StoreError, OSError.
+        """
         self._delete_replaced()  # if the store refuses, more packs would only be duplicates
         entries = parse(set(index.list_all(self._store)) - self._corrupt)
         segments = sorted(one for one in entries if isinstance(one, Segment))
@@ -114,7 +117,7 @@ class Compactor:
 
 @dataclass(slots=True)
 class _Group:
-    """The sources of one pack: contiguous bytes, and marks without a gap."""
+    """The segments to merge into one pack. They have no gap in their bytes or their times."""
 
     start: int
     end: int

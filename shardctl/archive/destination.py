@@ -87,7 +87,11 @@ class Destination:
             self.received.add(entry)
 
     def claim(self) -> None:
-        """Record the group once there is data to store, so that a refusal leaves no trace."""
+        """Record in the store and the spool which Sentinel group or server this backup belongs to.
+
+        Call this only once there is data to store, so that a server that refuses the follower
+        leaves no trace. Raises StoreError if another follower is claiming the empty store too.
+        """
         group, known = self.group, self.groups
         name = admission.group_object(group)
         if known is None or self.is_provisional or name in known:
@@ -116,7 +120,10 @@ class Destination:
             self._stopping.wait(self._audit())
 
     def load_catalog(self) -> set[str]:
-        """Load the catalog from the store, and return the store's groups."""
+        """Add the store's objects to both catalogs, and return the names of its `group-*` objects.
+
+        Those objects record which Sentinel groups or servers the backup belongs to.
+        """
         names = list(self.store.names())
         groups, spool = {name for name in names if name.startswith(GROUP)}, self.spool
         if spool.group and not groups:
@@ -144,7 +151,10 @@ class Destination:
         return groups
 
     def _audit(self) -> float:
-        """Replace both catalogs by what the store really holds. Returns the next pause."""
+        """Rebuild the `stored` and `received` catalogs from what the store really holds.
+
+        Return the seconds to wait before the next audit.
+        """
         began, replid, spool = time.monotonic(), self.replid, self.spool
         with self.lock:
             self._uploaded = []
@@ -184,9 +194,10 @@ class Destination:
         return pause
 
     def upload(self, queue: deque[Entry]) -> None:
-        """Upload spooled objects, which needs no server.
+        """Upload the spooled objects in `queue`, in order. This works while the server is down.
 
-        A store without a group may be an unmounted volume, so uploads wait.
+        Uploads are postponed while the store has no `group-*` object, as it may be an unmounted
+        volume.
         """
         while queue and self.groups and not (self._is_vanished or self._awaits_snapshot(queue[0])):
             path = self.spool.path / queue[0].name
@@ -235,7 +246,11 @@ class Destination:
             self._stored_mark = mark
 
     def maintain(self, now: Mark) -> None:
-        """Prune and compact the store. Only a follower that the server has accepted may delete."""
+        """Delete expired objects and compact the store, if due. `now` is the server's position.
+
+        This does nothing without a recent audit. Audits start only once the server has accepted
+        this follower, so a refused follower deletes nothing.
+        """
         if time.monotonic() > self.audited_until:
             return
         if time.monotonic() >= self._prune_at:  # first: compaction fails in a store that is full
@@ -258,6 +273,6 @@ class Destination:
 
 
 def has_hole(catalog: Catalog, replid: str) -> bool:
-    """Whether the end of a history lacks its snapshot, or part of the stream since."""
+    """Return whether the latest state of `replid` lacks a snapshot or part of the later stream."""
     tip, bases = catalog.tip(replid), catalog.bases(replid)
     return not bases or (tip is not None and catalog.reach(replid, bases[0].offset) < tip.offset)

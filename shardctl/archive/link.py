@@ -23,10 +23,11 @@ def read_info(client: Client, section: str) -> dict[str, str]:
 
 
 def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
-    """Like `read_position`, for a caller that will wait until the backup includes the mark.
+    """Return the server's current position (mark) and INFO replication, and prompt an upload.
 
-    A WAIT that blocks puts a GETACK into the stream, which makes an idle follower upload, even
-    one that follows a replica.
+    Use this before waiting for the backup to include the mark. It sends a WAIT that blocks, which
+    puts a GETACK into the stream. That makes an idle follower upload, even one that follows a
+    replica.
     """
     mark, info = read_position(client)
     with contextlib.suppress(ServerError):
@@ -48,7 +49,7 @@ def read_position(client: Client) -> tuple[Mark, dict[str, str]]:
 
 
 class Link(ReplicationClient):
-    """A replication link with the backup follower's handshake, which also raises ServerError."""
+    """A backup follower's replication connection. Its handshake can also raise ServerError."""
 
     replid = ""  # under which the stream continues
 
@@ -64,13 +65,20 @@ class Link(ReplicationClient):
             raise
 
     def announce(self) -> None:
-        """Make the server report the backup's age. Version 0.3.0 answers with a tiny snapshot."""
+        """Tell the server that a backup follower exists, so that INFO reports the backup's age.
+
+        No stream is started. A 0.3.0 server answers with a tiny snapshot.
+        """
         self._introduce()
         self._call("REPLCONF", "capa", "eof", "rdb-only", 1, "rdb-filter-only", "functions")
         self._call("PSYNC", ANNOUNCE, -1)
 
     def sync(self, replid: str, offset: int | None, *, rdb_only: bool = False) -> Mark | None:
-        """Send PSYNC. Return the snapshot's position, or None if the stream continues."""
+        """Send PSYNC to resume after `offset`, or to ask for a full sync if `offset` is None.
+
+        Return the snapshot's position for a full sync, or None if the stream resumes. `rdb_only`
+        asks for the snapshot without the stream.
+        """
         self._introduce()
         self._call("REPLCONF", "capa", "eof", "capa", "psync2", "rdb-only", int(rdb_only))
         self.socket.settimeout(max(SYNC_TIMEOUT_SECONDS, self.target.timeout_seconds))

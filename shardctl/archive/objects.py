@@ -70,12 +70,12 @@ class Segment(NamedTuple):
 
     @property
     def is_pack(self) -> bool:
-        """Return whether this is a pack, which begins with a gapless list of marks."""
+        """Whether compaction made this object by merging segments. Such a pack has no time gaps."""
         return not self.name.startswith("stream-")
 
     @property
     def spans(self) -> list[tuple[Mark, Mark]]:
-        """The first and last mark of each run that is known to have no gap."""
+        """The first and last mark of each period that this segment covers with no possible gap."""
         if self.is_pack and self.marks:
             return [(self.marks[0], self.marks[-1])]
         return [(mark, mark) for mark in self.marks]
@@ -92,7 +92,10 @@ class Branch(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """Records that another history followed this position, although the clock says otherwise."""
+    """Records that a replication ID ended at `offset` and was superseded by another.
+
+    It is needed when the clock has stepped back, so that the older ID would look like the newer.
+    """
 
     offset: int
     replid: str
@@ -121,13 +124,13 @@ def parse(names: Iterable[str]) -> Iterator[Entry]:
 
 
 def marker_time(prefix: str, names: Iterable[str]) -> int:
-    """The latest time among the names PREFIX + TIME, or 0."""
+    """Return the latest time among the names of the form `prefix` + time, or 0 if there is none."""
     endings = (name.removeprefix(prefix) for name in names if name.startswith(prefix))
     return max((int(one) for one in endings if one.isdecimal()), default=0)
 
 
 def expired_offsets(names: Iterable[str]) -> dict[str, int]:
-    """Return, for each history, the offset below which retention has deleted objects."""
+    """Map each replication ID to the offset below which retention has deleted its objects."""
     matches = (re.fullmatch(rf"{EXPIRED}{ID}-(\d+)", x) for x in names if x.startswith(EXPIRED))
     return dict(sorted((found[1], int(found[2])) for found in matches if found))
 
@@ -142,17 +145,20 @@ def segment_stem(replid: str, start: int, end: int, time_ms: int, marks: Iterabl
 
 
 def stream_order(mark: Mark) -> tuple[int, int]:
-    """A sort key for the marks of one history. Unlike the clock, it never steps back."""
+    """Return a sort key that orders the marks of one replication ID by offset, then by time.
+
+    Time alone would not do, because the clock can step back.
+    """
     return mark.offset, mark.time_ms
 
 
 def pack_head(
     replid: str, start: int, end: int, time_ms: int, marks: Collection[Mark]
 ) -> tuple[str, bytes]:
-    """The name stem and first line of a pack.
+    """Return the name stem and the first line for a pack, an object made of merged segments.
 
-    The random ID means that a deleted name never returns, so two followers cannot each delete the
-    other's copy of the same data.
+    The line holds a random ID, so a deleted pack's name is never reused. Otherwise two followers
+    could each delete the other's copy of the same data.
     """
     ordered = sorted(marks)
     ends = {*ordered[:1], *ordered[-1:]}
@@ -226,7 +232,7 @@ def verify(store: Store, name: str, copy: IO[bytes] | None = None) -> None:
 
 
 def unpack(store: Store, name: str) -> Iterator[bytes]:
-    """An object's contents, once it has been verified. Raises ArchiveError, OSError."""
+    """Verify an object, then yield its decompressed contents. Raises ArchiveError, OSError."""
     with tempfile.SpooledTemporaryFile(BUFFERED_BYTES_MAX) as copy:
         verify(store, name, copy)
         copy.seek(0)

@@ -63,7 +63,7 @@ class Archive:
 
     @cached_property
     def marks(self) -> list[Mark]:
-        """All marks, in clock order. This downloads every pack."""
+        """Return all recorded positions (marks) in clock order. Downloads every merged segment."""
         found = in_parallel(self.marks_of, self.segments)
         return sorted(mark for marks in found for mark in marks)
 
@@ -83,7 +83,10 @@ class Archive:
         return list(filter(self._is_retained, marks))
 
     def first_mark_from(self, offset: int, until: Mark) -> Mark:
-        """The first mark that includes an offset, on the way to another mark."""
+        """Return the first mark at or after `offset` in the stream that leads to `until`.
+
+        Return `until` itself if there is no such mark.
+        """
         limits = self.catalog.lineage(until.replid, until.offset)
         later = [until, *self.outline]
         for segment in self.segments:
@@ -119,9 +122,10 @@ class Archive:
         return f"{self.store}/stream-{replid}-{end:016}-* is missing"
 
     def lost_segments(self, since_ms: int, until_ms: int) -> Iterator[str]:
-        """Yield a description of each lost segment in the period.
+        """Yield a description of each segment lost between `since_ms` and `until_ms`.
 
-        After a gap the stream resumes at a snapshot. Any other hole is a lost object.
+        When a follower misses part of the stream, it resumes with a new snapshot. So a hole that
+        does not end at a snapshot means a lost object.
         """
         for segment in self.segments:
             start = Mark(segment.time_ms, segment.replid, segment.start)
@@ -136,7 +140,10 @@ class Archive:
                 yield problem
 
     def lacks(self, other: Archive) -> bool:
-        """Whether another view of the store can restore an unexpired time that this one cannot."""
+        """Return whether `other` can restore an unexpired point in time that this archive cannot.
+
+        `other` is the same store, listed at another moment.
+        """
         marks = (one for one in other.outline if not self._is_expired(one))
         return any(other.catalog.covers(one) and not self.catalog.covers(one) for one in marks)
 
@@ -160,14 +167,20 @@ class Archive:
         return periods
 
     def ended(self) -> list[Mark]:
-        """The restorable last states of histories that the latest one does not continue."""
+        """Return the last mark of each replication ID that no later ID continues, if restorable.
+
+        The archive's latest mark is left out.
+        """
         return list(filter(self.catalog.covers, self.catalog.ends()))
 
     def _state(self, mark: Mark) -> tuple[bool, str]:
         return self.catalog.is_abandoned(mark), self.problem(mark)
 
     def mark_at(self, second: int | None) -> Mark:
-        """The last mark up to a covered second; by default the latest."""
+        """Return the last mark at or before the Unix time `second`, or the latest mark for None.
+
+        Raises ArchiveError if the backup does not cover that second.
+        """
         if second is None:
             return self.latest
         marks = list(self.outline)
@@ -202,7 +215,10 @@ class Archive:
         return self.catalog.bases(mark.replid, mark.offset)[0]
 
     def stream(self, base: Snapshot, mark: Mark) -> Iterator[bytes]:
-        """The bytes between a snapshot and a mark. The segments of two followers overlap."""
+        """Yield the replication stream from the snapshot `base` up to `mark`.
+
+        Each byte is yielded once, even where the segments of two followers overlap.
+        """
         offset = base.offset
         failure = ArchiveError(f"{self.store} lacks part of the stream after {base.name}")
         while offset < mark.offset:

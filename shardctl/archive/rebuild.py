@@ -1,4 +1,4 @@
-"""Turns an archive into the base and incr file of an AOF, whose replay expires nothing."""
+"""Turns an archive into the base and incr files of an AOF. Replaying that AOF expires no keys."""
 
 from __future__ import annotations
 
@@ -80,7 +80,11 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
 
 
 def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list[str]) -> Snapshot:
-    """Write the snapshot or, if it is corrupt, an older one whose stream reaches it."""
+    """Write `snapshot` to the file `base`, and return the snapshot that was written.
+
+    If it is corrupt, add a warning and use an older one, provided that the stream between the two
+    is complete.
+    """
     try:
         with base.open("wb") as file:
             file.writelines(unpack(archive.store, snapshot.name))
@@ -107,7 +111,11 @@ def _write_incr(
 
 
 def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Path) -> Flush | None:
-    """Write the complete transactions of a stream, and return the last flush among them."""
+    """Write a replication stream to an AOF file, without any unfinished transaction at its end.
+
+    The stream begins at `offset`, with `database` selected. Return its last FLUSHALL or FLUSHDB, or
+    None.
+    """
     last: Flush | None = None
     with path.open("wb") as file:
         size = committed = file.write(encode([b"SELECT", b"%d" % database]))
@@ -124,9 +132,11 @@ def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Pa
 def split_writes(
     stream: Iterable[bytes], offset: int, first_database: Callable[[], int]
 ) -> Iterator[tuple[bytes, bool, Flush | None]]:
-    """Yield (writes, whether they end outside MULTI, the flush that they complete).
+    """Split a replication stream into pieces, and yield (data, is_complete, flush) for each.
 
-    `first_database` is called only for a FLUSHDB before any SELECT. Raises ProtocolError.
+    `is_complete` is False inside MULTI. `flush` is the FLUSHALL or FLUSHDB that takes effect with
+    this piece, or None. `first_database` is called only for a FLUSHDB before any SELECT. Raises
+    ProtocolError.
     """
     scanner, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), False
     database: int | None = None
@@ -153,5 +163,5 @@ def split_writes(
 
 
 def selected_in(snapshot: Path) -> int:
-    """The database in which the stream after an RDB file begins."""
+    """Return the database that is selected when the replication stream after an RDB file begins."""
     return max(int((read_fields(snapshot) or {}).get(b"repl-stream-db", b"0")), 0)

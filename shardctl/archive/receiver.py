@@ -196,7 +196,10 @@ class Receiver:
         return 0
 
     def _extend_while_idle(self, segmenter: Segmenter) -> None:
-        """Extend the stored state's time while there are no writes, since it is still current."""
+        """Advance the time up to which the backup counts as current, while no writes arrive.
+
+        Nothing needs uploading for that, because the stored data still matches the server's.
+        """
         destination = self._destination
         if (time_ms := segmenter.idle_until_ms) is None or self._spool.stream:
             return
@@ -251,9 +254,10 @@ class Receiver:
 
 
 def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list[Branch]:
-    """Add the server's branch to the catalog if it is new and continues a known history.
+    """Record the server's last change of replication ID (a branch) in the catalog.
 
-    Return the added branches.
+    The branch must be new and, unless the catalog is `partial`, continue a known ID. Return the
+    branches that were added.
     """
     branch = branch_of(info)
     is_new = branch.offset >= 0 and branch.replid not in catalog.branches
@@ -264,9 +268,10 @@ def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list
 
 
 def has_stalled(idle_seconds: float, unanswered_seconds: float, timeout_seconds: float) -> bool:
-    """Return whether the link has been idle for so long that the follower should leave it.
+    """Return whether the replication link has been idle for so long that it should be closed.
 
-    Leaving a server that is only slow can overrun its backlog, and cost a new snapshot.
+    The limit is longer while the server still answers other requests: disconnecting from a server
+    that is only slow can overrun its backlog, and cost a new snapshot.
     """
     is_gone = min(idle_seconds, unanswered_seconds) > timeout_seconds + MARK_SECONDS_MAX
     return is_gone or idle_seconds > max(STALL_SECONDS_MAX, timeout_seconds)

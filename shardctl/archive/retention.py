@@ -36,9 +36,9 @@ _log = logging.getLogger("shardctl.backup")
 
 
 def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> None:
-    """Delete the objects that retention no longer needs.
+    """Delete the backup objects that are not needed to restore the last `retention_seconds`.
 
-    `now` has the server's clock and history. Raises StoreError, OSError.
+    `now` gives the server's current time and replication ID. Raises StoreError, OSError.
     """
     names = {*index.list_all(store), *index.list_all(store)}  # one may miss a concurrent merge
     entries, forget_ms = set(parse(names)), marker_time(FORGET, names)
@@ -72,7 +72,10 @@ def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> N
 
 
 class _Plan:
-    """Decides what to delete, without I/O: nothing, unless the current history is restorable."""
+    """Decides which backup objects to delete, without I/O.
+
+    Nothing is deleted unless the server's current replication ID can be restored.
+    """
 
     def __init__(self, entries: set[Entry], now: Mark, seconds: float, forget_ms: int) -> None:
         catalog = self._catalog = Catalog(entries)
@@ -115,7 +118,10 @@ class _Plan:
                 self.unneeded.add(snapshot)
 
     def _keep_from(self, mark: Mark) -> None:
-        """Keep a mark's snapshot and the rest of its history, or all of it without a snapshot."""
+        """Retain the stream of the mark's replication ID, from the last snapshot before `mark` on.
+
+        If there is no such snapshot, retain the stream from its start.
+        """
         bases = self._catalog.bases(mark.replid, mark.offset)
         for history, limit in self._catalog.lineage(mark.replid).items():
             self._needed[history].append((bases[0].offset if bases else 0, limit))
@@ -124,15 +130,16 @@ class _Plan:
         return any(low <= end and start <= high for low, high in self._needed[replid])
 
     def replacements(self) -> set[Snapshot]:
-        """The snapshots that must be intact before older ones can go."""
+        """Return the kept snapshots that must be verified before the older ones are deleted."""
         doomed = [one for one in self.unneeded if isinstance(one, Snapshot)]
         return {x for x in self._bases if any(self._catalog.includes(x, one) for one in doomed)}
 
 
 def _window(catalog: Catalog, segments: list[Segment], now: Mark, seconds: float) -> set[Segment]:
-    """Return the segments in the last `seconds` of covered time, or recent by the clock.
+    """Return the segments to retain: the newest ones that together cover `seconds` of time.
 
-    The segment that crosses the limit is included, and with it the newest state before the window.
+    Gaps in the backup do not count as time. The segment that crosses the limit is included, and
+    with it the newest state before the window. So is any segment dated within `seconds` of `now`.
     """
     depths = {replid: depth for depth, replid in enumerate(catalog.lineage(now.replid))}
     tips = {replid: catalog.tip(replid) for replid in {one.replid for one in segments}}
@@ -152,7 +159,7 @@ def _window(catalog: Catalog, segments: list[Segment], now: Mark, seconds: float
 
 
 def _first_with_base(catalog: Catalog, marks: list[Mark]) -> list[Mark]:
-    """Return each history's first mark that has a snapshot before it."""
+    """Return, for each replication ID, the first of `marks` that has a snapshot before it."""
     first: dict[str, Mark] = {}
     for mark in sorted(marks, key=stream_order):
         if mark.replid not in first and catalog.bases(mark.replid, mark.offset):
@@ -161,7 +168,7 @@ def _first_with_base(catalog: Catalog, marks: list[Mark]) -> list[Mark]:
 
 
 def _last_of_each(marks: list[Mark], is_wanted: Callable[[Mark], bool]) -> list[Mark]:
-    """Return each history's last wanted mark."""
+    """Return, for each replication ID, the last of `marks` that `is_wanted` accepts."""
     last: dict[str, Mark] = {}
     for mark in sorted(marks, key=stream_order, reverse=True):
         if mark.replid not in last and is_wanted(mark):
@@ -170,7 +177,7 @@ def _last_of_each(marks: list[Mark], is_wanted: Callable[[Mark], bool]) -> list[
 
 
 def _continued(catalog: Catalog, marks: list[Mark]) -> dict[str, int]:
-    """Return, for each history, the offset up to which another history's mark includes it."""
+    """Map each ancestor of the marks' replication IDs to the last offset inherited from it."""
     limits: dict[str, int] = {}
     for mark in marks:
         for replid, limit in catalog.lineage(mark.replid, mark.offset).items():

@@ -20,7 +20,10 @@ _log = logging.getLogger("shardctl.backup")
 
 
 class RetentionSetting:
-    """The given retention, or else the stored one with the highest version, or else the default."""
+    """How long a backup keeps old states.
+
+    This is `given_seconds` if set, else the newest setting saved in the store, else the default.
+    """
 
     def __init__(self, given_seconds: float | None) -> None:
         self._given = math.ceil(given_seconds or 0)
@@ -33,7 +36,10 @@ class RetentionSetting:
         return self._given or self._stored[1] or DEFAULT_SECONDS
 
     def read(self, names: Iterable[str]) -> list[str]:
-        """Take the setting from a listing, and return the names of its versions."""
+        """Read the newest retention setting from the store's object names.
+
+        Return the names of all objects that hold a version of the setting.
+        """
         found = list(filter(None, map(NAME.fullmatch, names)))
         self._stored = max([self._stored, *((int(one[1]), int(one[2])) for one in found)])
         return [one[0] for one in found]

@@ -1,6 +1,7 @@
-"""Cuts one history's stream into segments, and attaches each mark once its bytes have arrived.
+"""Cuts the stream of one replication ID into segments for upload.
 
-While no writes arrive, segments grow longer: the stored state is still the current one.
+Each mark (a time with its offset) is attached to a segment once the stream has reached that offset.
+While no writes arrive, a segment stays open longer, since the stored data is still current.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ class Segmenter:
 
     @property
     def idle_until_ms(self) -> int | None:
-        """Return a time at which the dataset was still the same as at `start`, or None."""
+        """The latest time at which the dataset was still unchanged since the offset `start`.
+
+        None unless the current segment is being held open because no writes have arrived.
+        """
         return self._marks[-1].time_ms if len(self._marks) >= MARKS_PER_SEGMENT else None
 
     def feed(self, data: bytes) -> None:
@@ -55,14 +59,15 @@ class Segmenter:
             self.seal()
 
     def flush(self) -> None:
-        """Seal what was held back for lack of writes."""
+        """Finish and write the current segment if it is being held open for lack of writes."""
         if len(self._marks) >= MARKS_PER_SEGMENT:
             self.seal()
 
     def take_marks(self, pending: deque[Mark], lineage: dict[str, int]) -> None:
-        """Move the marks whose bytes have arrived from `pending` into the segment.
+        """Move marks from `pending` into the current segment once the stream has reached them.
 
-        An ancestor's marks count up to the branch. Marks of other histories are dropped.
+        `lineage` maps this replication ID and its ancestors to their last valid offsets. Marks
+        outside it are dropped.
         """
         while pending:
             mark = pending[0]

@@ -37,7 +37,10 @@ class Source:
         self._replicas: list[Target] = []
 
     def find(self) -> tuple[Target, Mark, dict[str, str]]:
-        """Find a server and admit it."""
+        """Connect to the server, and check that it belongs to this backup.
+
+        Return the address that answered, the server's current position, and its INFO replication.
+        """
         with self._connect() as client:
             asked = time.monotonic()
             now, info = read_position(client)
@@ -48,7 +51,7 @@ class Source:
     def _connect(self) -> Client:
         """Connect to the server or, while it is unreachable, to one of its replicas.
 
-        A replica passes on the stream of the server's successor.
+        After a failover, that replica forwards the new primary's stream.
         """
         try:
             return Client(self.target)
@@ -68,9 +71,10 @@ class Source:
             return any(map(destination.received.knows, replids))
 
     def _admit(self, client: Client, info: dict[str, str]) -> str:
-        """Check that the server belongs to this backup, and return its group.
+        """Check that the server belongs to this backup, and return its group name.
 
-        Under a new group name, it must share or have taken over our history.
+        A server whose group name the store does not know must share the backup's replication ID, or
+        have been promoted from it.
         """
         destination = self._destination
         group = self._group_name or admission.default_group(client, self.target)
@@ -117,7 +121,10 @@ class Source:
                     return  # a load balancer may have left this connection on an old primary
 
     def announce(self) -> None:
-        """Announce this follower, so the server can report a store that has never worked."""
+        """Tell the primary that this follower exists, if the store has never been reachable.
+
+        The primary's INFO can then show that the backup is not working.
+        """
         self._destination.listing_tried.wait()
         if self.streaming or self._destination.groups is not None:
             return

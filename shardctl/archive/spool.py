@@ -72,7 +72,10 @@ class Spool:
         os.close(self._descriptor)
 
     def set_group(self, name: str) -> None:
-        """Record the store's group object that the contents belong to, for the next follower."""
+        """Record which backup the spool's files belong to, for a follower that adopts them later.
+
+        `name` is the name of the backup's `group-*` object in the store.
+        """
         if name:
             (self.path / name).touch()
         if self.group not in ("", name):
@@ -80,9 +83,10 @@ class Spool:
         self.group = name
 
     def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
-        """Compress an object. Until `commit`, it is not uploaded, and a crash discards it.
+        """Compress an object into the spool, and return its catalog entry.
 
-        Raises OSError, including SpoolFull.
+        Until `commit`, it is not uploaded, and a crash discards it. Raises SpoolFull if the spool
+        would exceed the fraction `share` of its size limit, and OSError for other failures.
         """
         partial = self.path / f"{PARTIAL}{stem}"
 
@@ -124,7 +128,7 @@ class Spool:
         self._enqueue(record)
 
     def release(self, queue: deque[Entry]) -> None:
-        """Delete the first object of a queue."""
+        """Remove the first object from `queue`, and delete its file from the spool."""
         self._delete(self.path / queue[0].name)
         queue.popleft()
 

@@ -51,7 +51,10 @@ class Store(Protocol):
     def stamps(self, prefix: str = "") -> Iterator[tuple[str, str]]: ...
     def read(self, name: str) -> Generator[bytes, None, None]: ...
     def put(self, name: str, file: Path) -> str:
-        """Store a file as an object, read it back, and return its stamp."""
+        """Store a file as the object `name`, and read it back to verify it.
+
+        Return the object's stamp, a text that changes if the object is damaged.
+        """
 
     def delete(self, name: str) -> None: ...
 
@@ -81,7 +84,10 @@ def _request(store: Store, name: str, *errors: type[Exception]) -> Iterator[None
 
 
 def _resuming(read_from: Callable[[int], Iterator[bytes]]) -> Generator[bytes, None, None]:
-    """Continue a broken download where it stopped. Progress resets the count of retries."""
+    """Yield the chunks of a download, calling `read_from(offset)` again after a StoreError.
+
+    Retries are limited, but any progress resets their count.
+    """
     offset = failures = 0
     while True:
         try:
@@ -230,11 +236,11 @@ class S3Store:
         return _resuming(read_from)
 
     def put(self, name: str, file: Path) -> str:
-        """Upload a file.
+        """Upload a file, read it back to verify it, and return the object's stamp.
 
-        Some stores keep the aws-chunked framing that carries boto3's checksum.
-
-        Object Lock requires that checksum, so it is dropped only after a failed comparison.
+        Some S3 services wrongly store the aws-chunked framing that carries boto3's checksum. Object
+        Lock requires that checksum, so it is omitted only after an upload has read back
+        differently.
         """
         client, key = self._client, self._prefix + name
         reply: dict[str, Any] = {}

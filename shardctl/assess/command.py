@@ -117,7 +117,7 @@ def _has_address() -> bool:
 
 
 def _named(source: str, options: Target) -> Target:
-    """The server of --from, with the other connection options."""
+    """Return `options` with the address, and any credentials or TLS, from the --from value."""
     try:
         named = parse_source(source)
     except ValueError as error:

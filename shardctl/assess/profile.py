@@ -84,7 +84,7 @@ class Reservoir:
         self.seen = 0
 
     def admit(self) -> Draft | None:
-        """Count a request, and return its draft if it is sampled."""
+        """Count a request. Return an empty draft to fill in if it is sampled, otherwise None."""
         self.seen += 1
         if self.seen <= SAMPLED_MAX:
             self._drafts.append(Draft())
@@ -129,7 +129,10 @@ class Profile:
 
     @property
     def clients(self) -> int:
-        """The number of connections, up to CLIENTS_MAX; 0 if a Unix socket hides it."""
+        """The number of connections seen, up to CLIENTS_MAX.
+
+        0 if any client used a Unix socket, because MONITOR does not tell those clients apart.
+        """
         return 0 if any(map(_is_shared, self._clients)) else len(self._clients)
 
     def add(self, line: Line) -> None:
@@ -146,7 +149,10 @@ class Profile:
             draft.add(command, line)
 
     def sample(self) -> Sample:
-        """Return a sample for the policy, in which the used keys stand in for the stored ones."""
+        """Return the sampled requests and keys as input for the `shards auto` policy.
+
+        MONITOR does not show which keys are stored, so the accessed keys stand in for them.
+        """
         requests = self._simple.requests() + self._compound.requests()
         weights: dict[bytes, int] = {}
         for request in requests:
@@ -181,7 +187,10 @@ class Profile:
         return command
 
     def _request(self, line: Line, command: Command | None) -> Draft | None:
-        """Find or begin the request of a client's line. None: it is not sampled."""
+        """Return the sampled request that a MONITOR line starts or continues.
+
+        Return None if the request is not sampled, or for MULTI, EXEC, WATCH and related commands.
+        """
         client = self._client(line.client)
         if line.name == "MULTI":
             # An EXEC can be missing: its line was malformed, or the port has a new client.

@@ -1,4 +1,7 @@
-"""The result of shardctl assess. It holds no values, and of key names only the rules' prefixes."""
+"""The result of shardctl assess.
+
+It holds no values and no key names, except for the prefixes of the suggested key groups.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides whether shardis would be faster, with the policy of `shards auto` and rough prices."""
+"""Decides whether shardis would be faster, from the `shards auto` policy and estimated costs."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Verdict:
 
 
 def fixed_shards(cpus: int) -> int:
-    """The shard count for which cross-shard work is reported."""
+    """Return the shard count to assume when estimating cross-shard requests on `cpus` cores."""
     return max(default_shards(cpus=cpus), 2)
 
 
@@ -103,7 +103,7 @@ def judge(profile: Profile, sample: Sample, statistics: Statistics, cpus: int) -
 
 
 def _saturation(profile: Profile, statistics: Statistics, redis_us: float) -> tuple[bool, str]:
-    """Whether Redis's core is the limit, and the evidence."""
+    """Return whether Redis is limited by its single core, and the evidence as report text."""
     if statistics.cpu_share is not None:
         is_saturated = statistics.cpu_share >= SATURATED
         text = f"Redis uses {statistics.cpu_share:.0%} of its one core"

@@ -26,7 +26,7 @@ def key_slot(key: bytes, groups: KeyGroups = NO_GROUPS) -> int:
 
 
 def groups_in(info: Mapping[str, str]) -> KeyGroups:
-    """The key groups in the fields of INFO server. Raises ProtocolError."""
+    """Parse the key group rules from the fields of INFO server. Raises ProtocolError."""
     try:
         return KeyGroups.decode(info.get("shardis_key_groups", NONE))
     except RuleError as error:

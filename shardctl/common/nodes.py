@@ -57,7 +57,11 @@ class ClusterStatus:
         )
 
     def remark(self, node: Node) -> str:
-        """A node's place in replication, and its open slots."""
+        """Return a short note on a node for display.
+
+        For a replica it names the primary. For a primary it counts the online replicas and the
+        slots being migrated.
+        """
         if node.role == "replica":
             primary = next((one.address for one in self.nodes if one.id == node.primary), "?")
             return f"replicates {primary}"
@@ -109,7 +113,10 @@ def _parse_node(line: str) -> Node:
 
 
 def is_node(client: Client) -> bool:
-    """Whether the server is one node of a cluster, and not a cluster of its own shards."""
+    """Return whether the server is one node of a Redis Cluster.
+
+    False for a shardis server that presents its own shards as the cluster's nodes.
+    """
     info = parse_info(client.call("INFO", "server", "cluster"))
     if "shardis_version" in info:
         return info.get("cluster_member") == "server"

@@ -145,14 +145,14 @@ def with_connection(function: Command) -> Command:
 
 
 def _given(options: dict[str, Any]) -> dict[str, Any]:
-    """The options on the command line, including those that a URL stands for."""
+    """Return the options given on the command line, including the fields of a URL option."""
     source = click.get_current_context().get_parameter_source
     named = {name: options[name] for name in options if source(name) is ParameterSource.COMMANDLINE}
     return {**options["url"], **named}
 
 
 def _explain(error: Exception) -> str:
-    """The error without its errno, and with a hint if the cause is usually a missing option."""
+    """Format an error without its errno, adding a hint if a missing option is the usual cause."""
     if isinstance(error, ConnectionRefusedError):
         return "Connection refused. Check that the server is running, and the -h, -p or -s option."
     if isinstance(error, ServerError) and str(error).startswith("NOAUTH"):

@@ -69,7 +69,7 @@ def format_duration(seconds: float) -> str:
 
 
 def parse_time(text: str, now: float) -> int:
-    """The Unix second of a timestamp, a date and time, or `DURATION ago`. Raises ValueError."""
+    """Convert a timestamp, a date and time, or `DURATION ago` to Unix time. Raises ValueError."""
     text = " ".join(text.split())
     if re.fullmatch(r"(19|20)[0-9]{2}(0[1-9]|1[0-2])[0-3][0-9]", text):
         raise ValueError(
@@ -137,10 +137,10 @@ def _resolve(wall: datetime, zone: tzinfo | None) -> int:
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
-    """An option type for durations, converted to a number of `unit`.
+    """An option type that converts a duration to a number of `unit`.
 
-    If `bare` is set, a number without a unit is in `unit` too.
-    `whole` gives an int. `echo` prints how a value from the command line was understood.
+    With `bare`, a number without a unit is taken to be in `unit`. With `whole`, the result is an
+    int. With `echo`, the option prints how it understood a value from the command line.
     """
 
     name = "duration"
@@ -189,7 +189,10 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
 
 
 class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
-    """Converts to a Unix second, and prints how it read anything but a past timestamp."""
+    """An option type that converts a point in time to Unix seconds.
+
+    It prints how it understood the value, unless that is a Unix timestamp in the past.
+    """
 
     name = "time"
 

@@ -192,7 +192,10 @@ def link_summary(link: Link) -> str:
 
 
 def replication_section(replication: Replication) -> list[RenderableType]:
-    """The role and the links; nothing for a primary without replicas."""
+    """Render the server's replication role, links and problems.
+
+    The list is empty for a healthy primary without replicas.
+    """
     from rich.text import Text
 
     link = replication.link
@@ -223,7 +226,7 @@ def replication_section(replication: Replication) -> list[RenderableType]:
 
 
 def shape_summary(status: Status) -> str:
-    """The shard count, why the server has it, and what would change it."""
+    """Return a line with the shard count, the reason for that count, and what would change it."""
     shape, count = status.shape, len(status.shards)
     text = f"{count} shard{'s' * (count != 1)} ({shape['mode']}): {shape['reason']}."
     return f"{text} {shape['outlook'].rstrip('.')}."

@@ -17,7 +17,7 @@ LinkState = Literal["up", "syncing", "down", "stopped"]
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A replica's connection to its primary. None stands for unknown."""
+    """A replica's connection to its primary. A field is None if its value is unknown."""
 
     host: str
     port: int

@@ -58,7 +58,7 @@ class ReplicationClient:
         self._unread = payload.rest or self._unread
 
     def poll(self, seconds: float) -> bytes:
-        """The next bytes of the stream; empty if none arrive in time."""
+        """Return the next bytes of the replication stream, or b"" if none arrive in `seconds`."""
         self.socket.settimeout(seconds)
         try:
             return self._receive()

@@ -15,7 +15,7 @@ NOT_MERGED: Final = "ERR The shards saved the DB"
 
 
 def save_snapshot(client: Client) -> None:
-    """Return once the current data is on disk. Raises ServerError."""
+    """Make the server save a snapshot, and wait until it is on disk. Raises ServerError."""
     while True:
         try:
             client.call_patiently("SAVE")  # other clients are served meanwhile

@@ -89,7 +89,7 @@ def parse_indexes(info: dict[str, str]) -> list[dict[str, Any]]:
 
 
 def parse_skipped_indexes(info: dict[str, str]) -> Iterator[tuple[str, str]]:
-    """The printable name and reason of each index that could not be copied."""
+    """Yield the printable name of each search index that could not be copied, with the reason."""
     for key, line in info.items():
         if key.startswith("search_skipped_index_"):
             name, _, reason = line.removeprefix("name=").partition(",reason=")

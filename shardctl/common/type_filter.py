@@ -22,7 +22,10 @@ CHECKSUM_VERSION: Final = 5
 
 
 class TypeFilter:
-    """Filters one server's data, in order. It reports each database, key and type once."""
+    """Removes keys of unsupported types from one server's snapshot and the commands after it.
+
+    The data must be passed in order. Each combination of database, key and type is reported once.
+    """
 
     def __init__(
         self,
@@ -37,7 +40,10 @@ class TypeFilter:
         """Every name that may hold, or has held, an unsupported value in some database."""
 
     def copy_snapshot(self, data: bytes | mmap, output: BinaryIO) -> int:
-        """Write the RDB file that `data` starts with, and return its length. Raises RdbError."""
+        """Copy the RDB file at the start of `data` to `output`, leaving out unsupported types.
+
+        Return the length of the original RDB file. Raises RdbError.
+        """
         records, copied, crc = UnsupportedRecords(DATABASES_MAX, data), 0, 0
 
         def copy_until(end: int) -> None:
@@ -67,7 +73,10 @@ class TypeFilter:
             del records  # it pins the mapping
 
     def translate(self, words: list[bytes]) -> list[list[bytes]]:
-        """The commands that have this one's effect on the supported keys."""
+        """Return the commands to run in place of `words`, given that unsupported keys are left out.
+
+        Most commands are returned unchanged. A write to an unsupported type yields no command.
+        """
         match [name := words[0].upper(), *words[1:]]:
             case [b"SELECT", database] if database.isdigit():
                 self._database = int(database)

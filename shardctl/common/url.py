@@ -10,9 +10,9 @@ URL_SYNTAX: Final = "redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
 
 
 def parse_url(text: str, syntax: str = URL_SYNTAX) -> tuple[dict[str, Any], int | None]:
-    """The fields of a `Target` that a URL specifies, and its database.
+    """Parse a URL, and return the `Target` fields that it sets and its database number, if any.
 
-    Raises ValueError, whose text never repeats the input: it may hold a password.
+    Raises ValueError. The message never repeats the input, which may hold a password.
     """
     invalid = ValueError(f"expected {syntax}")
     try:

@@ -609,7 +609,10 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
 
 
 def _examine_server(target: Target) -> tuple[str, list[Finding], str]:
-    """The title, the findings, and the INFO sections about cross-shard commands."""
+    """Run all checks on a running server.
+
+    Return the report's title, the findings, and the INFO text about cross-shard commands.
+    """
     with Client(target) as client:
         try:
             facts, found = examine(client)

@@ -35,7 +35,7 @@ DOMINANT_SHARE: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """Estimates for the keys with a prefix."""
+    """The estimated number, memory and grouping of the keys that a key group rule would match."""
 
     keys: int
     bytes: int
@@ -71,7 +71,10 @@ class Advice:
 
 
 def advise(target: Target, text: str) -> list[Advice]:
-    """Advice from the text of INFO cluster crosskeys. Raises ProtocolError, OSError."""
+    """Return the key groups to suggest, given the reply to INFO cluster crosskeys as `text`.
+
+    Raises ProtocolError, OSError.
+    """
     info = parse_info(text)
     if info.get("cluster_enabled") == "1":
         return []
@@ -90,7 +93,7 @@ def advise(target: Target, text: str) -> list[Advice]:
 
 
 def sampled_requests(info: Mapping[str, str]) -> list[Request]:
-    """The workers' sample of cross-shard scripts and transactions."""
+    """Parse from INFO the cross-shard scripts and transactions that the workers have sampled."""
     requests = []
     for name, value in info.items():
         if name.startswith("cross_sample"):
@@ -101,7 +104,11 @@ def sampled_requests(info: Mapping[str, str]) -> list[Request]:
 
 
 def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tuple[int, Rule]]:
-    """The most useful rules, each with the requests that it helps to keep on one shard."""
+    """Return (count, rule) for the most useful key group rules, best first.
+
+    `count` is the number of requests that the rule helps to keep on one shard. `stored` is a sample
+    of the server's keys.
+    """
     groups, _ = recommend(Sample(requests, [(key, 1) for key in stored]), NO_GROUPS)
     covered: Counter[Rule] = Counter()
     for request in requests:
@@ -114,7 +121,7 @@ def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tup
 
 
 def _random_keys(target: Target) -> list[bytes]:
-    """Keys of the largest database; none if this user may not list them."""
+    """Return random keys from the largest database, or [] if this user may not list keys."""
     with Client(target, exact=True) as client:
         sizes = parse_info(str(client.call("INFO", "keyspace")))
         name = max(sizes, key=lambda name: parse_fields(sizes[name])["keys"], default="db0")
@@ -134,7 +141,11 @@ def _shell_word(word: bytes) -> str:
 
 
 def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
-    """Scan for the rule's keys in all databases."""
+    """Estimate the number and size of the keys that `rule` matches, by scanning all databases.
+
+    Keys in `frequent` are always measured, and the others sampled. Return None if the server
+    refuses a command.
+    """
     prefix = rule.rules[0].prefix
     hot = {key for key in frequent if key.startswith(prefix)}
     keys = size = groups = largest = 0.0
@@ -161,7 +172,10 @@ def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
 
 
 def _scan(client: Client, prefix: bytes) -> tuple[set[bytes], float]:
-    """Scan for keys with the prefix. Return them, and the factor that estimates their total."""
+    """Scan for keys with the prefix, within limits on time and count.
+
+    Return the keys found, and the factor by which to multiply their number to estimate the total.
+    """
     pattern = text_of(re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", prefix) + b"*")
     deadline = time.monotonic() + SCAN_SECONDS_MAX
     found: set[bytes] = set()

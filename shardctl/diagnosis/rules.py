@@ -1,4 +1,8 @@
-"""Key groups to recommend to an operator: those that `shards auto` would learn, without IDs."""
+"""Recommends key group rules to an operator.
+
+They are the rules that `shards auto` would learn, generalized so that none contains an ID from a
+key name.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,10 @@ IDENTIFIER: Final = re.compile(
 
 
 def recommend(sample: Sample, groups: KeyGroups) -> tuple[KeyGroups, int]:
-    """Return `groups` plus new rules, and how many more could not be stated without an ID."""
+    """Return `groups` plus the rules learned from `sample`, and the number of rules left out.
+
+    A rule is left out if it cannot be written without an ID from a key name.
+    """
     learned = learn_groups(sample, groups)
     # The policy refuses to group a queue that has most of the keys. Its work is serial anyway.
     queues = learn_groups(Sample(_with_hot_keys(sample)), learned).learned - learned.learned
@@ -49,7 +56,11 @@ def _with_hot_keys(sample: Sample) -> list[Request]:
 
 
 def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
-    """Shorten a rule's prefix to before any ID, and to its family if that captures no others."""
+    """Return `rule` with its prefix cut before any ID, or None if the rule cannot do without one.
+
+    A prefix that names a single group loses its last component, unless it would then match any key
+    in `others`.
+    """
     prefix = _before_id(rule.prefix)
     names_one_group = rule.depth > 1 and prefix.count(rule.separator) == rule.depth
     if prefix == rule.prefix and names_one_group:

@@ -36,7 +36,10 @@ class WorkerSkew:
 
 
 def find(status: Status) -> WorkerSkew | None:
-    """Return the connection skew, or None. Draining and unresponsive workers are ignored."""
+    """Return the workers with the most and fewest connections, or None if the spread is small.
+
+    Draining and unresponsive workers are ignored.
+    """
     workers = [one for one in status.workers if one["state"] == "up"]
     workers.sort(key=lambda one: one["connections"])
     if not workers or workers[-1]["connections"] - workers[0]["connections"] < DIFFERENCE_MIN:

@@ -118,7 +118,10 @@ def _redacted(name: str, value: str) -> str:
 
 
 def _expected(file: str | None) -> dict[str, str]:
-    """The values of a configuration file, or the defaults, except for `dir`."""
+    """Return each directive's value according to `file`, or its default if `file` is None.
+
+    `dir` is left out.
+    """
     from router.config import DIRECTIVES, Config, ConfigError
     from router.config.reader import read_text
 

@@ -51,9 +51,9 @@ class Member:
 
     @property
     def pid(self) -> int | None:
-        """The serving process's PID, or None after exit.
+        """The PID of the member's running server, or None if it has exited.
 
-        An upgrade replaces it within its session.
+        After a live upgrade, this is the PID of the new process, which has the same session ID.
         """
         if self.process.poll() is None:
             return self.process.pid
@@ -94,7 +94,7 @@ def _launch(role: str, log: Path) -> subprocess.Popen[bytes]:
 
 
 class Demo:
-    """The demo's processes, on consecutive ports. They exit with this one, even after kill -9."""
+    """The demo's processes, on consecutive ports. They exit when shardctl does, even on kill -9."""
 
     def __init__(self, directory: Path, first_port: int, min_sync_replicas: int = 0) -> None:
         self.directory = directory

@@ -50,7 +50,10 @@ class Visitor(threading.Thread):
 
 
 def show_splits(target: Target) -> Iterator[None]:
-    """Split and merge the server's shards in turn, yielding whenever there is a pause."""
+    """Split and merge the server's shards endlessly, while a client keeps writing.
+
+    Between changes, yield repeatedly, so that the caller can sleep or stop.
+    """
     visitor = Visitor(target)
     with Client(target) as client:
         client.call_patiently("DEBUG", "POPULATE", str(KEYS))

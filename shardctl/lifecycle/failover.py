@@ -34,7 +34,10 @@ def failover(target: Target, as_json: bool, group: str) -> None:
 
 
 def move_primary_away(target: Target) -> None:
-    """Fail over before a restart or upgrade. Servers after 0.3.0 hand over by themselves."""
+    """If `target` is its group's primary, fail over to a replica before a restart or upgrade.
+
+    For servers newer than 0.3.0 this only prints a notice, as they fail over by themselves.
+    """
     with Client(target) as client:
         if not _leads_group(client):
             return
@@ -80,7 +83,10 @@ def _switch(target: Target, group: str) -> tuple[str, str, str]:
 
 
 def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
-    """Connect to a sentinel. Also return the target's group, if the target is a server."""
+    """Return a connection to a sentinel, and the name of the group that `target` belongs to.
+
+    If `target` is itself a sentinel, connect to it and return "" as the group.
+    """
     from router.config.endpoints import endpoints_of  # shardctl starts without the server's code
 
     with Client(target, exact=True) as client:

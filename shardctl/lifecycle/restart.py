@@ -64,7 +64,7 @@ def restart(target: Target, as_json: bool, what: str, number: int | None, grace:
 
 
 def _all(client: Client, what: str) -> list[str]:
-    """The names of all workers, or shards."""
+    """Return names such as "worker 0" for all processes of a kind: "workers" or "shards"."""
     text = client.call("INFO", what)
     for line in text.splitlines():
         name, _, count = line.partition(":")

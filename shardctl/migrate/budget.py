@@ -1,4 +1,7 @@
-"""Bounds the reply bytes in flight. They count towards maxmemory, so a server evicts for them."""
+"""Limits the total size of the replies that a migration requests at once.
+
+Pending replies count towards the server's maxmemory, so large ones would make it evict keys.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ Sizes = Mapping[str, int | None]
 
 
 def measure(server: Server, keys: Sequence[str], samples: int = 0) -> dict[str, int | None]:
-    """Return the size of each value. Without MEMORY USAGE, only strings can be measured."""
+    """Return each key's size in bytes, or None where it is unknown.
+
+    `samples` is passed to MEMORY USAGE. If that command is refused, only strings can be measured.
+    """
     sizes: dict[str, int | None] = dict.fromkeys(keys)
     commands: list[tuple[str, ...]] = [
         ("MEMORY", "USAGE", key, "SAMPLES", str(samples)) for key in keys
@@ -34,7 +40,7 @@ def measure(server: Server, keys: Sequence[str], samples: int = 0) -> dict[str, 
 
 
 class Budget:
-    """The memory that a server can currently spare."""
+    """Sizes batches of reads so that their replies fit in a server's free memory."""
 
     def __init__(self, server: Server) -> None:
         memory = server.optional_info("memory")

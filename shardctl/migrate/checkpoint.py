@@ -1,7 +1,4 @@
-"""A scan migration's progress.
-
-It is stored in a key on the target, so it cannot outlive the data.
-"""
+"""A scan migration's progress, stored in a key on the target so that it is lost with the data."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ class Checkpoint:
 
     @classmethod
     def load(cls, target: Server, source: str) -> Checkpoint | None:
-        """The checkpoint of an unfinished migration from this source."""
+        """Read from the target the checkpoint of an unfinished migration from `source`, or None."""
         target.select(0)
         try:
             found = cls(**json.loads(target.optional("GET", KEY)))

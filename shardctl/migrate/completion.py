@@ -37,7 +37,10 @@ class Completion:
         self._has_sentinels = group.has_sentinels(target)
 
     def require_ready(self) -> None:
-        """Find the failures that can be found while the source still takes writes."""
+        """Raise MigrationError if the target exceeds maxmemory or cannot persist its data.
+
+        Call this before the cutover, while the source still accepts writes.
+        """
         target = self._target
         free = free_bytes(target.info("memory"))
         if free is not None and free < 0:
@@ -51,7 +54,10 @@ class Completion:
             self._save()
 
     def finish(self, source: Server, search: SearchOptions) -> None:
-        """Run the final steps. The target must already be a primary."""
+        """Copy the search indexes and aliases, persist the target, and check that it lost no keys.
+
+        The target must already be a primary. Raises MigrationError.
+        """
         try:
             if not self._has_sentinels:  # it would promote a target that they have demoted
                 stay_primary(self._target)

@@ -46,7 +46,11 @@ def cut_over(
     busy: Sequence[BusyKeys],
     left_out: LeftOut,
 ) -> Cutover:
-    """Promote the target. After a failure before that, the source takes writes again."""
+    """Make the source reject writes, wait for the target to catch up, and promote the target.
+
+    If a step before the promotion fails, the source accepts writes again. `standbys` are the
+    source's replicas, and `busy` the keys that must still be compared.
+    """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     before = {node.address: node.settings(*FENCE) for node in nodes}
     undo = f"CONFIG SET {MIN_REPLICAS} {before[sources[0].address][MIN_REPLICAS]}"

@@ -61,7 +61,11 @@ class Stream:
         self.offset = offset  # the batches so far cover at least this much of the stream
 
     def feed(self, data: bytes) -> bytes:
-        """The batch that `data` completes. Raises SourceChanged, ProtocolError."""
+        """Parse more of the replication stream, and return the commands that are now complete.
+
+        The result is RESP that starts with a SELECT and holds only whole transactions, or b"".
+        Raises SourceChanged, ProtocolError.
+        """
         batch: list[bytes] = []
         for words in self._scanner.feed(data):
             name = words[0].upper()

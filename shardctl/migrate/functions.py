@@ -8,7 +8,7 @@ from shardctl.migrate.servers import MigrationError, Server
 
 
 def libraries(servers: Sequence[Server]) -> dict[str, str] | None:
-    """The code of all libraries by name; None if FUNCTION is disabled.
+    """Map each function library's name to its code. Return None if FUNCTION is disabled.
 
     Raises MigrationError if two nodes disagree on a library.
     """
@@ -30,7 +30,10 @@ def libraries(servers: Sequence[Server]) -> dict[str, str] | None:
 
 
 def replacing_libraries(sources: Sequence[Server]) -> list[tuple[str, ...]]:
-    """The commands that give a server exactly the libraries of the source, if those are known."""
+    """Return the commands that replace a server's function libraries with the source's.
+
+    Return [] if the source has disabled FUNCTION.
+    """
     found = libraries(sources)
     if found is None:
         return []

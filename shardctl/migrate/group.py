@@ -1,4 +1,7 @@
-"""A target that Sentinel monitors. It must stay the primary, so only a scan can fill it."""
+"""Checks for a migration target that Sentinel monitors.
+
+Such a target must stay the primary, so it can be filled only with --mode scan.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +42,10 @@ def findings(target: Server, *, is_scan: bool) -> Iterator[Finding]:
 
 
 def await_replicas(target: Server, history: str) -> None:
-    """Wait until any of the target's replicas could take over. Raises MigrationError.
+    """Wait until all of the target's replicas have caught up, so that a failover loses no keys.
 
-    A primary that has been deposed lacks a replica.
+    Raises MigrationError on timeout, or if the target's replication ID is no longer `history`. A
+    missing replica prevents success, since it may have been promoted in the target's place.
     """
     goal = target.replication()
     deadline = time.monotonic() + target.address.timeout_seconds

@@ -31,7 +31,7 @@ def may_have_other_types(source: Server) -> bool:
 
 
 def module_commands(address: Target) -> set[str]:
-    """The lower-case names of a server's module commands; none if it refuses COMMAND."""
+    """Return the lower-case names of a server's module commands, or none if it refuses COMMAND."""
     with closing(Server(address)) as source:
         commands = source.optional("COMMAND") or ()
     return {name.lower() for name, _, flags, *_ in commands if "module" in flags}

@@ -53,7 +53,10 @@ def missing_on_target(target: Server, *, is_scan: bool) -> list[str]:
 
 
 def has_known_dump_format(source: Server) -> bool:
-    """Return whether we can read the source's DUMP format, judged by one small key, if any."""
+    """Return whether shardis can read the source's DUMP format, by trying one small key.
+
+    Return True if there is no key to try.
+    """
     from persistence.rdb.dump import is_intact
 
     batches = (batch for db in source.key_counts() for batch in source.scan(db))

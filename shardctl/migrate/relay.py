@@ -71,7 +71,10 @@ def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> I
 
 
 class Relay:
-    """The target's primary. It serves one full sync, to a client that has its random password."""
+    """Acts as the target's primary, and sends it the merged data of the source's primaries.
+
+    It serves one full sync, and only to a client that knows its random password.
+    """
 
     def __init__(
         self,
@@ -116,7 +119,10 @@ class Relay:
         return Replication(id=self._replid, offset=self._buffer.offset)
 
     def catch_up(self, source: Server, target: Server) -> int:
-        """Wait until the target has applied one primary's writes. Return the target's offset."""
+        """Wait until the target has applied all writes so far of the primary `source`.
+
+        Return the replication offset that the target has reached.
+        """
         feed = next(one for one in self._feeds if one.address == source.address)
         goal = source.replication()
         if goal.link is not None or goal.id != feed.replid:
@@ -130,16 +136,20 @@ class Relay:
         return catch_up(self, target)
 
     def finish(self, sources: Sequence[Server], target: Server) -> int:
-        """Deliver a fenced source's last writes and functions. Return the target's offset."""
+        """Deliver the source's last writes and its functions, and return the target's offset.
+
+        The source must already be rejecting writes.
+        """
         self._topology.require_unchanged()
         for words in replacing_libraries(sources):
             self._buffer.append(encode([word.encode(errors="surrogateescape") for word in words]))
         return max(self.catch_up(source, target) for source in sources)
 
     def left_out(self, source: Server) -> list[str] | None:
-        """Return key names that include all of one primary's unsupported keys.
+        """Return the names of the keys of `source` that may have been skipped as unsupported.
 
-        Return None if unsupported keys are relayed.
+        Every skipped key is listed, but other keys may be too. Return None if the relay does not
+        skip unsupported types.
         """
         types = next(one for one in self._feeds if one.address == source.address).types
         if types is None:

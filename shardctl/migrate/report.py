@@ -23,7 +23,10 @@ class Report:
 
     @property
     def is_interactive(self) -> bool:
-        """Optional questions need a terminal, so that they never consume a script's answers."""
+        """Whether optional questions may be asked: stdin is a terminal, without --yes or --json.
+
+        Piped input is excluded so that such a question never consumes a script's answers.
+        """
         return not self.quiet and not self.yes and sys.stdin.isatty()
 
     def say(self, text: str) -> None:
@@ -40,7 +43,10 @@ class Report:
             self.say(line)
 
     def confirm(self, question: str, declined: str) -> bool:
-        """Ask for the cutover, at most once."""
+        """Ask the operator to confirm the cutover, and return whether to go ahead.
+
+        Print `declined` on a no. After a yes, or with --yes, return True without asking.
+        """
         if self.yes or self.quiet:
             return self.yes
         try:

@@ -13,7 +13,7 @@ UNAVAILABLE: Final = ("ERR unknown", "NOPERM")
 
 
 def obstacle(target: Server) -> str:
-    """Why `replicaof` cannot be removed from the target's configuration; empty if it can."""
+    """Return why `replicaof` cannot be removed from the target's config file, or else ""."""
     error = target.refusal(*COMMAND, "CHECK")
     return "" if error.startswith(UNAVAILABLE) else error.removeprefix("ERR ")
 

@@ -72,9 +72,10 @@ class ScanMigration:
         )
 
     def _complete(self, completion: Completion, sources: Sequence[Server], target: Server) -> None:
-        """Finish the migration.
+        """Delete the checkpoint from the target, then run the migration's final steps and checks.
 
-        The checkpoint must not be saved with the data, but a failure needs it to resume.
+        The checkpoint goes first so that it is not persisted with the data. On a MigrationError it
+        is put back, so that the migration can resume.
         """
         checkpoint = Checkpoint.load(target, self.name) or Checkpoint(self.name)
         counters = [_write_counters(source) for source in sources]
@@ -234,7 +235,10 @@ def _absent(source: Server, database: int, keys: list[str]) -> list[str]:
 
 
 def _write_counters(source: Server) -> list[object]:
-    """Values that change with every write. Empty if all are missing or 0, as a proxy's may be."""
+    """Return statistics that change with every write, to detect writes between two calls.
+
+    Return [] if the counters are all missing or 0, as they may be behind a proxy.
+    """
     commands = source.optional("COMMAND") or []
     commands += [child for entry in commands for children in entry[9:10] for child in children]
     stats = source.optional_info("commandstats")
@@ -250,7 +254,7 @@ def _write_counters(source: Server) -> list[object]:
 
 
 def _permanent_keys(source: Server) -> int:
-    """A lower bound for the number of keys that cannot expire."""
+    """Return a lower bound for the number of the source's keys that have no TTL."""
     lines = source.optional_info("keyspace").items()
     databases = [parse_fields(line) for name, line in lines if DATABASE.fullmatch(name)]
     volatile = ("expires", "subexpiry", "keys_with_volatile_items")

@@ -47,7 +47,7 @@ def pairs(words: list[Any]) -> dict[str, Any]:
 
 
 def has_readable_indexes(source: Server) -> bool:
-    """Whether its snapshots hold the definitions in a format that shardis reads."""
+    """Return whether the source's RDB files store search indexes in a format that shardis reads."""
     modules = map(pairs, source.optional("MODULE", "LIST") or ())
     return any(
         one.get("name") == "search" and int(one["ver"]) >= READABLE_VERSION_MIN for one in modules
@@ -55,7 +55,10 @@ def has_readable_indexes(source: Server) -> bool:
 
 
 def create_command(reply: list[Any]) -> list[str]:
-    """The FT.CREATE for a RESP2 reply of FT.INFO. Raises LookupError for an unknown layout."""
+    """Build the FT.CREATE command that recreates an index from its RESP2 FT.INFO reply.
+
+    Raises LookupError if the reply has an unknown layout.
+    """
     info = pairs(reply)
     definition = pairs(info["index_definition"])
     prefixes = definition.get("prefixes") or [""]
@@ -89,7 +92,10 @@ def field_arguments(attribute: list[Any]) -> list[Any]:
 
 
 def definitions(source: Server) -> Iterator[tuple[str, list[str] | None]]:
-    """Each index with its FT.CREATE, or None if that is unknown. All nodes have all indexes."""
+    """Yield each search index's name with its FT.CREATE command, or with None if that is unknown.
+
+    One node is enough for a cluster, because every node has all indexes.
+    """
     for name in sorted(source.optional("FT._LIST") or ()):
         try:
             yield name, create_command(source.optional("FT.INFO", name) or [])
@@ -98,7 +104,7 @@ def definitions(source: Server) -> Iterator[tuple[str, list[str] | None]]:
 
 
 def problem_with(command: list[str] | None) -> str:
-    """Why this server would refuse a definition; empty if it would not."""
+    """Return why shardis would refuse this FT.CREATE command, or "" if it would accept it."""
     from protocol.errors import CommandError
     from shards.modules.search.schema.parser import parse_create
 
@@ -188,7 +194,10 @@ def _copy_synonyms(name: str, source: Server, target: Server, report: Report) ->
 
 
 def _await_build(name: str, source: Server, target: Server, report: Report) -> str:
-    """Wait for an index to be built, and return what it lacks, if anything."""
+    """Wait until the target has built the search index `name`, then compare it with the source's.
+
+    Return a message if it lacks fields or documents, otherwise "".
+    """
     with report.progress_bar() as progress:
         while int((ours := pairs(target.call("FT.INFO", name)))["indexing"]):
             progress("Building search indexes", int(100 * float(ours["percent_indexed"])), 100)

@@ -71,12 +71,12 @@ class Server(Client):
         return peer == self.local_host or ip_address(peer).is_loopback
 
     def refusal(self, *words: str) -> str:
-        """The error that a command gets; empty if it succeeds."""
+        """Run a command, and return its error message, or "" if it succeeds."""
         (reply,) = self.call_all([words])
         return str(reply) if isinstance(reply, ServerError) else ""
 
     def optional(self, *words: str) -> Any:
-        """The reply to a command that may be disabled; None for an error."""
+        """Run a command that may be disabled, and return its reply, or None for an error reply."""
         (reply,) = self.call_all([words])
         return None if isinstance(reply, ServerError) else reply
 
@@ -107,7 +107,7 @@ class Server(Client):
         return parse_info(str(self.call("INFO", *sections)))
 
     def version(self) -> tuple[int, ...]:
-        """The Redis version that the server is, or is compatible with, with its patch level."""
+        """Return the server's Redis version (or compatible version) as (major, minor, patch)."""
         return parse_version(self.info("server").get("redis_version", ""))
 
     def replication(self) -> Replication:
@@ -164,7 +164,10 @@ class Server(Client):
 
 
 class Source(Server):
-    """The old server. Its errors name it, so that they are not taken for the target's."""
+    """A connection to the server being migrated from.
+
+    Its error messages name the source, so that they are not mistaken for the target's.
+    """
 
     def __init__(self, target: Target) -> None:
         self._is_connecting = True  # AUTH goes through `call`
@@ -203,7 +206,7 @@ def blaming(source: Target, *, is_connecting: bool = False) -> Iterator[None]:
 
 
 def _tls_advice(source: Target, error: Exception) -> str:
-    """The likely remedy if the first exchange with a source fails."""
+    """Return a TLS hint for an error in connecting to the source, or "" if none applies."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in UNKNOWN_CA_CODES:
             return "Pass the certificate of the CA that signed the source's with --from-cacert."
@@ -216,5 +219,5 @@ def _tls_advice(source: Target, error: Exception) -> str:
 
 
 def parse_version(text: str) -> tuple[int, ...]:
-    """Major version, minor version and patch level."""
+    """Parse a version string into (major, minor, patch)."""
     return tuple(int(part) for part in text.split(".")[:3] if part.isdecimal())

@@ -62,9 +62,9 @@ def how_to_keep(copied: Mapping[str, str], target: Server) -> str:
 
 
 def _visible(source: Server) -> dict[str, str]:
-    """Return the source's settings as far as they can be read.
+    """Return the source's settings, as far as they can be read.
 
-    Managed services disable CONFIG, but INFO shows all but the keyspace events.
+    Managed services disable CONFIG, but INFO shows each of them except notify-keyspace-events.
     """
     info: Mapping[str, str] = source.info()
     values = {

@@ -40,7 +40,7 @@ class StreamBuffer:
             self._changed.notify()
 
     def take(self, timeout_seconds: float) -> bytes:
-        """The next bytes, or none after the timeout. Raises OSError."""
+        """Remove and return the next buffered bytes, or b"" after the timeout. Raises OSError."""
         with self._changed:
             if not self._size:
                 self._changed.wait(timeout_seconds)

@@ -1,4 +1,4 @@
-"""What the source has and the target lacks, which clients would only notice after the cutover."""
+"""Warns of what the source has and the target lacks, before clients notice it at the cutover."""
 
 from __future__ import annotations
 
@@ -80,7 +80,10 @@ def _limits(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def is_higher(theirs: str, ours: str) -> bool:
-    """Whether any number in a setting allows more. A percentage is not compared with bytes."""
+    """Return whether any limit in the setting `theirs` exceeds the matching limit in `ours`.
+
+    0 means unlimited. A percentage is not compared with a byte count.
+    """
 
     def allowed(word: str) -> float:
         return int(word.removesuffix("%")) or math.inf

@@ -31,18 +31,25 @@ class Primary(Protocol):
 
 
 class Link(Protocol):
-    """The path of the source's writes to the target."""
+    """How the source's writes reach the target: by direct replication, or through a relay."""
 
     def catch_up(self, source: Server, target: Server) -> int:
-        """Wait until the target has applied one primary's writes. Return the target's offset."""
+        """Wait until the target has applied all writes so far of the primary `source`.
+
+        Return the replication offset that the target has reached.
+        """
 
     def finish(self, sources: Sequence[Server], target: Server) -> int:
-        """Deliver the remaining writes of a fenced source. Return the target's offset."""
+        """Deliver the source's remaining writes, and return the target's replication offset.
+
+        The source must already be rejecting writes.
+        """
 
     def left_out(self, source: Server) -> list[str] | None:
-        """Return key names that include all of one primary's unsupported keys.
+        """Return the names of the keys of `source` that may have been skipped as unsupported.
 
-        Return None if no key is left out.
+        Every skipped key is listed, but other keys may be too. Return None if this link skips no
+        keys.
         """
 
 
@@ -68,7 +75,11 @@ def follows(target: Server, source: Server) -> bool:
 
 
 def sync(source: Primary, target: Server, progress: Progress) -> None:
-    """Start or resume replication. A link started here is removed if the full sync fails."""
+    """Make the target replicate `source`, and wait until it has nearly caught up.
+
+    If the full sync fails, the target becomes a primary again, unless it was already a replica
+    before this call.
+    """
     address, resumed = source.address, target.replication().link is not None
     wanted = address.user, address.password, "yes" if address.tls else "no"
     before = target.settings(*LINK_SETTINGS)
@@ -107,7 +118,10 @@ def catch_up(source: Primary, target: Server) -> int:
 
 
 def _applied(source: Primary, target: Server) -> int:
-    """The target's offset in the source's history. Raises MigrationError without a link."""
+    """Return the replication offset that the target has applied.
+
+    Raises MigrationError unless the target is connected to `source`, and that is still a primary.
+    """
     ours, theirs = target.replication(), source.replication()
     if ours.link is None or ours.link.state != "up":
         cause = f": {ours.link.error}" if ours.link and ours.link.error else "."
@@ -120,9 +134,10 @@ def _applied(source: Primary, target: Server) -> int:
 
 
 def _wait_for_link(source: Primary, target: Server, progress: Progress) -> None:
-    """Wait until the target serves the source's data.
+    """Wait until the target has finished its full sync and serves the source's data.
 
-    Give up when the link has been down with an error for the timeout, or keeps restarting.
+    Give up if the replication link stays down with an error for the whole timeout, or if the sync
+    keeps restarting.
     """
     failing_seconds, broken_transfers, received = 0.0, 0, 0
     while True:

@@ -18,14 +18,18 @@ DRIFT_ADVICE: Final = "Have clients pass TIMESTAMP until the cutover, or use --m
 
 
 def may_drift(source: Server) -> bool:
-    """Whether a source may be sending increments without their timestamps."""
+    """Return whether replicated time series samples may get other timestamps on the target.
+
+    That is so if the source is not shardis and has run TS.INCRBY or TS.DECRBY, which it may
+    replicate without a timestamp.
+    """
     used = {name.lower() for name in source.optional_info("commandstats")}
     increments = used & {"cmdstat_ts.incrby", "cmdstat_ts.decrby"}
     return bool(increments) and "shardis_version" not in source.info("server")
 
 
 def _describe(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """TS.INFO of those keys that the server has as series."""
+    """Yield (key, TS.INFO fields) for each of `keys` that is a time series on the server."""
     for key, info in zip(keys, server.call_all([("TS.INFO", key) for key in keys]), strict=True):
         if isinstance(info, list):
             yield key, dict(zip(info[::2], info[1::2], strict=True))
@@ -48,7 +52,10 @@ def _series_on(server: Server) -> Iterator[list[str]]:
 
 
 def recreate_rules(sources: Sequence[Server], target: Server) -> None:
-    """Give the copied series the rules of their originals. It may be repeated."""
+    """Give each time series on the target the compaction rules that it has on the source.
+
+    Calling this again is safe.
+    """
     for database in target.key_counts():
         target.select(database)
         for keys in _series_on(target):

@@ -36,7 +36,10 @@ class Topology:
         return owners
 
     def current(self) -> Topology:
-        """Ask the first node that answers. Raises MigrationError unless the source is stable."""
+        """Fetch the source's current topology from the first of its nodes that is reachable.
+
+        Raises MigrationError if the source is down, failing over or resharding.
+        """
         errors = []
         for address in (*self.primaries, *self.standbys):
             try:

@@ -53,7 +53,11 @@ class Decoder:
             self._keyspace.delete(0, KEY)
 
     def document(self, payload: str | None) -> tuple[object, Sequence[float]]:
-        """Decode a JSON value's payload. Return it with 0.0 for each float, and those floats."""
+        """Decode the DUMP payload of a JSON key, and return (document, floats).
+
+        Each float in the document is replaced by 0.0 and listed in `floats`, so that floats can be
+        compared with a tolerance.
+        """
         numbers = array("d")
 
         def set_aside(text: str) -> float:

@@ -15,7 +15,10 @@ SAMPLED_ELEMENTS: Final = 10_000
 
 
 def element_batches(server: Server, key: str, names: Sequence[str] | None) -> Iterator[list[str]]:
-    """The given elements, or all for None, in batches whose contents the server can send."""
+    """Yield a vector set's element names in batches small enough for the server's free memory.
+
+    The batches cover `names`, or all elements if that is None.
+    """
     count = server.optional("VCARD", key)
     if not count:
         return

@@ -76,9 +76,10 @@ class Verifier:
         self._has_field_ttls = any(map(FIELD_TTLS.search, lines))
 
     def sample(self, limit: int, progress: Progress) -> tuple[int, list[BusyKeys]]:
-        """Compare about `limit` keys per primary and database, or all keys for 0.
+        """Compare about `limit` keys per primary and database, or all keys if `limit` is 0.
 
-        Return how many were compared, and the busy keys, which still differ.
+        Return the number of keys compared, and for each primary the keys that still differ. Those
+        may just be written often ("busy"), so `finish` compares them again.
         """
         counts = [source.key_counts() for source in self._sources]
         total = sum(min(count, limit or count) for node in counts for count in node.values())
@@ -106,9 +107,10 @@ class Verifier:
         return compared, busy
 
     def finish(self, busy: Sequence[BusyKeys], left_out: LeftOut) -> int:
-        """Compare the busy keys and all key counts while writes are paused.
+        """With writes paused, compare all key counts and the keys that differed earlier (`busy`).
 
-        Return the key count, and fill in `left_out`.
+        Return the target's key count, and add the skipped unsupported keys to `left_out`. Raises
+        MigrationError on any difference.
         """
         theirs: Counter[int] = Counter()
         for source, databases in zip(self._sources, busy, strict=True):
@@ -171,7 +173,10 @@ class Verifier:
     def _differing_elements(
         self, source: Server, key: str, names: Sequence[str] | None = None
     ) -> list[str]:
-        """Compare some or all elements of a vector set in the selected database."""
+        """Return the elements of the vector set `key` that differ between source and target.
+
+        Compare only `names`, or all elements if that is None. The key's database must be selected.
+        """
         differing: list[str] = []
         for batch in element_batches(source, key, names):
             left = batch
@@ -238,7 +243,11 @@ def _reply_sizes(server: Server, values: dict[str, Value]) -> dict[str, int | No
 
 
 def _read_dumps(server: Server, values: dict[str, Value]) -> None:
-    """Fill in module values, which have no command in common for reading a part."""
+    """Fill in the lengths and digests of `values`, which have module types, using DUMP.
+
+    Module types have no common command for reading part of a value. A value too large to dump gets
+    no digest.
+    """
     if not values:
         return
     from shardctl.migrate.values import Decoder  # needs the compiled extensions
@@ -261,7 +270,7 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
 
 
 def _set_digest(value: Value, reply: Any) -> None:
-    """Hash a reply without what depends on the server: order, float format and encoding."""
+    """Set `value.digest` to a hash of the reply that ignores order, float format and encoding."""
     match value.type, reply:
         case "set", list():
             reply = sorted(reply)

@@ -25,7 +25,10 @@ Key = tuple[int, int, str, str]
 
 
 def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
-    """All keys of all databases with their sizes. O(N)"""
+    """Yield (bytes, database, type, name) for each key that matches `pattern`, in any database.
+
+    Sleep for `pause_seconds` between SCAN calls. O(N)
+    """
     fields = parse_info(str(client.call("INFO", "keyspace")))
     for database in sorted(int(name[2:]) for name in fields if name[:2] == "db"):
         client.call("SELECT", str(database))

@@ -87,7 +87,7 @@ def _status(client: Client) -> dict[str, Any]:
 
 
 def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
-    """The rules in effect, and those of the next start."""
+    """Return the key group rules now in effect, and the rules that the next start will use."""
     learned = KeyGroups.decode(status.get("learned", NONE)).rules
     return KeyGroups.decode(status["active"]).marked(learned), KeyGroups.decode(status["next"])
 
@@ -105,7 +105,10 @@ def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | No
 
 
 def _regroup(client: Client, prefix: str, form: str | None) -> dict[str, Any]:
-    """Apply a change online, after any that is in progress. Returns the new status."""
+    """Add a key group rule on the running server, or remove it if `form` is None.
+
+    Wait for any earlier change and then for this one, and return the new regrouping status.
+    """
     _await_regrouping(client)
     client.call("SHARDIS", "REGROUP", prefix, *([] if form is None else [form]))
     status = _await_regrouping(client)

@@ -132,7 +132,7 @@ def jobs(client: Client) -> list[Job]:
 
 
 def is_auto(client: Client) -> bool:
-    """Whether the server chooses its own shape."""
+    """Return whether the server chooses its shard count itself (`shards auto`)."""
     with contextlib.suppress(ServerError):  # an ACL may allow only the moves
         return bool(json.loads(call_admin(client, "SHARDS")).get("shape", {}).get("mode") == "auto")
     return False

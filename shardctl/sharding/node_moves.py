@@ -35,7 +35,7 @@ class Primaries(contextlib.ExitStack):
         self.owners: list[int] = []
 
     def connect(self) -> None:
-        """Find the primaries. Exits unless it is safe to move slots between them."""
+        """Find the cluster's primaries and connect to each. Exit if moving slots is unsafe."""
         with Client(self.seed) as client:
             if not is_node(client):
                 refuse(
@@ -75,7 +75,10 @@ class Primaries(contextlib.ExitStack):
         return tuple(owners)
 
     def check_databases(self, moves: Sequence[tuple[list[int], int, int]]) -> None:
-        """Exits if a source has keys in a database that its target lacks."""
+        """Exit if the source of a move has keys in a database that the move's target lacks.
+
+        Each move is (slots, source index, target index).
+        """
         for source, target in sorted({(source, target) for _, source, target in moves}):
             try:
                 for database in used_databases(self.clients[source]):
@@ -95,7 +98,10 @@ class Primaries(contextlib.ExitStack):
             ) from None
 
     def index_of(self, name: str) -> int:
-        """The primary with this address or unique ID prefix. Raises ValueError."""
+        """Return the index of the primary whose address is `name`, or whose ID starts with `name`.
+
+        Raises ValueError unless exactly one primary matches.
+        """
         (index,) = (
             index
             for index, node in enumerate(self.nodes)
@@ -105,14 +111,17 @@ class Primaries(contextlib.ExitStack):
 
 
 def used_databases(client: Client) -> list[int]:
-    """Database 0, and any other with keys: Valkey has several with `cluster-databases`."""
+    """Return database 0 and every other database that has keys.
+
+    A Valkey cluster node can have several, with `cluster-databases`.
+    """
     names = parse_info(client.call("INFO", "keyspace"))
     return sorted({0, *(int(name.removeprefix("db")) for name in names)})
 
 
 @contextlib.contextmanager
 def selected(client: Client, database: int) -> Iterator[None]:
-    """Work in a database, and return to database 0 unless that work fails."""
+    """Select `database` for the block, then select database 0 again unless the block raises."""
     if database:
         client.call("SELECT", str(database))
     yield
@@ -156,7 +165,10 @@ class Mover:
             self._auth = ["AUTH2", seed.user, seed.password]
 
     def run(self, moves: Sequence[tuple[list[int], int, int]], *, quiet: bool) -> list[Job]:
-        """Carry out (slots, source, target) in order, and return the finished jobs."""
+        """Run each (slots, source, target) move in order, and return the finished jobs.
+
+        Source and target are indexes of primaries. `quiet` hides the progress bars.
+        """
         signals = signal.SIGINT, signal.SIGTERM
         previous = {number: signal.signal(number, self._interrupt) for number in signals}
         try:

@@ -62,7 +62,10 @@ def parse_weights(texts: Sequence[str], shards: int) -> list[float]:
 
 
 def take_loads(client: Client, by: str) -> list[float]:
-    """Return each slot's load by the given measure. Raises ServerError, ProtocolError, OSError."""
+    """Return each slot's load, as measured by `by`: keys, slots (1 each), memory or operations.
+
+    Raises ServerError, ProtocolError, OSError.
+    """
     if by == "keys":
         return list(json.loads(call_admin(client, "SLOT-KEYS")))
     if by == "slots":
@@ -91,9 +94,10 @@ def take_plan(
 
 
 def _planned_shards(status: Status, weights: Sequence[str]) -> int:
-    """Return the number of shards to plan for.
+    """Return the number of shards to spread the slots over.
 
-    Unless its count is fixed, a server starts the shards that a move names.
+    This may exceed the current count: unless that count is fixed, the server starts a new shard
+    when slots are moved to it.
     """
     count, shape = len(status.shards), status.shape
     if shape.get("mode", "fixed") == "fixed":
@@ -104,7 +108,10 @@ def _planned_shards(status: Status, weights: Sequence[str]) -> int:
 
 
 def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
-    """Drop the moves if the imbalance is within the threshold, unless they drain an owner."""
+    """Clear the plan's moves if the imbalance is within `threshold` percent.
+
+    The moves are kept if they empty a shard or node whose share is 0.
+    """
     drains = any(shares[source] == 0 for _, source, _ in plan.moves)
     if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
         plan.moves.clear()

@@ -48,7 +48,11 @@ class Shard(NamedTuple):
 
 
 def rebuild_before_flush(directory: Path, target: Path) -> Point:
-    """Write an RDB file. Raises BackupError, OSError."""
+    """Write to the RDB file `target` the dataset from just before the last FLUSHALL or FLUSHDB.
+
+    It is read from the AOFs in `directory`. Return a description of that point in time. Raises
+    BackupError, OSError.
+    """
     try:
         root = place_of(directory)
         logs = logs_in(root)
@@ -77,7 +81,10 @@ def rebuild_before_flush(directory: Path, target: Path) -> Point:
 def _shards_at_flush(
     root: Path, logs: list[tuple[Path, Manifest]]
 ) -> tuple[dict[int, Shard], Slots]:
-    """The shards that ran the last flush, and their slot map if it is recorded."""
+    """Return the shards whose AOFs contain the last flush, by index, and the slot map of that time.
+
+    The slot map is empty if the AOF names none. Raises BackupError.
+    """
     shards = {index: one for index, log in enumerate(logs) if (one := _read_shard(*log))}
     if not shards:
         raise BackupError(f"{root} has no FLUSHALL or FLUSHDB since its last AOF rewrite")
@@ -146,7 +153,10 @@ def _last_flush(paths: list[Path]) -> Found | None:
 
 
 def _records(path: Path) -> Iterator[tuple[int, int, list[bytes]]]:
-    """Start, end and abbreviated words of each command and annotation, up to a torn end."""
+    """Yield (start offset, end offset, words) for each command and annotation in an AOF file.
+
+    Long words are cut short. A truncated last command is skipped.
+    """
     size, start = written_size(path), 0
     with path.open("rb") as file:
 

@@ -43,7 +43,10 @@ WITHOUT_REDIS: Final = ". Otherwise start a server on a copy of this AOF, and ch
 
 
 def aof_files(path: Path) -> list[Path]:
-    """The files of the AOF at `path`, in order; none if it is not an AOF. Raises BackupError."""
+    """Return the files of the AOF at `path` in replay order, or [] if it is not an AOF.
+
+    Raises BackupError.
+    """
     if path.is_dir():
         found = list(path.glob(f"*{MANIFEST_ENDING}"))
         if len(found) != 1:
@@ -74,7 +77,7 @@ def _listed(path: Path) -> list[Path]:
 
 
 def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
-    """Name the AOF files that end with zeros. Raises BackupError, OSError."""
+    """Yield a warning for each AOF file that ends with zero bytes. Raises BackupError, OSError."""
     for files in map(aof_files, sources):
         for path, size in zip(files, replayable_sizes(files), strict=True):
             if (zeros := path.stat().st_size - size) > (CHECKSUM_BYTES if is_rdb(path) else 0):
@@ -85,9 +88,10 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
 
 
 def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Context]:
-    """Replay the files. Raises BackupError unless every command applies.
+    """Replay AOF files into a new keyspace, and return it with its command context.
 
-    Only an import follows the JSON path rules of Redis; see shards/durability/aof_origin.
+    Raises BackupError if any command fails. Only with `is_import` can JSON paths be read as Redis
+    reads them; see shards/durability/aof_origin.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
@@ -126,9 +130,10 @@ def convert(
 
 
 def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
-    """Load an AOF's RDB preamble, if it has one.
+    """Load an AOF's RDB preamble into `keyspace`. Return (0, [], 0) if there is none.
 
-    Return the offset of the commands, the preamble's libraries and indexes, and the JSON rules.
+    Otherwise return the offset where the commands begin, the preamble's function libraries and
+    search indexes, and the version of the JSON path rules to replay the commands with.
     """
     with mapped(path) as data:
         if not has_signature(data):
@@ -144,9 +149,11 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
 
 
 def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: int) -> int:
-    """Return the JSON rules at the file's end.
+    """Replay an AOF file's commands from the offset `start` up to the offset `written`.
 
-    A torn end is accepted only before a tail of zeros, which import warns of.
+    `json_rules` is the version of the JSON path rules to start with. Return the version in effect
+    at the end. A truncated last command raises BackupError unless zero bytes follow it, in which
+    case import prints a warning.
     """
     with mapped(path) as data, memoryview(data)[: max(start, written)] as commands:
         has_zero_tail = len(commands) < len(data)

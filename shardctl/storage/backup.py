@@ -154,7 +154,10 @@ def _back_up(directory: Path, target: Target) -> int:
 
 
 def _copy_out(links: Path, directory: Path, second: int) -> int:
-    """Copy the server's temporary links, and return the size. Raises BackupError, OSError."""
+    """Copy the AOF files that the server has linked in `links` to the backup `directory`.
+
+    Record `second` as the backup's time, and return its size in bytes. Raises BackupError, OSError.
+    """
     from persistence.aof.backup import TIME_FILE, check, copy
     from persistence.files.durable import sync_below, sync_directory
 

@@ -25,9 +25,10 @@ Problem = tuple[bool, str]
 def problems(
     directory: Path, names: Names, *, aof: bool, is_stopped: bool = False
 ) -> list[Problem]:
-    """Check the AOF or the snapshot. Raises PermissionError.
+    """Return (is_fatal, message) for each problem that a server would find in its files at startup.
 
-    is_stopped: the files do not change, so the AOFs can be compared write by write.
+    Check the AOF if `aof` is set, otherwise the snapshot. With `is_stopped` the files cannot
+    change, so the shards' AOFs are also compared write by write. Raises PermissionError.
     """
     try:
         root = log_layout.place_of(directory) if aof else directory

@@ -25,11 +25,14 @@ Place = tuple[bytes, int]
 
 
 class _AllFoundError(Exception):
-    """Ends the search of a file early."""
+    """Raised to stop searching a file once every wanted module type has been found."""
 
 
 def module_keys(files: Sequence[BinaryIO]) -> dict[DataTypeInfo, Place]:
-    """One key of each module type in these files. Raises MergeError."""
+    """Map each module type in these RDB files to one example key and its database.
+
+    Raises MergeError.
+    """
     found: dict[DataTypeInfo, Place] = {}
     for file in files:
         if not os.fstat(file.fileno()).st_size:
@@ -47,7 +50,7 @@ def module_keys(files: Sequence[BinaryIO]) -> dict[DataTypeInfo, Place]:
 
 
 def _id(info: DataTypeInfo) -> bytes:
-    """The first bytes of a value of this type, whatever its encoding version."""
+    """Return the bytes that start every RDB value of this module type, in any encoding version."""
     return LENGTH_64_BITS + urlsafe_b64decode(info.name[:8])
 
 

@@ -71,7 +71,10 @@ def _joined(*warnings: str) -> str:
 
 
 def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
-    """Refuse module values that the server cannot load. Without a server, return a warning."""
+    """Raise MergeError if the files hold module types that the `wanted` server cannot load.
+
+    If `wanted` is None, return a warning that names any module types instead. Otherwise return "".
+    """
     if wanted is not None and set(MODULES) <= set(wanted.modules):
         return ""
     found = module_keys(files)
@@ -119,7 +122,7 @@ def describe_file(path: Path) -> Export:
 
 
 def _version(file: BinaryIO) -> int:
-    """Return a file's RDB version, or 0 without a signature, which is refused later."""
+    """Return a file's RDB version, or 0 if it has no RDB signature (it is refused later)."""
     digits = os.pread(file.fileno(), SIGNATURE_BYTES, 0)[-3:]
     return int(digits) if digits.isdigit() else 0
 

@@ -93,7 +93,7 @@ def _check_object(store: Store, name: str) -> None:
 
 
 def _is_current(data: Path, dbfilename: str) -> bool:
-    """Whether dir/dbfilename holds the whole last snapshot."""
+    """Return whether the file `dbfilename` in `data` holds the last snapshot of all shards."""
     from persistence.files.layout import read_manifest
     from persistence.files.merged_copy import Standing, standing
 
@@ -329,7 +329,7 @@ def _default_name(directory: Path, sources: tuple[Path | str, ...]) -> str:
 
 
 def _scratch() -> Path:
-    """A directory that is deleted when the command ends."""
+    """Create and return a temporary directory, which is deleted when the command ends."""
     return click.get_current_context().with_resource(scratch_directory())
 
 

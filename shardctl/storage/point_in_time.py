@@ -52,7 +52,10 @@ def await_archive(
 
 
 def recent_archive(source: Path | str, second: int | None) -> Archive:
-    """Give a running follower the time to upload what has just happened."""
+    """Open the backup at `source`, waiting briefly for a running follower to upload recent writes.
+
+    The wait ends once the backup reaches the Unix time `second`, or the present if that is None.
+    """
     now = time.time()
     wanted = now if second is None else min(now, second - 1)
 
@@ -74,7 +77,10 @@ def mention_earlier_history(archive: Archive) -> None:
 
 
 class Dataset:
-    """Writes an AOF below `directory`, and loads it. Raises ArchiveError, BackupError, OSError."""
+    """A backup's dataset at one point in time, loaded into memory.
+
+    Creating it writes an AOF below `directory`. Raises ArchiveError, BackupError, OSError.
+    """
 
     def __init__(
         self,
@@ -105,7 +111,10 @@ class Dataset:
             click.echo(printable(f"Warning: {warning}"), err=True)
 
     def _drop_staged_keys(self, incr: Path) -> None:
-        """Delete the keys that an undo in progress had staged, as it will never commit them."""
+        """Delete the temporary keys of any `shardctl undo` that was running at the restored time.
+
+        That undo will never commit them in the restored data.
+        """
         with incr.open("ab") as file:
             for database in filter(self.keyspace.size, range(self.context.databases)):
                 for keys in batched(staged_keys(Values(self.context, database))):
@@ -115,7 +124,7 @@ class Dataset:
         self.context.database = 0
 
     def count(self) -> tuple[int, int]:
-        """The keys in `databases`, and how many of them are past their deadline. O(keys)"""
+        """Return the number of keys in `databases`, and how many of them have expired. O(keys)"""
         keyspace, now_ms = self.keyspace, time.time() * 1000
         expired = sum(
             0 < (keyspace.expire_ms(database, key) or 0) <= now_ms

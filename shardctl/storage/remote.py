@@ -1,4 +1,4 @@
-"""s3:// for the commands that work on local files, by way of a temporary directory."""
+"""Adds s3:// support to commands that work on local files, through a temporary directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def scratch_directory() -> Iterator[Path]:
 
 @contextlib.contextmanager
 def failing_as(operation: str) -> Iterator[None]:
-    """Exit with the reason if a file or the store fails."""
+    """Exit with an error message about `operation` if the block hits a file or store error."""
     from persistence.aof.backup import BackupError
     from persistence.files.layout import LayoutError
 
@@ -35,7 +35,10 @@ def failing_as(operation: str) -> Iterator[None]:
 
 
 def locate(url: str, default_name: str) -> tuple[Store, str]:
-    """The store and name of one object. A bucket, or a URL that ends with /, is a folder."""
+    """Split an s3:// URL into a store and an object name.
+
+    If the URL names only a bucket, or ends with /, the object is `default_name`.
+    """
     folder, _, name = (url if "/" in url.removeprefix(S3) else f"{url}/").rpartition("/")
     return S3Store(folder), name or default_name
 
@@ -62,7 +65,7 @@ def upload_backup(directory: Path, store: Store) -> None:
 
 @contextlib.contextmanager
 def local_backup(source: Path | str) -> Iterator[Path]:
-    """The directory of a plain backup, downloaded if necessary."""
+    """Yield the local directory of a one-off (not continuous) backup, downloading it if needed."""
     from shardctl.archive.objects import unpack
 
     if isinstance(source, Path):

@@ -21,7 +21,10 @@ To write to a running group, use 'shardctl undo' or 'shardctl migrate --mode sca
 
 @contextlib.contextmanager
 def stopped(directory: Path) -> Iterator[None]:
-    """Exit if a server is using the directory. Otherwise none can start there during the block."""
+    """Lock a data directory for the block, so that no server can start there.
+
+    Exit if a server is already using it.
+    """
     from persistence.files.ownership import DirectoryInUse, owning
 
     with contextlib.ExitStack() as stack:
@@ -42,7 +45,10 @@ def require_stopped(directory: Path) -> None:
 
 
 def warn_if_member(directory: Path) -> None:
-    """Warn before replacing a group member's data. The caller must then delete MEMBER_FILE."""
+    """Print a warning if the data directory belongs to a member of a Sentinel group.
+
+    Call this before replacing the data. The caller must then delete MEMBER_FILE.
+    """
     from persistence.files.layout import MEMBER_FILE
 
     if (directory / MEMBER_FILE).exists():

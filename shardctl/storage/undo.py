@@ -240,7 +240,11 @@ def _restore(
 
 
 def _finish_interrupted(client: Client, request: str) -> bool:
-    """Clean up after an earlier undo, and return whether it had committed this request."""
+    """Delete the temporary keys that interrupted undos have left on the server.
+
+    Return True if one of those undos had already committed `request`, so that nothing remains to
+    do. Exit if that commit left some keys unrestored.
+    """
     from shardctl.undo import staging
 
     left = None
@@ -284,7 +288,11 @@ def _report(result: Result, as_json: bool) -> None:
 
 
 def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) -> Archive:
-    """Wait for the archive to catch up, or an earlier flush could be taken for the last one."""
+    """Return the backup once it reaches `second` or, for None, the server's position `now`.
+
+    Otherwise an earlier flush could be mistaken for the last one. Exit if that takes over `wait`
+    seconds; with a `wait` of 0, return the backup as it is.
+    """
     from shardctl.storage.point_in_time import await_archive
 
     def is_ready(archive: Archive) -> bool:
@@ -306,7 +314,10 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
 def _definitions(
     dataset: Dataset, client: Client, *, indexes: bool, functions: bool, overwrite: bool
 ) -> Iterator[tuple[str, list[str]]]:
-    """The commands for indexes and libraries, each with its line in the plan."""
+    """Yield (line to show in the plan, command) to restore search indexes and function libraries.
+
+    `indexes` and `functions` select which to restore. `overwrite` replaces existing libraries.
+    """
     from persistence.rdb.definitions import libraries_in, search_commands
     from shardctl.undo.plan import as_text
     from shards.modules.definitions import current_definitions

@@ -32,7 +32,10 @@ from shards.modules.search.schema.serialized import expanded
 def check_rdb(
     path: Path, shown: Path, visit: Callable[[Keyspace, int], None] | None = None
 ) -> None:
-    """Raise BackupError, naming `shown`, unless the server can load this file. Raises OSError."""
+    """Raise BackupError unless the server can load the RDB file at `path`.
+
+    Error messages call the file `shown`. Also raises OSError.
+    """
     if not is_rdb(path):
         raise BackupError(f"{shown} is not an RDB file")
     try:
@@ -76,7 +79,10 @@ def check_backup(directory: Path, torn: Container[Path] = ()) -> None:
 
 
 def import_warnings(files: Sequence[Path]) -> Iterator[str]:
-    """Name the shard files that come without the rest of their save. Raises OSError."""
+    """Yield a warning for each shard's RDB file that is imported without the other shards' files.
+
+    Raises OSError.
+    """
     stamps = {
         path: stamp
         for path in files
@@ -99,7 +105,10 @@ def load_head(path: Path) -> RdbLoader:
 
 
 def index_warnings(path: Path) -> Iterator[str]:
-    """Name the search indexes of a valid RDB file that a server will skip. Raises OSError."""
+    """Yield a warning for each search index in a valid RDB file that the server will not load.
+
+    Raises OSError.
+    """
     loader = load_head(path)
     try:
         commands = search_commands(definitions_in(loader))

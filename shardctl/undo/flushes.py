@@ -52,7 +52,10 @@ def list_flushes(archive: Archive) -> list[Listed]:
 
 
 def mark_after(archive: Archive, id: str) -> Mark:
-    """The position just after a listed flush. Raises ArchiveError."""
+    """Return the stream position just after the flush with this ID from `list_flushes`.
+
+    Raises ArchiveError.
+    """
     catalog, found = archive.catalog, re.fullmatch(r"([0-9a-f]{8})-([0-9]{1,19})", id)
     for mark in archive.outline if found else ():
         assert found is not None

@@ -1,4 +1,4 @@
-"""An undo from plan to result: what it will do, in words, and doing it."""
+"""Runs one undo: plans it, describes the plan to the operator, and carries it out."""
 
 from __future__ import annotations
 

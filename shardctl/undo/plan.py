@@ -86,7 +86,7 @@ def batched(keys: Iterable[bytes], count: int = BATCH_KEYS_MAX) -> Iterator[list
 
 
 def scan(client: Client) -> Iterator[list[bytes]]:
-    """The keys of the selected database, some at a time."""
+    """Yield the keys of the selected database in batches, using SCAN."""
     cursor = None
     while cursor != "0":
         cursor, names = client.call("SCAN", cursor or "0", "COUNT", str(BATCH_KEYS_MAX))
@@ -96,9 +96,10 @@ def scan(client: Client) -> Iterator[list[bytes]]:
 def read_counters(
     client: Client, values: Values, target: int, policy: Policy, *, advance: bool
 ) -> list[Renumbering]:
-    """Plan the new IDs for each counter of --renumber.
+    """Return a `Renumbering` for each ID counter that --renumber names and the backup contains.
 
-    With `advance`, make the server's counters skip the backup's IDs. Repeating that is safe.
+    With `advance`, also increase each counter in the server's database `target`, to reserve new IDs
+    for the backup's keys. Repeating that is safe.
     """
     client.call("SELECT", str(target))
     found = []
@@ -161,7 +162,10 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
 
 
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:
-    """Return the keys in the first batch of conflicts that hold a counter on both sides."""
+    """Return the conflicting keys that hold an integer counter in both the backup and the server.
+
+    Only the first batch of candidates is checked.
+    """
     candidates = (key for key in transfer.conflicts if counter_value(transfer.values, key))
     keys = next(batched(candidates), [])
     replies = client.call_all([[b"GETRANGE", transfer.name(key), b"0", b"18"] for key in keys])
@@ -179,7 +183,10 @@ def _taken(name: bytes) -> UndoError:
 def _existing(
     client: Client, transfer: Transfer, keys: list[bytes], policy: Policy
 ) -> Iterator[tuple[bytes, int, bool]]:
-    """The keys that the server has: their size there, and whether they equal the backup's."""
+    """Yield (key, size on the server, is_equal) for each of `keys` that exists on the server.
+
+    `is_equal` says whether the key is known to match the backup's.
+    """
     values = transfer.values
     for batch in batched(keys):
         sizes = _ask(client, [[b"MEMORY", b"USAGE", transfer.name(key)] for key in batch])
@@ -213,9 +220,10 @@ def _existing(
 
 
 def _ask(client: Client, commands: list[list[bytes]]) -> list[Any]:
-    """Pipeline commands, and return their replies, with None for a redirection.
+    """Pipeline commands, and return their replies, with None in place of a cluster redirection.
 
-    A key that belongs to another cluster node thus counts as missing. Writing it will report it.
+    A key that belongs to another node thus counts as missing. The redirection is reported later,
+    when the key is written.
     """
     replies = client.call_all(commands)
     for reply in replies:

@@ -1,4 +1,4 @@
-"""Gives the backup's keys new IDs where a flushed counter has issued theirs a second time.
+"""Renumbers restored keys whose IDs were issued again after a flush reset their counter.
 
 For a counter `jobs:id`, the keys of ID 7 are `jobs:7` and `jobs:7:*`. The lists, sets and sorted
 sets under `jobs:` that mostly hold such IDs are rewritten to match.
@@ -58,7 +58,7 @@ class Renumbering:
         return b"%b%d%b" % (found[1], int(found[2]) + self.offset, found[3] or b"")
 
     def commands(self, key: bytes, name: bytes) -> Iterator[Command]:
-        """Yield the commands that restore one of `collections`, with its members renumbered."""
+        """Yield the commands that restore the collection `key` as `name`, with renumbered IDs."""
         for command in map(list, self._values.pieces(key, name)):
             if members := MEMBERS.get(command[0]):
                 command[members] = map(self._member, command[members])

@@ -110,7 +110,10 @@ def read_fingerprints(client: Client, database: int) -> set[bytes]:
 
 
 def staged_keys(values: Values) -> list[bytes]:
-    """The keys that an undo in progress had in this database of a backup, and its marker."""
+    """Return the temporary keys that a running undo had written to this database of a backup.
+
+    They include the undo's MARKER key. Return [] if the database has no such key.
+    """
     marker, staged = MARKER.encode(), set[bytes]()
     if values.type(marker) != b"hash":
         return []
@@ -129,7 +132,10 @@ def _in_use(database: int) -> UndoError:
 
 
 def leftovers(client: Client) -> dict[int, dict[str, str]]:
-    """The markers of interrupted undos, by database. Raises UndoError if one is still running."""
+    """Map each database that an interrupted undo has left behind to the fields of its MARKER hash.
+
+    Raises UndoError if another undo is still running.
+    """
     markers = {one: _marker(client, one) for one in used_databases(client) - {0}}
     found = {one: marker for one, marker in markers.items() if "owner" in marker}
     owners = {marker["owner"] for marker in found.values()}
@@ -143,7 +149,10 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
 
 
 def revoke(client: Client, database: int) -> dict[str, str]:
-    """Stop a commit that is still on its way, and return the marker as it is then."""
+    """Prevent an interrupted undo's in-flight commit by deleting the token from its MARKER hash.
+
+    Return the hash's remaining fields, which show whether the commit had already run.
+    """
     client.call("SELECT", str(database))
     client.call("HDEL", MARKER, "token")
     return _marker(client, database)
@@ -197,7 +206,10 @@ class Staging:
                 self._client.call("HSET", MARKER, f"keys:{at}", b"".join(chunk))
 
     def yield_to_application(self, database: int, names: list[bytes]) -> NoReturn:
-        """Fail, and leave alone these keys, which an application has written first."""
+        """Raise UndoError because an application wrote the keys `names` in a staging database.
+
+        The keys are first dropped from the staged set, so that cleanup does not delete them.
+        """
         self._staged[database].difference_update(map(fingerprint, names))
         raise _in_use(database)
 
@@ -207,9 +219,11 @@ class Staging:
             raise UndoError(f"{DELETED}, perhaps by another flush")
 
     def commit(self, request: str, left: int) -> Iterator[Committed]:
-        """Make all keys visible at once, unless that would block the server for too long.
+        """Move the staged keys into their target databases, and yield the result of each step.
 
-        Otherwise the plain values go in batches, and the collections together if they now can.
+        All keys move in one step, unless that would block the server for too long. In that case
+        plain values move in batches, and then the collections: together if possible, otherwise in
+        batches. `request` and `left` (the count of unrestored keys) are recorded in the marker.
         """
         for is_queue in (False, True):
             sizes = [self._checked_size(database) for database, _ in self._pairs]
@@ -246,9 +260,10 @@ class Staging:
         return size
 
     def invalidate_caches(self) -> Iterator[None]:
-        """Invalidate keys that clients cached as missing, which SWAPDB does not. Yields per batch.
+        """Send client-side caching invalidations for the restored keys, yielding after each batch.
 
-        Tracking is by key name, so a write in any database invalidates them.
+        Clients may have cached the keys as missing, and SWAPDB does not notify them. Tracking is by
+        key name, so a write in a staging database is enough.
         """
         client = self._client
         if parse_info(client.call("INFO", "clients"))["tracking_clients"] != "0":

@@ -64,7 +64,10 @@ class Values:
         return [b"RESTORE", name, b"%d" % self.deadline_ms(key), payload, b"ABSTTL"]
 
     def commands(self, key: bytes, name: bytes) -> Iterator[Command]:
-        """Create the key as `name`. A large value comes in pieces, so that no shard stalls."""
+        """Return the commands that create the backup's `key` on a server under the name `name`.
+
+        A large value is written by several commands, so that no shard stalls.
+        """
         size = self.size(key)
         if size >= SPLIT_BYTES and (size >= SPLIT_STREAM_BYTES or self.type(key) != b"stream"):
             return self.pieces(key, name)

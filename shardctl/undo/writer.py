@@ -41,7 +41,10 @@ class Writer:
         keys: Iterable[tuple[bytes, int, Iterable[Command]]],
         check: Callable[[], None] = lambda: None,
     ) -> dict[bytes, ServerError]:
-        """Write keys, given as name, memory and commands. Return the rejected ones."""
+        """Write `keys` to `database`, and return the error for each key that the server rejected.
+
+        Each key is given as (name, memory needed, commands). `check` is called before every batch.
+        """
         rejected: dict[bytes, ServerError] = {}
         names: list[bytes] = []
         batch: list[Command] = []
@@ -96,7 +99,10 @@ class Writer:
             self._replicas = (client or self.client).call_patiently(*wait)
 
     def _send_large(self, database: int, command: Command) -> object:
-        """Use a separate connection, because the server closes one that exceeds its limits."""
+        """Send one large command, and return its reply or its ServerError.
+
+        It gets its own connection, because the server closes a connection that exceeds its limits.
+        """
         with Client(self.client.target, exact=True) as client:
             client.call("SELECT", str(database))
             try:
