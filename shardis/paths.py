@@ -44,9 +44,10 @@ def _sets_dir(include: str, seen: set[str]) -> bool:
 
 
 def python_path() -> str:
-    """The standard library, then the entries of sys.path that hold installed packages.
+    """Return the server's PYTHONPATH: the standard library, then sys.path's installed packages.
 
-    The program's own directories are left out: a tests/types.py would shadow the real module.
+    The calling program's own directories are left out, since a file such as tests/types.py would
+    shadow the real module.
     """
     standard, ours = Path(os.__file__).parent, Path(__file__).absolute().parents[1]
     entries = [Path(entry).absolute() for entry in sys.path]

@@ -210,7 +210,7 @@ class Server:
 
 
 def _finish(process: subprocess.Popen[bytes], stdin: IO[bytes], directory: str, owner: int) -> None:
-    """Stop a server and remove its directory."""
+    """Stop the server and remove its directory, but only if this process has the PID `owner`."""
     if os.getpid() != owner:
         return  # a forked child must not stop its parent's server
     process.terminate()
