@@ -71,7 +71,10 @@ def quoted(text: bytes) -> bytes:
 
 
 def number_at(words: list[bytes], at: int, otherwise: int) -> int:
-    """Return an argument's leading integer, 0 if it has none, or `otherwise` if it is missing."""
+    """Return the integer that `words[at]` starts with, or 0 if it starts with none.
+
+    Return `otherwise` if `words` has no element at that index.
+    """
     if at >= len(words):
         return otherwise
     found = LEADING_NUMBER.match(words[at])
@@ -122,7 +125,7 @@ class Frame(Protocol):
         """Return the names and formatted values of the local variables."""
 
     def variable(self, name: bytes) -> bytes | None:
-        """Return the value of the innermost variable with this name."""
+        """Return the formatted value of the innermost local variable `name`, or None if absent."""
 
     def evaluate(self, code: bytes) -> tuple[bool, bytes]:
         """Evaluate Lua code. Return whether it succeeded, and its value or error."""
@@ -155,7 +158,11 @@ class Console:
     # Events from the script
 
     def stops(self, late: bool) -> bool:
-        """Return whether to stop at this line. `late` marks the check for a long-running script."""
+        """Return whether the debugger should stop the script at the current line.
+
+        It stops when stepping and at breakpoints. With `late`, it also stops a script that has run
+        for `wait_seconds` since the last stop.
+        """
         if late and not self.steps and not self._is_at_breakpoint():
             return time.monotonic() - self.since >= self.wait_seconds
         return self.steps or self._is_at_breakpoint()
@@ -164,7 +171,10 @@ class Console:
         return self.called or self.line in self.breakpoints
 
     def stop(self, frame: Frame) -> bytes:
-        """Run debugger commands until one resumes the script. Return an abort error, or b""."""
+        """Pause the script, and run the client's debugger commands until one resumes or aborts it.
+
+        Return b"" to resume the script, or the error message to abort it with.
+        """
         is_late = False
         if self.called:
             reason = b"redis.breakpoint() called"

@@ -56,9 +56,10 @@ def script_flags(text: bytes) -> tuple[ScriptFlags, int]:
 
 
 def flags_of_call(args: list[bytes], look_up: Callable[[bytes, bytes], int | None]) -> ScriptFlags:
-    """Return the flags of the script in an EVAL, EVALSHA or FCALL; COMPATIBLE if it is unknown.
+    """Return the flags of the script or function that an EVAL, EVALSHA or FCALL calls.
 
-    `look_up` is called with EVALSHA and a digest, or with FCALL and a function name.
+    An unknown script, or one without a valid shebang, gives COMPATIBLE. `look_up` finds stored
+    flags: it is called with EVALSHA and a digest, or with FCALL and a function name.
     """
     how = args[0].upper().removesuffix(b"_RO")
     try:
@@ -69,7 +70,11 @@ def flags_of_call(args: list[bytes], look_up: Callable[[bytes, bytes], int | Non
 
 
 def command_flags(scripts: Iterable[ScriptFlags]) -> F:
-    """Return the command flags of a block with these scripts, which decide if it is refused."""
+    """Return the combined command flags (WRITE, DENYOOM, STALE) for running these scripts.
+
+    The flags decide whether the server refuses the call, or the EXEC that contains the calls.
+    Scripts without a shebang add no restriction.
+    """
     flags = F.STALE
     for declared in scripts:
         if ScriptFlags.COMPATIBLE in declared:

@@ -1,4 +1,4 @@
-"""Holds back the `redis.log` output of a run that may be discarded."""
+"""Buffers the `redis.log` output of a script run that may be rolled back and repeated."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ logger = logging.getLogger("shardis")
 
 
 class HeldLog:
-    """The buffered `redis.log` lines of one run. Create it when the first line is logged."""
+    """The buffered `redis.log` lines of one script run. Create it for the first line logged."""
 
     def __init__(self) -> None:
         self.lines: list[tuple[int, str, str]] = []  # arguments of Logger.log
         self._due = time.monotonic() + SECONDS_MAX
 
     def is_due(self) -> bool:
-        """Whether to write the lines even though their script is still running."""
+        """Whether the buffer is so large or old that it must be written before the script ends."""
         return len(self.lines) > LINES_MAX or time.monotonic() > self._due
 
     def write(self) -> None:

@@ -49,7 +49,8 @@ PADDING: Final = 4  # empty tokens at both ends, so that lookaround needs no bou
 def uses_only_keys(text: bytes, key_range: Callable[[bytes], KeyRange | None]) -> bool:
     """Return whether the script provably uses only the keys in KEYS. O(text)
 
-    `key_range` returns None for the commands that such a script may not call.
+    `key_range` maps a command name to its key positions, or to None if calling that command must
+    fail the proof.
     """
     if text.startswith(b"#!"):
         text = text.partition(b"\n")[2]
@@ -60,7 +61,7 @@ def uses_only_keys(text: bytes, key_range: Callable[[bytes], KeyRange | None]) -
 
 
 class Source:
-    """A script's tokens, and what encloses each."""
+    """A Lua script split into tokens, with its brackets and blocks matched up."""
 
     def __init__(self, text: bytes) -> None:
         tokens = [found["token"] for found in TOKEN.finditer(text) if found["token"]]
@@ -87,7 +88,7 @@ class Source:
         return not stack
 
     def _is_read(self, first: int, last: int) -> bool:
-        """Whether these tokens certainly are neither assigned to nor declared."""
+        """Whether tokens `first` to `last` are certainly only read, not assigned to or declared."""
         return (
             first in self.in_brackets
             or self.tokens[first - 1] in BEFORE_OPERAND
@@ -95,11 +96,11 @@ class Source:
         )
 
     def _element_end(self, at: int) -> int | None:
-        """Return the index of the closing bracket if `KEYS[` starts at this token, else None."""
+        """Return the index of the `]` that closes a `KEYS[` at token `at`, or None without one."""
         return self.closer[at + 1] if self.tokens[at : at + 2] == [b"KEYS", b"["] else None
 
     def _find_aliases(self) -> set[bytes]:
-        """The variables that are only ever declared as an element of KEYS, and never assigned."""
+        """Return the variables that are only declared as `local x = KEYS[i]`, never reassigned."""
         tokens = self.tokens
         for at, token in enumerate(tokens):
             if token == b"local":
@@ -139,14 +140,17 @@ class Source:
                 return token != b"redis" and token not in UNSAFE_NAMES
 
     def _keeps_keys(self, at: int) -> bool:
-        """Whether this use of KEYS neither changes it nor lets it escape."""
+        """Whether the KEYS token at `at` can neither modify the table nor pass it to other code."""
         last = self._element_end(at)
         if last is None:
             return self.tokens[at - 1] == b"#"
         return at in self.declared or self._is_read(at, last)
 
     def _arguments(self, opening: int) -> list[tuple[int, int]]:
-        """The first and last token of each argument."""
+        """Return the first and last token index of each argument of a call.
+
+        `opening` is the index of the call's opening parenthesis.
+        """
         arguments = []
         first = at = opening + 1
         while at <= self.closer[opening]:

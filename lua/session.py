@@ -25,7 +25,10 @@ class ScriptSession:
         self.server_cluster: Any = None  # the same for all clients, if the server is one node
 
     def come_by(self, client: Any) -> None:
-        """Set the caller of the next script: a shard port's client, or None for a worker's."""
+        """Adopt the cluster view and local address of the client that runs the next script.
+
+        `client` is a session on this shard's own port, or None if the script came through a worker.
+        """
         self.cluster = self.server_cluster if client is None else client.cluster
         if client is not None:
             self.local_address, self.transport = client.local_address, client.transport
