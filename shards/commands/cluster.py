@@ -66,9 +66,10 @@ def get_keys_in_slot(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.HOME", arity=2, flags=F.READONLY | F.INTERNAL, keys=Keys(1, flags="RO"))
 def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return 1 if this shard serves the key, or 0 if its slot's migration target does. O(1)
+    """Reply 0 if the key is absent here and its slot is migrating away, otherwise 1. O(1)
 
-    The key is locked, so the answer stays valid. Only database 0 migrates.
+    0 means that the migration's target shard serves the key. The key is locked, so the answer stays
+    valid. Only database 0 migrates.
     """
     slots = ctx.own_slots
     has_gone = (
@@ -87,7 +88,10 @@ def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TRIMSLOTS", arity=-3, flags=F.WRITE | F.INTERNAL)
 def trim_slots(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Repeat the primary's deletion of slot ranges, given as first, last pairs. O(keys)"""
+    """Delete all keys in the given slot ranges, as this replica's primary has done. O(keys)
+
+    Arguments: the first and last slot of each range.
+    """
     ends = [number(end) for end in args[1:]]
     slots = {slot for at in range(1, len(ends), 2) for slot in range(ends[at - 1], ends[at] + 1)}
     kept = mask_of(set(range(SLOTS)) - slots) if active_groups() else None

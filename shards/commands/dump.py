@@ -93,9 +93,10 @@ def dump_to_send_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
 )
 def assemble(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Replace a list with the module value whose RDB encoding its elements make up. O(N)
+    """Join the elements of a list into an RDB-encoded module value, which replaces the list. O(N)
 
-    A shard that receives a large value logs it this way, so that no single record stalls it.
+    A shard that receives a large module value logs it to the AOF as list elements followed by this
+    command, so that no single AOF record stalls the shard.
     """
     pieces = ListView.open(ctx, args[1], write=True).range(0, -1)
     value = restore(ctx, args[1], b"".join([MODULE_VALUE, *pieces, UNCHECKED_FOOTER]))

@@ -161,7 +161,10 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
 
 
 def copy_for_redis(ctx: Context, request: bytes) -> tuple[list[bytes], int] | None:
-    """The command and database that replicas get in place of a cross-shard COPY, if any."""
+    """Return the RESTORE to send to replicas instead of a cross-shard COPY, and its database.
+
+    `request` is the COPY in RESP. Return None if replicas can run the COPY itself.
+    """
     args = decode(request)
     database = copy_options(args, ctx.databases, ctx.database).database
     restore = restore_for_copy(ctx, args[2], database)
@@ -350,7 +353,10 @@ def scan() -> None:
 @command("SHARDIS.SCAN", arity=-2, flags=PARTIAL, place=Place.FANOUT)
 @native_only
 def scan_page() -> None:
-    """Return this shard's page of a SCAN: see protocol/scan_pages. O(COUNT)."""
+    """Scan this shard's keys from a SCAN cursor, and reply with one page of results. O(COUNT).
+
+    protocol/scan_pages describes the page, and merges the pages of all shards.
+    """
 
 
 @command(
@@ -374,7 +380,11 @@ def has_expired(ctx: Context, key: bytes) -> bool:
 
 
 def choose_key(args: list[bytes], replies: list[bytes]) -> bytes:
-    """Pick one shard's random key, weighting shards by size. Null if all are empty."""
+    """Merge the shards' SHARDIS.RANDOMKEY replies into the raw reply to RANDOMKEY.
+
+    Each shard's key is chosen in proportion to the shard's size. The reply is null if all shards
+    are empty.
+    """
     offers = [elements(reply) or [] for reply in replies]
     sizes = [int(size[1:]) for size, _ in offers]
     if not any(sizes):  # as in Redis, a replica with only expired keys returns one of them
@@ -396,7 +406,10 @@ def randomkey(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RANDOMKEY", arity=1, flags=PARTIAL, place=Place.FANOUT)
 def offer_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's size, or 0 if it found no live key, and a random key or null. O(1)."""
+    """Reply with [weight, a random key or null], this shard's candidate for RANDOMKEY. O(1).
+
+    The weight is the size of the database on this shard, or 0 if no unexpired key was found.
+    """
     key = ctx.keyspace.random_key(ctx.database)
     reply.array(2)
     reply.integer(0 if key is None or has_expired(ctx, key) else ctx.keyspace.size(ctx.database))
@@ -406,7 +419,10 @@ def offer_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.KEYCOUNTS", arity=1, flags=PARTIAL, place=Place.FANOUT)
 @native_only
 def key_counts() -> None:
-    """Return this shard's Records (actors/ipc/live_counts) as one string. O(databases)."""
+    """Reply with this shard's key counts for each database. O(databases).
+
+    The reply is one string of packed `Record` structs (actors/ipc/live_counts).
+    """
 
 
 @command(
@@ -423,7 +439,10 @@ def dbsize(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def is_lazy_flush(ctx: Context, args: list[bytes]) -> bool:
-    """Whether to free memory in the background: ASYNC or SYNC, or else the configured default."""
+    """Return whether a FLUSHDB or FLUSHALL should free memory in the background.
+
+    An ASYNC or SYNC argument decides. Without one, `lazyfree-lazy-user-flush` does.
+    """
     if len(args) == 1:
         return bool(ctx.settings.lazyfree_lazy_user_flush)
     if len(args) > 2 or word(args[1]) not in (b"ASYNC", b"SYNC"):

@@ -1,10 +1,10 @@
 """Internal commands, which workers send to shards. A client that names one gets "unknown command".
 
-LOCK, COMMIT, RELEASE       steps of a transaction; the executor interprets their runs
-COPIES, PROBE, SPECULATE    a batch locks its keys and runs speculatively
-PUT, POP, MEET, SILENT      the writes of a batch
+LOCK, COMMIT, RELEASE       steps of a transaction, which the executor carries out itself
+COPIES, PROBE, SPECULATE    lock the keys of a batch of commands, and run it speculatively
+PUT, POP, MEET, SILENT      apply the writes of such a batch
 LEND, PIECE, BORROW         copy a value to another shard, for WITH, INTO or STORE
-DIGEST, HTSTATS, POPULATE   a shard's share of DEBUG
+DIGEST, HTSTATS, POPULATE   this shard's part of a DEBUG subcommand
 """
 
 from __future__ import annotations
@@ -59,17 +59,18 @@ def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     `keys` locks only the keys. `reads` also locks the whole shard against writes, and `alone` locks
     it exclusively.
 
-    The executor takes the locks before it calls this handler. With `try`, it answers the whole run
-    with -REFUSED instead of waiting. RELEASE frees the locks.
+    The executor takes the locks before it calls this handler. With `try`, a lock conflict makes it
+    answer this command and those sent with it with -REFUSED. SHARDIS.RELEASE frees the locks.
     """
     reply.integer(timestamp_of(ctx.keyspace.now_ms, ctx.now_ms))
 
 
 @command("SHARDIS.LEND", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return a key's serialized value (its parcel), which is empty if the key is missing.
+    """Reply with a key's serialized value for another shard, or "" if the key is missing.
 
-    For a large value, return its size instead; PIECE then fetches it. O(N) for N bytes returned
+    For a large value, reply with its size instead; SHARDIS.PIECE then fetches it in chunks. O(N)
+    for N bytes returned
     """
     parcel = lent(ctx, args[1])
     if isinstance(parcel, bytes):
@@ -81,7 +82,10 @@ def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PIECE", arity=2, flags=READS)
 def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the next chunk of a large value after LEND, or "" at the end. O(1): about 256 KiB"""
+    """Reply with the next chunk of a large value that SHARDIS.LEND has begun to serialize.
+
+    The argument is the key. The reply is "" after the last chunk. O(1): about 256 KiB
+    """
     parcel = ctx.transaction.lent.get(args[1])
     found = b"" if parcel is None else parcel.next_piece()  # a worker may ask past the end
     if not found:
@@ -91,14 +95,20 @@ def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.BORROW", arity=3, flags=READS)
 def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Buffer the next chunk of a value from another shard: key, chunk. O(N) for N bytes."""
+    """Add a chunk to this transaction's copy of another shard's key. O(N) for N bytes.
+
+    Arguments: the key, and the next chunk of its serialized value.
+    """
     ctx.transaction.borrow(ctx, args[1], args[2])
     reply.ok()
 
 
 @command("SHARDIS.PRELOG", arity=2, flags=READS)
 def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Announce that a key will be borrowed for STORE, so that the AOF can get it in pieces. O(1)"""
+    """Log the chunks that SHARDIS.BORROW will receive for a key to the AOF as they arrive. O(1)
+
+    SHARDIS.STORE then need not log the whole value at once. Does nothing if the AOF is off.
+    """
     if ctx.settings.aof_file is not None:
         ctx.transaction.borrowed[args[1]] = StagedParcel(ctx)
     reply.ok()
@@ -106,7 +116,11 @@ def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RESERVE", arity=3, flags=READS)
 def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reserve disk space for what STORE will log, or drop the borrowed value: key, size. O(1)"""
+    """Reserve AOF disk space for a value that SHARDIS.STORE is about to store. O(1)
+
+    Arguments: the key, and the value's size. If that fails, discard the received value and reply
+    with an error.
+    """
     parcel = ctx.transaction.borrowed.get(args[1])
     size = 0 if isinstance(parcel, StagedParcel) and parcel.is_staged(ctx) else int(args[2])
     if ctx.settings.reserve_aof is not None and (error := ctx.settings.reserve_aof(size)):
@@ -117,13 +131,16 @@ def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.KEEP", arity=-2, flags=READS)
 def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store GIVE replies for the next WITH, which prepends them to its own. O(N) for N bytes"""
+    """Buffer SHARDIS.GIVE replies (copies of other shards' keys) for the next SHARDIS.WITH.
+
+    That command uses them ahead of the ones in its own arguments. O(N) for N bytes
+    """
     ctx.transaction.given.extend(args[1:])
     reply.ok()
 
 
 class Written:
-    """An effects consumer that records which keys were changed or expired."""
+    """Records which keys are changed or expired while it is attached to `ctx.effects`."""
 
     def __init__(self) -> None:
         self.keys: dict[tuple[int, bytes], None] = {}
@@ -138,7 +155,10 @@ class Written:
 
 @contextmanager
 def logged_as_values(ctx: Context) -> Iterator[None]:
-    """Propagate the values that a command writes, because the command reads borrowed keys."""
+    """Propagate the new values of the keys written in this block, instead of the commands.
+
+    The commands read temporary copies of other shards' keys, so they could not be replayed.
+    """
     if not ctx.logs:
         yield
         return
@@ -157,7 +177,7 @@ def logged_as_values(ctx: Context) -> Iterator[None]:
 
 
 def log_value(ctx: Context, key: bytes, database: int) -> None:
-    """Propagate a key's whole value, which is O(N), unless nothing would receive it."""
+    """Propagate a key's whole value, unless neither the AOF nor a replica would get it. O(N)"""
     if ctx.effects.has_audience:
         ctx.propagate(as_restore(ctx, key, database), database)
     else:
@@ -166,12 +186,15 @@ def log_value(ctx: Context, key: bytes, database: int) -> None:
 
 @command("SHARDIS.WITH", arity=-3, flags=WRITES)
 def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command with read-only copies of other shards' keys.
+    """Run a command with temporary, read-only copies of other shards' keys.
 
-    Arguments: the number of GIVE replies, the replies, then the command. Their keys and the
-    borrowed ones are put into the keyspace while it runs, in slots that are not ours, so handlers
-    need no special case. The result is [reply, (key, usage) of the borrowed keys used, keyspace
-    misses, an argument of USED per GIVE reply], or [further keys that the command needs].
+    Arguments: the number of SHARDIS.GIVE replies, those replies, then the command. The keys in the
+    replies, and those received by SHARDIS.BORROW, are put into the keyspace while the command runs,
+    in slots that are not ours, so handlers need no special case.
+
+    If the command needs more keys, the reply is [their names]. Otherwise it is [the command's
+    reply, (key, LRU or LFU value) for each BORROW key used, the number of keyspace misses, one
+    argument for SHARDIS.USED per GIVE reply].
     """
     at = 2 + int(args[1])
     given = ctx.transaction.given + args[2:at]
@@ -181,9 +204,10 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.INTO", arity=-3, flags=READS)
 def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Like WITH, for a command that writes one borrowed key: that key, then the command.
+    """Run a command that writes a temporary copy of another shard's key, and return the new value.
 
-    This shard's data is unchanged. The reply is [LEND's reply for the result, WITH's reply].
+    Arguments: that key, then the command. This shard's data is unchanged. The reply is [the new
+    value as SHARDIS.LEND returns it, the reply as SHARDIS.WITH returns it].
     """
     changes = ctx.keyspace.changes
     ctx.transaction.borrowed.setdefault(args[1], Parcel())
@@ -199,7 +223,11 @@ def run_lent(
     reply: Reply,
     before_cleanup: Callable[[], None] = lambda: None,
 ) -> None:
-    """Run a command with the borrowed keys, and the keys in these GIVE replies. O(keys)"""
+    """Run `command` with temporary copies of other shards' keys, and reply as SHARDIS.WITH does.
+
+    The copies come from SHARDIS.BORROW and from the SHARDIS.GIVE replies in `given`.
+    `before_cleanup` is called after the command, before the copies are deleted. O(keys)
+    """
     lent = ctx.transaction.borrowed
     inner = Reply(reply.resp)
     used: list[bytes] = []
@@ -241,20 +269,22 @@ def run_lent(
 
 @command("SHARDIS.COPIES", arity=-5, flags=WRITES, keys=Keys(4, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return PROBE's flags, followed by copies of the small keys for SPECULATE. O(N)
+    """Reply with a flag byte per key, as SHARDIS.PROBE does, then copies of the small keys. O(N)
 
-    Arguments: the bytes after which to stop copying, how many of the first keys are not read, the
-    groups of keys to fold (protocol/probes), keys.
+    The copies are for SHARDIS.SPECULATE on another shard. Arguments: the byte count at which to
+    stop copying; how many leading keys have values that the batch does not read; the groups of keys
+    whose values may be combined here (protocol/probes); the keys.
     """
     reply.bulk(ctx.scripts.lock_queries.copy(args[4:], int(args[1]), int(args[2]), args[3]))
 
 
 @command("SHARDIS.GIVE", arity=-3, flags=WRITES, keys=Keys(2, count_at=1, flags="RW ACCESS"))
 def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the parcels of keys that SORT patterns refer to, then the names of large ones. O(N)
+    """Reply with copies of the keys that a SORT's BY and GET patterns refer to. O(N)
 
-    Arguments: the number of keys, the keys, and the hash fields that the patterns name.
-    If it stops after GIVEN_BYTES_MAX, the reply ends with the number of keys that are left.
+    Arguments: the number of keys, the keys, and the hash fields that the patterns name. The reply
+    has one string with the serialized small keys, then the names of the keys too large to include.
+    If copying stops at GIVEN_BYTES_MAX, the reply ends with the number of keys that are left.
     """
     end = 2 + int(args[1])
     keys = args[2:end]
@@ -269,35 +299,44 @@ def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PROBE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
 def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return a byte of flags for each key (protocol/probes). O(keys)"""
+    """Reply with a byte of flags per key, such as whether it is too large to copy. O(keys)
+
+    protocol/probes defines the flags.
+    """
     reply.bulk(ctx.scripts.lock_queries.probe(args[1:]))
 
 
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 @native_only
 def put() -> None:
-    """Store a speculative command's result: key, parcel (empty: delete), number of changes. O(N)
+    """Write a value that a speculatively executed command has computed to its key. O(N)
 
-    With OVERWRITE the key does not count as new, so blocked clients are not woken, as in Redis.
+    Arguments: the key, the serialized value (empty to delete the key), the number of changes to
+    count, and optionally OVERWRITE. With OVERWRITE the key does not count as new, so blocked
+    clients are not woken, as in Redis.
     """
 
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Treat late locks as taken at the transaction's position: that position, keys. O(keys)
+    """Treat keys that a transaction has locked late as if it had locked them at its start. O(keys)
 
-    Returns 0 if a later request has used one of the keys, and the transaction must start again.
+    Arguments: the transaction's position in the order that all shards share, then the keys. The
+    reply is 1, or 0 if a later request has used one of the keys and the transaction must restart.
     """
     reply.integer(ctx.scripts.lock_queries.backdate(int(args[1]), args[2:]))
 
 
 @command("SHARDIS.ORDER", arity=-2, flags=READS)
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return two positions: of the first request behind the transaction, and of keys' last use.
+    """Reply with three numbers that place this transaction in the order that all shards share.
 
-    Arguments: the number of shards, then the keys. A single-shard request counts only if it waits
-    behind a woken command. A third number is that request's time, if it is already fixed.
-    0 means none. O(keys + waiting requests)
+    1. The position of the first request that waits behind the transaction. A single-shard request
+       counts only if the transaction is a woken blocking command.
+    2. The position at which any of the given keys was last used.
+    3. The time of that waiting request, if it is already fixed.
+
+    0 means none. Arguments: the number of shards, then the keys. O(keys + waiting requests)
     """
     reply.array(3)
     for position in ctx.scripts.lock_queries.order(int(args[1]), args[2:]):
@@ -306,10 +345,11 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SPECULATE", arity=-6, flags=READS)
 def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Execute a batch speculatively and roll it back. protocol/probes describes the reply.
+    """Run a batch of commands, roll it back, and reply with its results (see protocol/probes).
 
-    Arguments: the commands' headers, RESP and roles; 1 if undeclared keys can still be locked;
-    PROBE's nonzero flags; a key for each flag; the copies from other shards.
+    Arguments: the commands' headers; their RESP; their roles (such as being inside an EXEC); 1 if
+    undeclared keys can still be locked; the nonzero flags from SHARDIS.PROBE; the key of each flag;
+    the copies of other shards' keys.
     """
     headers, raw, roles, explores, flags = args[1:6]
     flagged = dict(zip(args[6:], flags, strict=False))
@@ -319,13 +359,16 @@ def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.NOOP", arity=1, flags=READS)
 def noop(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply, after everything that this shard has for the worker so far."""
+    """Reply OK. The reply shows the worker that it has received this shard's earlier messages."""
     reply.ok()
 
 
 @command("SHARDIS.SILENT", arity=-2, flags=WRITES)
 def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command, capturing its keyspace events. Returns [raw reply, ANNOUNCE's arguments]."""
+    """Run the command in the arguments, and return its keyspace events instead of publishing them.
+
+    The reply is the command's raw reply, followed by the events as SHARDIS.ANNOUNCE arguments.
+    """
     inner = Reply(reply.resp)
     events = ctx.keyspace_events.capture(ctx.runner.run_arguments, args[1:], inner)
     reply.bulks([inner.take(), *events])
@@ -333,7 +376,10 @@ def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SCRIPTED", arity=-2, flags=WRITES)
 def scripted(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a SORT for a script in a worker. As in Redis, BY nosort then sorts a set's members."""
+    """Run the SORT in the arguments as a script call, for a script that runs in a worker.
+
+    As in Redis, a script's SORT orders the members of a set even with BY nosort.
+    """
     ctx.scripts.is_hosted = True
     try:
         ctx.runner.run_arguments(args[1:], reply)
@@ -343,7 +389,10 @@ def scripted(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.ANNOUNCE", arity=-4, flags=WRITES)
 def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Publish keyspace events for keys of any shards: database, key and event of each."""
+    """Publish keyspace events, also for other shards' keys.
+
+    Arguments: the database, key and event name of each event.
+    """
     for database, key, event in zip(args[1::3], args[2::3], args[3::3], strict=True):
         ctx.keyspace_events.announce(int(database), key, event)
     reply.ok()
@@ -351,7 +400,10 @@ def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.USED", arity=-2, flags=READS)
 def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Apply the LRU or LFU values of copies: a packed list, then (key, usage) pairs. O(keys)"""
+    """Update the LRU or LFU values of keys whose copies were accessed on another shard. O(keys)
+
+    Arguments: a packed list of keys and values, then further (key, value) pairs.
+    """
     set_usages(ctx, args[1])
     for at in range(2, len(args), 2):
         set_usage(ctx, args[at], int(args[at + 1]))
@@ -360,9 +412,10 @@ def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.STORE", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a borrowed value under a key, such as RENAME's target: key, event. O(N)
+    """Store a value received by SHARDIS.BORROW under its key, such as a RENAME's target. O(N)
 
-    A third argument is RENAME's source, whose event must come between the target's events.
+    Arguments: the key, the keyspace event to publish, and optionally the RENAME's source. The
+    source's `rename_from` event is published here, as it must come between the target's events.
     """
     if args[2] in (b"rename_to", b"restore", b"copy_to"):
         ctx.clear(args[1])  # the key must count as new, to wake blocked clients
@@ -384,9 +437,10 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.DROP", arity=3, flags=WRITES, keys=Keys(1, flags="RM DELETE"))
 def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Delete a key whose value has moved to another shard, such as RENAME's source: key, event.
+    """Delete a key whose value has moved to another shard, such as a RENAME's source.
 
-    The change was counted at the destination. O(1), plus the size of a collection
+    Arguments: the key, and the keyspace event to publish. The destination shard has already counted
+    the change. O(1), plus the size of a collection
     """
     if ctx.delete(args[1]):
         ctx.propagate([b"DEL", args[1]])
@@ -396,21 +450,30 @@ def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.AUDIENCE", arity=2, flags=READS)
 def audience(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Apply the redis.set_repl of a script that runs in a worker. O(1)"""
+    """Set whether the following writes go to the AOF, the replicas, both or neither. O(1)
+
+    This applies the redis.set_repl call of a script that runs in a worker.
+    """
     ctx.effects.set_audience(int(args[1]))
     reply.ok()
 
 
 @command("SHARDIS.IMPORT", arity=2, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def import_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """STORE for a key that only changes its shard, which replicas must not see. O(N)"""
+    """Store a key that is migrating here from another shard, as SHARDIS.STORE does. O(N)
+
+    Only the AOF gets the write: for replicas, the key has not changed.
+    """
     with ctx.effects.only(TO_AOF):
         store(ctx, [*args, b"restore"], reply)
 
 
 @command("SHARDIS.EXPORT", arity=2, flags=WRITES, keys=Keys(1, flags="RM DELETE"))
 def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """DROP for the source of IMPORT. O(1), plus the size of a collection"""
+    """Delete a key that SHARDIS.IMPORT stores on another shard, without telling replicas.
+
+    O(1), plus the size of a collection
+    """
     with ctx.effects.only(TO_AOF):
         drop(ctx, [*args, b"del"], reply)
 
@@ -418,20 +481,21 @@ def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.POP", arity=3, flags=WRITES, keys=Keys(1, flags="RW ACCESS DELETE"))
 @native_only
 def pop() -> None:
-    """Pop the element that a move has pushed on another shard: key, LEFT or RIGHT. O(1)
+    """Pop the source element of a list move, such as LMOVE, whose target is on another shard. O(1)
 
-    The change was counted where the element went.
+    Arguments: the key, and LEFT or RIGHT. The target's shard has already counted the change.
     """
 
 
 @command("SHARDIS.PART", arity=-3, flags=WRITES)
 @native_only
 def part_of_command() -> None:
-    """Mark a shard's place in a cross-shard command that replicas get as a whole. O(the write)
+    """Run this shard's write for a cross-shard command that replicas receive whole. O(the write)
 
-    Arguments: the command's sequence number in its transaction, its RESP or nothing, and this
-    shard's write, if any. Only the AOF gets that write. The merger of the replication stream
-    replaces the marks by the command, unless the write that carried it has changed nothing.
+    Arguments: the command's sequence number in its transaction; its RESP, or nothing; and this
+    shard's write, if any. Only the AOF gets that write; the replication stream gets a marker. When
+    the shards' streams are merged, the whole command replaces its markers, unless the write that
+    carried the RESP changed nothing.
     """
 
 
@@ -450,13 +514,20 @@ def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.READ", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def note_read(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Track a key for the run's client, as any read would. O(1)"""
+    """Record a read of the key for the requesting client's CLIENT TRACKING. O(1)
+
+    The handler does nothing itself: the key of any read-only command is tracked.
+    """
     reply.ok()
 
 
 @command("SHARDIS.LASTID", arity=-2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return what `$` stands for in XREAD: key, and a group that it must have, if any. O(1)"""
+    """Reply with a stream's last ID, which `$` stands for in XREAD, or 0-0 if it is missing. O(1)
+
+    Arguments: the key, and optionally a consumer group. With a group, a missing stream or group is
+    an error.
+    """
     stream = StreamView.open(ctx, args[1])
     if len(args) > 2 and (stream is None or not stream.has_group(args[2])):
         raise CommandError(NO_SUCH_KEY)
@@ -465,9 +536,10 @@ def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SCRIPT", arity=-3, flags=READS)
 def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Look up a script (EVALSHA, digest) or a function (FCALL, name). O(its length)
+    """Reply with the flags and source of a cached script, or of a function's library. O(source)
 
-    Returns its flags and, unless FLAGS follows, its text or library; nothing if it is unknown.
+    Arguments: EVALSHA and a digest, or FCALL and a function name; then optionally FLAGS, which
+    leaves the source empty. The reply is an empty array if the script or function is unknown.
     """
     _, how, name, *only_flags = args
     flags = ctx.scripts.flags_of(how, name)
@@ -483,19 +555,28 @@ def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.COMMIT", arity=-1, flags=WRITES)
 def commit(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """A placeholder: the executor runs the subtransaction that this shard holds instead."""
+    """Declare SHARDIS.COMMIT, which runs this shard's stored part of a transaction.
+
+    The executor carries out the command itself, so this handler is never called.
+    """
     raise AssertionError("SHARDIS.COMMIT outside of a COMMIT run")
 
 
 @command("SHARDIS.RELEASE", arity=-1, flags=READS)
 def release(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """A placeholder: the executor ends the transaction and releases its locks instead."""
+    """Declare SHARDIS.RELEASE, which ends a transaction and releases its locks.
+
+    The executor carries out the command itself, so this handler is never called.
+    """
     raise AssertionError("SHARDIS.RELEASE outside of a RELEASE run")
 
 
 @command("SHARDIS.SWAP", arity=3, flags=WRITES)
 def swap(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """SWAPDB without counting a change, which the first shard does. All shards fail alike."""
+    """Swap two databases as SWAPDB does, but without counting a change.
+
+    The first shard counts the change for all. Invalid arguments give every shard the same error.
+    """
     swap_databases(ctx, args)
     ctx.propagate([b"SWAPDB", *args[1:]])
     reply.ok()
@@ -512,9 +593,9 @@ def digest(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.HTSTATS", arity=3, flags=READS)
 def hash_tables(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """DEBUG HTSTATS: return a database's key table statistics, then its expiry table's.
+    """Reply with the statistics of a database's key table and expiry table, for DEBUG HTSTATS.
 
-    Arguments: the database, and 1 to count chains.
+    Arguments: the database, and 1 to include the chain lengths.
     """
     number, full = int(args[1]), args[2] == b"1"
     pack_figures(

@@ -1,7 +1,7 @@
-"""Commands that are propagated as their effect.
+"""Helpers that propagate a command's effect when replicas cannot run the command itself.
 
-These include server-wide commands that ran on one shard only, at its own port: a replica would
-apply them to all its data.
+One example is a server-wide command, such as FLUSHALL, that a client sent to one shard's own port.
+It affects only that shard, but a replica would apply it to the whole dataset.
 """
 
 from __future__ import annotations
@@ -35,9 +35,10 @@ def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:
 
 
 def restore_for_copy(ctx: Context, target: bytes, database: int) -> list[bytes] | None:
-    """Return a RESTORE to replicate instead of a finished COPY that Redis would refuse.
+    """Return a RESTORE of `target` to replicate instead of the COPY that has just created it.
 
-    Return None if the COPY itself can be sent. O(N) for a RESTORE, otherwise O(1).
+    This is needed for module types that a Redis replica cannot COPY. Return None if the COPY itself
+    can be sent. O(N) for a RESTORE, otherwise O(1).
     """
     if ctx.effects.replicates and ctx.type(target, database, counted=False) in NOT_COPIED_BY_REDIS:
         return as_restore(ctx, target, database)
@@ -53,7 +54,11 @@ def propagate_copy(ctx: Context, args: list[bytes], database: int) -> None:
 
 
 def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -> None:
-    """Propagate a flush, before it runs. O(keys) on a shard's port with replicas, else O(1)."""
+    """Propagate a FLUSHDB or FLUSHALL. Call this before the keys are deleted.
+
+    If the flush affects only this shard (it came through the shard's own port), replicas get
+    UNLINKs of this shard's keys instead, which is O(keys). Otherwise O(1).
+    """
     if not ctx.effects.replicates or ctx.transaction is not None or ctx.own_slots is None:
         ctx.propagate(args)
         return
@@ -70,7 +75,11 @@ def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -
 
 
 def propagate_libraries(ctx: Context) -> None:
-    """Propagate a FUNCTION write idempotently, as cluster clients repeat it on every shard."""
+    """Replicate a FUNCTION write from a shard's own port as a FUNCTION RESTORE of all libraries.
+
+    Cluster clients repeat the write on every shard, so what replicas get must be idempotent. The
+    AOF gets the original command. Does nothing for other FUNCTION writes.
+    """
     if ctx.effects.replicates and ctx.transaction is None and ctx.cluster:
         with ctx.effects.only(TO_AOF):
             ctx.propagate_raw()

@@ -1,4 +1,7 @@
-"""Internal commands with which a shard reduces its operands of a cross-shard command."""
+"""Internal commands that compute a shard's partial result of a cross-shard command.
+
+For example, a shard unites its own sets for a SUNION, so that only the union has to be copied.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +22,19 @@ SOURCES = Keys(1, -1, flags="RO ACCESS")
 @command("SHARDIS.SIZES", arity=-2, flags=READS, keys=SOURCES)
 @native_only
 def sizes() -> None:
-    """Return each key's kind (protocol/reductions), bytes and members, as 64-bit words. O(keys)"""
+    """Reply with each key's kind, size in bytes and member count, as packed 64-bit words. O(keys)
+
+    protocol/reductions defines the kinds.
+    """
 
 
 @command("SHARDIS.INTEGRAL", arity=-2, flags=READS, keys=SOURCES)
 @native_only
 def integral() -> None:
-    """Return 1 if all scores in these keys are integers of at most 32 bits. O(members)"""
+    """Reply 1 if all sorted set scores in these keys are integers of up to 32 bits, else 0.
+
+    O(members)
+    """
 
 
 @command(
@@ -33,21 +42,25 @@ def integral() -> None:
 )
 @native_only
 def pfunion() -> None:
-    """PFMERGE with a dense result, which is faster to build. O(keys)"""
+    """Merge HyperLogLogs like PFMERGE, but always into the faster dense encoding. O(keys)"""
 
 
 @command("SHARDIS.PFSUMMARY", arity=-2, flags=READS, keys=SOURCES)
 @native_only
 def pfsummary() -> None:
-    """Return the packed registers of the keys' union, as strategies.Summary specifies. O(keys)"""
+    """Reply with the packed registers of the union of these HyperLogLogs. O(keys)
+
+    The reply has the format that `Summary` in protocol/strategies describes.
+    """
 
 
 @command("SHARDIS.REDUCE", arity=-2, flags=READS)
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Inside INTO, run commands that store into its key, and reply as LEND does for each result.
+    """Compute partial results in a scratch key, and reply with each one as SHARDIS.LEND would.
 
-    Arguments: that key, then for each command the source that its result replaces, its number of
-    arguments, and these. Consecutive commands for one source are steps towards one result.
+    Runs inside SHARDIS.INTO, whose key is the scratch key. Arguments: the scratch key, then for
+    each command that stores into it: the source key that the result stands in for, the argument
+    count, and the command. Consecutive commands with the same source key build one result.
     """
     scratch, at = args[1], 2
     results: list[bytes | int] = []

@@ -29,28 +29,39 @@ def reply_outcome(reply: Reply, exported: bytes, *lists: list[bytes]) -> None:
 
 @command("SHARDIS.APPLY", arity=-2, flags=WRITES)
 def apply(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a part of a round: part [ORDERED]. See replication/replica/parts for the reply. O(N)"""
+    """Run this shard's part of a batch of replicated commands. O(N)
+
+    Arguments: the encoded commands, and optionally ORDERED, which returns keyspace events and
+    messages instead of publishing them. replication/replica/parts describes the reply.
+    """
     reply_outcome(reply, *ctx.replica.apply(args[1], is_ordered=len(args) > 2))
 
 
 @command("SHARDIS.ADDPIECE", arity=3, flags=WRITES)
 def add_piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Receive a piece of a large part: its offset and its bytes. O(N)"""
+    """Buffer one chunk of a batch of replicated commands too large for SHARDIS.APPLY. O(N)
+
+    Arguments: the chunk's offset in the batch, and its bytes.
+    """
     ctx.replica.add_piece(int(args[1]), args[2])
     reply.ok()
 
 
 @command("SHARDIS.APPLYPIECES", arity=-2, flags=WRITES)
 def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Like SHARDIS.APPLY, for the part of this length that was sent in pieces. O(N)"""
+    """Run the replicated commands that SHARDIS.ADDPIECE has buffered, as SHARDIS.APPLY does. O(N)
+
+    Arguments: their total length in bytes, and optionally ORDERED.
+    """
     reply_outcome(reply, *ctx.replica.apply_pieces(int(args[1]), is_ordered=len(args) > 2))
 
 
 @command("SHARDIS.STAGE", arity=3, flags=READS)
 def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Load a piece of an RDB file beside the dataset: piece, and 1 if it is the last. O(N)
+    """Load a chunk of a full sync's RDB data into staging databases, which clients can't see. O(N)
 
-    The reply is 1 if loading has paused. An empty last piece continues it.
+    Arguments: the chunk, and 1 if it is the last. The reply is 1 if loading has paused inside a
+    large value, otherwise 0. Sending an empty last chunk resumes a paused load.
     """
     reply.integer(ctx.replica.stage(args[1], is_last=args[2] == b"1"))
 
@@ -63,7 +74,7 @@ def pack_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKSMALL", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Like SHARDIS.PACK, but a large key gives 0. O(1)"""
+    """Serialize a key like SHARDIS.PACK, but reply with the integer 0 if it is large. O(1)"""
     if ctx.replica.operands.is_large(args[1]):
         reply.integer(0)
     else:
@@ -72,7 +83,11 @@ def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKREFERRED", arity=-3, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Serialize what patterns can see of a key: key, a key of another shard, patterns. O(that)"""
+    """Serialize a key for a SORT, omitting from a large key what the patterns cannot read.
+
+    Arguments: the key; a scratch key name that belongs to another shard; the BY and GET patterns.
+    O(bytes returned)
+    """
     _, key, scratch, *patterns = args
     if not ctx.replica.operands.is_large(key):
         reply.bulk(pack(ctx, key))
@@ -93,18 +108,23 @@ def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.USING", arity=-4, flags=WRITES)
 def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command with copies of other shards' keys. O(N)
+    """Run a replicated command with temporary copies of other shards' keys. O(N)
 
-    Arguments: the index of its destination if that is another shard's, else 0; argc; the command;
-    the keys; their values. Returns an array of further keys that it needs, or an argument for
-    SHARDIS.RESULT, or the command's reply.
+    Arguments: the index of the command's destination key if another shard owns it, else 0; the
+    command's argument count; the command; the copied keys; their serialized values.
+
+    The reply is an array of key names if the command needs more keys. Otherwise it is the value to
+    pass to SHARDIS.RESULT if the destination is on another shard, or else the command's reply.
     """
     ctx.replica.operands.run(args, reply)
 
 
 @command("SHARDIS.RESULT", arity=3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store what SHARDIS.USING has computed on another shard. O(N)"""
+    """Write the result that SHARDIS.USING has computed on another shard to its key. O(N)
+
+    Arguments: the key, and the reply to SHARDIS.USING. An empty result deletes the key.
+    """
     event, changes, parcel = args[2].split(b" ", 2)
     if parcel:
         unpack(ctx, args[1], parcel)
@@ -120,7 +140,10 @@ def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.STATS", arity=2, flags=READS)
 def stats(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """SAVE or RESTORE the command stats, so that a round that is retried counts once. O(1)"""
+    """Save (SAVE) or restore (RESTORE) this shard's command stats. O(1)
+
+    Restoring them before a retry keeps replicated commands from being counted twice.
+    """
     if args[1] == b"SAVE":
         ctx.replica.operands.save_stats()
     else:
@@ -130,7 +153,10 @@ def stats(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RENAMEFROM", arity=3, flags=WRITES, keys=Keys(1, flags="RW ACCESS DELETE"))
 def rename_from(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Delete the source of a RENAME and return it serialized: key, 1 to raise its event. O(N)"""
+    """Delete the source key of a cross-shard RENAME, and reply with its serialized value. O(N)
+
+    Arguments: the key, and 1 to publish its `rename_from` event.
+    """
     parcel = pack(ctx, args[1])
     if not ctx.delete(args[1]):
         raise CommandError(NO_SUCH_KEY)
@@ -141,7 +167,10 @@ def rename_from(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RENAMETO", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def rename_to(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store the reply of SHARDIS.RENAMEFROM: key, [the source, to raise its event,] value. O(N)"""
+    """Store the value from SHARDIS.RENAMEFROM under the target key of a cross-shard RENAME. O(N)
+
+    Arguments: the target; optionally the source, to publish its `rename_from` event; the value.
+    """
     _, target, *sources, parcel = args
     ctx.clear(target)
     unpack(ctx, target, parcel)

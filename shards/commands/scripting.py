@@ -175,7 +175,7 @@ def function(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def count_change(ctx: Context) -> None:
-    """Count and propagate a library change. Libraries are persisted like keys."""
+    """Count and propagate a change to the function libraries, which are persisted like keys."""
     ctx.keyspace.changes += 1
     propagate_libraries(ctx)
 

@@ -193,7 +193,7 @@ def wants_all(args: list[bytes]) -> bool:
 
 
 def hash_table(ctx: Context, key: bytes, full: bool) -> bytes:
-    """The text of DEBUG HTSTATS-KEY. O(buckets) if full."""
+    """Return the DEBUG HTSTATS-KEY text for a key. `full` adds chain lengths, in O(buckets)."""
     if not ctx.look(key):
         raise CommandError(NO_SUCH_KEY)
     figures = dict_figures(ctx.keyspace, ctx.database, key, full)
@@ -237,7 +237,7 @@ def log_lines(
 
 
 def packed_threshold(argument: bytes) -> int:
-    """Parse the size from which a list element gets its own node. 0 selects the default."""
+    """Parse the size in bytes from which a list element gets its own node. 0 means the default."""
     found = MEMORY_VALUE.fullmatch(argument.partition(b"\0")[0])
     if found is None:
         raise CommandError(BAD_PACKED_THRESHOLD)

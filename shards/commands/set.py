@@ -87,7 +87,7 @@ def smembers() -> None:
 
 
 def remove_popped(args: list[bytes], reply: bytes) -> list[bytes]:
-    """The SREM that has the effect of an SPOP with this raw reply."""
+    """Return an SREM command that removes the members in `reply`, the raw reply to SPOP `args`."""
     popped = [reply] if len(args) == 2 else elements(b"*" + reply[1:]) or []
     return [b"SREM", args[1], *(bulk.partition(b"\n")[2][:-2] for bulk in popped)]
 

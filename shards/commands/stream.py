@@ -63,7 +63,7 @@ def text(argument: bytes) -> bytes:
 
 
 def following(id: StreamId) -> StreamId:
-    """Return the next ID. The highest ID wraps around to the lowest."""
+    """Return the stream ID right after `id`. The highest ID wraps around to the lowest."""
     ms, sequence = id
     if sequence < UINT64_MAX:
         return ms, sequence + 1
@@ -254,8 +254,8 @@ def open_group(ctx: Context, key: bytes, group: bytes, *, write: bool = False) -
 def see_consumer(ctx: Context, view: StreamView, key: bytes, group: bytes, name: bytes) -> None:
     """Update a consumer's seen time, creating the consumer if needed.
 
-    As in Redis, the creation counts as a change but is not propagated: replaying the claim creates
-    the consumer too.
+    As in Redis, the creation counts as a change but is not propagated: replaying the XCLAIM that is
+    propagated for a claimed entry creates the consumer too.
     """
     if view.see_consumer(group, name, ctx.now_ms):
         ctx.propagate_nothing()
@@ -530,7 +530,10 @@ GROUP_HELP = (
 
 
 def group_options(args: list[bytes], creating: bool) -> tuple[bool, int]:
-    """Parse MKSTREAM and ENTRIESREAD for XGROUP CREATE and SETID. Raises CommandError."""
+    """Parse the options of XGROUP CREATE (if `creating`) or XGROUP SETID. Raises CommandError.
+
+    Return whether MKSTREAM was given, and the value of ENTRIESREAD (by default READ_UNKNOWN).
+    """
     make, read = False, READ_UNKNOWN
     index = 5
     while index < len(args):
@@ -549,7 +552,10 @@ def group_options(args: list[bytes], creating: bool) -> tuple[bool, int]:
 
 
 def stream_of_group(ctx: Context, args: list[bytes], *, must_exist: bool = True) -> StreamView:
-    """Open the stream of an XGROUP subcommand, and check its group. Raises CommandError."""
+    """Open the stream that an XGROUP subcommand names, for writing.
+
+    Raises CommandError if the stream is missing or, with `must_exist`, if the group is.
+    """
     view = StreamView.open(ctx, args[2], write=True)
     if view is None:
         raise CommandError(NO_KEY_FOR_GROUP)

@@ -21,16 +21,19 @@ class ClaimWait:
 
 
 def watch(ctx: Context, key: bytes, group: bytes, idle_ms: int) -> None:
-    """Note that a client may block on this group. O(1)"""
+    """Register a client that may block in XREADGROUP CLAIM on this group. O(1)
+
+    `wake_claimers` retries the client once a pending entry has been idle for `idle_ms`.
+    """
     if ctx.serving is not None:
         wait = ctx.serving.claim_waits.setdefault((ctx.database, key, group), ClaimWait(idle_ms))
         wait.idle_ms = min(wait.idle_ms, idle_ms)
 
 
 def wake_claimers(ctx: Context, now_ms: int) -> None:
-    """Retry the blocked clients of groups that now have idle entries. Call on every cron tick.
+    """Retry clients blocked in XREADGROUP CLAIM whose group now has a long enough idle entry.
 
-    Clients that still find nothing call `watch` again.
+    Call this on every cron tick. Clients that still find nothing call `watch` again.
     """
     waits = ctx.serving.claim_waits
     for (database, key, group), wait in list(waits.items()):

@@ -26,7 +26,10 @@ EXPIRY_SAMPLE: Final = 4
 
 
 def content_token(items: list[bytes]) -> bytes:
-    """IDMPAUTO's idempotent ID: a hash of the fields and values, whatever the order of pairs."""
+    """Return the idempotent ID for XADD IDMPAUTO: a hash of the entry's field-value pairs.
+
+    The order of the pairs does not affect the hash.
+    """
     pairs = sorted(zip(items[::2], items[1::2], strict=True))
     return xxh3_128_digest(b"".join(sized(field) + sized(value) for field, value in pairs))
 
@@ -41,7 +44,7 @@ def entry_of(record: bytes) -> StreamId:
 
 
 class Producers:
-    """The idempotent producers of one stream, for the length of a command."""
+    """Reads and updates one stream's XADD IDMP deduplication records. Valid for one command."""
 
     def __init__(self, ctx: Context, view: StreamView, key: bytes) -> None:
         self.ctx = ctx
@@ -55,14 +58,20 @@ class Producers:
                 self.duration, self.maxsize = LIMITS.unpack(name[1:])
 
     def find(self, producer: bytes, token: bytes) -> StreamId | None:
-        """The entry that was added with this idempotent ID, unless that has expired. O(log n)"""
+        """Return the ID of the entry that `producer` added with the idempotent ID `token`.
+
+        Return None if there is no such record, or it has expired. O(log n)
+        """
         for record in self._names(RECORD + sized(producer) + sized(token), 1):
             if not self._has_expired(record):
                 return entry_of(record)
         return None
 
     def add(self, producer: bytes, token: bytes, id: StreamId) -> None:
-        """Record an entry, and drop what exceeds the limits. O(maxsize)"""
+        """Record that `producer` added entry `id` with the idempotent ID `token`. O(maxsize)
+
+        Also drops some expired records, and the producer's oldest ones beyond `maxsize`.
+        """
         self._count(added=1)
         own = RECORD + sized(producer)
         record = own + sized(token) + ENTRY_ID.pack(*id)
@@ -80,9 +89,10 @@ class Producers:
         self._insert(record)
 
     def deduplicate(self, producer: bytes, token: bytes) -> StreamId | None:
-        """If an XADD is a duplicate, count it and return the original's ID. O(log n)
+        """If an XADD is a duplicate, count it and return the original entry's ID, else None.
 
-        Counting is a write, so that WAIT and WAITAOF after a retry cover the original entry.
+        Counting is a write, so that WAIT and WAITAOF after a retry cover the original entry. O(log
+        n)
         """
         original = self.find(producer, token)
         # Redis 8 propagates a new entry with its ID, and a duplicate with "*".
@@ -92,7 +102,11 @@ class Producers:
         return original or self.view.last_id
 
     def configure(self, duration: int, maxsize: int) -> bool:
-        """Set the limits, dropping all records if they change. Return whether it wrote. O(n)"""
+        """Set how many seconds records are kept, and how many per producer. O(n)
+
+        Changing either limit drops all records. Return False if the same limits were already
+        stored, so that nothing was written.
+        """
         name = SETTINGS + LIMITS.pack(duration, maxsize)
         if self._names(name, 1):
             return False
@@ -107,7 +121,7 @@ class Producers:
         return True
 
     def describe(self) -> dict[bytes, int]:
-        """The fields for XINFO STREAM; none unless the stream has used deduplication. O(n)"""
+        """Return the deduplication fields for XINFO STREAM, or {} if it was never used. O(n)"""
         if not self.exists:
             return {}
         live = [name for name in self._names(RECORD) if not self._has_expired(name)]

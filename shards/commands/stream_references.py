@@ -1,6 +1,7 @@
-"""Trimming that considers the consumer groups that refer to an entry.
+"""Stream trimming with the DELREF and ACKED policies, which take consumer groups into account.
 
-DELREF removes their pending entries. ACKED trims only what every group has read and acknowledged.
+DELREF also removes each trimmed entry from the groups' pending lists. ACKED trims only the entries
+that every group has read and acknowledged.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ if TYPE_CHECKING:
 
 
 class References:
-    """The groups of one stream, for the length of a command. Each check is O(groups)."""
+    """Applies the DELREF or ACKED policy to one stream's entries. Valid for one command.
+
+    Checking an entry is O(groups).
+    """
 
     def __init__(self, view: StreamView, policy: bytes) -> None:
         groups = view.groups()
@@ -26,7 +30,11 @@ class References:
             self.last_deletable = min(group[3] for group in groups)
 
     def release(self, id: StreamId) -> bool:
-        """Apply the policy to an entry, and return whether it may be deleted."""
+        """Return whether the policy allows deleting entry `id`.
+
+        ACKED allows it once every group has read and acknowledged the entry. DELREF always does,
+        and removes the entry from the groups' pending lists here.
+        """
         if self.policy == b"ACKED":
             return id <= self.last_deletable and not any(
                 self.view.pending_at(group, id) for group in self.groups
@@ -36,10 +44,11 @@ class References:
         return True
 
     def trim(self, length: int, below: StreamId | None, limit: int) -> tuple[int, StreamId]:
-        """Trim to a length or an ID. Returns the number of entries deleted, and the last ID.
+        """Delete the oldest entries, down to `length` entries and only with IDs under `below`.
 
-        As in Redis, the limit counts whole nodes, and the first node that could not be dropped
-        whole is the last one visited.
+        Return the number of entries deleted, and the ID of the last one deleted. A nonzero `limit`
+        caps that number. As in Redis, it counts whole nodes, and trimming stops at the first node
+        that could not be dropped whole.
         """
         view = self.view
         max_deleted = view.max_deleted_id

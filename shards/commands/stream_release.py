@@ -26,7 +26,7 @@ BAD_COUNT: Final = b"ERR numids must be a positive integer"
 
 @dataclass(slots=True)
 class Release:
-    """The arguments of XNACK after the group."""
+    """The parsed mode, entry IDs and options of an XNACK command."""
 
     mode: bytes
     ids: list[StreamId] = field(default_factory=list)

@@ -52,7 +52,7 @@ def expire_time(now_ms: int, name: bytes, kind: bytes, argument: bytes) -> int:
 
 
 def given_expiry(now_ms: int, name: bytes, options: dict[bytes, Any]) -> tuple[bytes, int] | None:
-    """Return the expiry option that was given and its Unix time in ms, or None."""
+    """Return the expiry option in `options` and its Unix time in ms, or None if there is none."""
     for kind in EXPIRIES:
         if kind in options:
             return kind, expire_time(now_ms, name, kind, options[kind])
@@ -60,7 +60,10 @@ def given_expiry(now_ms: int, name: bytes, options: dict[bytes, Any]) -> tuple[b
 
 
 def expiry_of(expiry: tuple[bytes, int] | None, options: dict[bytes, Any]) -> int:
-    """Return the expiry time to store, or EXPIRE_KEEP or EXPIRE_NONE."""
+    """Return the Unix time in ms from `expiry`, a result of `given_expiry`.
+
+    If `expiry` is None, return EXPIRE_KEEP if `options` has KEEPTTL, otherwise EXPIRE_NONE.
+    """
     return expiry[1] if expiry else EXPIRE_KEEP if b"KEEPTTL" in options else EXPIRE_NONE
 
 
@@ -290,7 +293,7 @@ def mget() -> None:
 
 
 def pairs(args: list[bytes]) -> list[tuple[bytes, bytes]]:
-    """The keys and values of MSET and MSETNX."""
+    """Return the (key, value) pairs in the arguments of an MSET or MSETNX."""
     if len(args) % 2 == 0:
         raise wrong_count(args[0])
     return list(zip(args[1::2], args[2::2], strict=True))
@@ -310,7 +313,10 @@ def mset() -> None:
 
 
 def none_may_exist(args: list[bytes], now_ms: int) -> bool:
-    """Validate MSETNX's arguments, and return its condition: False, as no key may exist."""
+    """Validate MSETNX's arguments, and return False, meaning that the keys must not exist.
+
+    This is the `must_exist` callback of MSETNX's cross-shard strategy.
+    """
     pairs(args)
     return False
 
@@ -329,7 +335,11 @@ def msetnx() -> None:
 
 
 def parse_msetex(args: list[bytes], now_ms: int) -> tuple[int, bool | None, int]:
-    """Parse MSETEX: the end of its pairs, whether keys must exist (None: either), the expiry."""
+    """Parse MSETEX, and return (index after the last pair, must_exist, expiry).
+
+    `must_exist` is True for XX, False for NX, and otherwise None. The expiry is a Unix time in ms,
+    EXPIRE_KEEP or EXPIRE_NONE.
+    """
     end = 2 + 2 * positive(args[1], b"ERR invalid numkeys value", INT32_MAX)
     if end > len(args):
         raise CommandError(b"ERR wrong number of key-value pairs")
@@ -339,7 +349,10 @@ def parse_msetex(args: list[bytes], now_ms: int) -> tuple[int, bool | None, int]
 
 
 def unconditional_msetex(args: list[bytes], part: list[bytes]) -> list[bytes]:
-    """An MSETEX of some of the pairs, with the same expiry but without NX or XX."""
+    """Return an MSETEX for the keys and values in `part`, with the expiry of the MSETEX `args`.
+
+    NX and XX are left out.
+    """
     options = [arg for arg in args[2 + 2 * int(args[1]) :] if arg.upper() not in (b"NX", b"XX")]
     return [b"MSETEX", b"%d" % (len(part) // 2), *part, *options]
 

@@ -44,9 +44,10 @@ BOUNDS: Final = (
 def add_integer(
     value: bytes | None, increment: int, low: int, high: int, *, saturate: bool
 ) -> tuple[bytes, bytes, bool]:
-    """Add an integer within bounds, like `add_bounded`.
+    """Add `increment` to the integer `value` (None counts as 0), staying within `low` to `high`.
 
-    Return the new value, the increment that was applied, and whether it was applied.
+    A sum out of bounds is clamped if `saturate`, and otherwise rejected. Return the resulting
+    value, the increment actually applied, and False if the sum was rejected.
     """
     old = 0 if value is None else int64(value)
     new = min(max(old + increment, low), high)

@@ -20,7 +20,10 @@ def untrack(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.BEHALF", arity=2, flags=F.READONLY | F.INTERNAL)
 def behalf(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the rest of a subtransaction for the client with this tag; see speculation/callers."""
+    """Attribute the rest of this shard's part of a transaction to another client.
+
+    The argument is a tag with the client's ID and tracking flags; see speculation/callers.
+    """
     if ctx.scripts is not None and ctx.scripts.speculator is not None:  # not during recovery
         ctx.scripts.speculator.act_for(int(args[1]))
     reply.ok()
@@ -28,6 +31,9 @@ def behalf(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.LISTEN", arity=-2, flags=F.READONLY | F.INTERNAL)
 def listen(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set whether the worker has tracking clients (1 or 0), and their broadcast prefixes."""
+    """Set the client tracking needs of the worker that sends this command.
+
+    Arguments: 1 if the worker has clients with tracking on, else 0; then their BCAST prefixes.
+    """
     ctx.tracking.listen(ctx.watches.link, args[1] == b"1", args[2:])
     reply.ok()

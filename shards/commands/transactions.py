@@ -24,21 +24,27 @@ if TYPE_CHECKING:
 )
 @native_only
 def watch() -> None:
-    """Watch keys for a client: CLIENT ID, keys. O(keys)
+    """Start watching keys for a client's WATCH. Arguments: the client ID, then the keys. O(keys)
 
-    It waits for their locks like a read, so an earlier write cannot land after it.
+    Like a read, the command waits for locks on the keys, so no earlier write can land after it.
     """
 
 
 @command("SHARDIS.WATCHNOW", arity=-3, flags=F.READONLY | F.INTERNAL)
 @native_only
 def watch_now() -> None:
-    """WATCH without waiting for key locks, which a busy script may hold forever. O(keys)"""
+    """Like SHARDIS.WATCH, but don't wait for key locks, which a busy script may hold forever.
+
+    O(keys)
+    """
 
 
 @command("SHARDIS.UNCHANGED", arity=2, flags=F.READONLY | F.INTERNAL)
 def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return when a client's watches expire, or 0 if a key has changed: CLIENT ID. O(keys)"""
+    """Check a client's watched keys, given its ID. Reply 0 if one has changed or expired. O(keys)
+
+    Otherwise reply with the Unix time in ms at which the first will expire, or INT64_MAX for never.
+    """
     reply.integer(ctx.watches.hold_until(int(args[1])))
 
 
@@ -50,7 +56,10 @@ def unwatch() -> None:
 
 @command("SHARDIS.DISCARD", arity=-2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Undo the Lua state of a speculation that will not commit: its transaction id, functions."""
+    """Undo the changes to Lua state made by a speculative run that will not commit.
+
+    Arguments: the run's transaction ID, then the names of the functions that it called.
+    """
     ctx.scripts.discard_speculation(int(args[1]), args[2:])
     reply.ok()
 
@@ -58,17 +67,19 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.ANCHOR", arity=1, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 @native_only
 def anchor() -> None:
-    """Return the transaction's position, and pin the time of all earlier ones. O(1)
+    """Reply with this transaction's position in the order that all shards share. O(1)
 
-    This ensures that a key locked later has not been used at a time after the transaction's own.
+    Also fixes the time of all earlier positions, so that a key that the transaction locks later
+    cannot have been used at a time after the transaction's own.
     """
 
 
 @command("SHARDIS.CALLS", arity=-4, flags=F.WRITE | F.NOSCRIPT | F.INTERNAL)
 @native_only
 def calls() -> None:
-    """Execute calls of a script or EXEC (protocol/calls.pxd). O(calls)
+    """Run several commands of a script or EXEC on this shard, and reply with all results. O(calls)
 
-    Arguments: the calls; a limit in bytes for their replies and growth, or 0; the reply to ANCHOR,
-    or CALLS_WITH_LOCKS. If keys are to be locked first: the TIME that it has read, or 0; the keys.
+    Arguments: the encoded commands (protocol/calls.pxd); a limit in bytes on their replies and
+    memory growth, or 0 for none; the reply to SHARDIS.ANCHOR, or CALLS_WITH_LOCKS. To lock more
+    keys first, append the TIME that the script has read (or 0), and those keys.
     """

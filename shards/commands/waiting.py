@@ -1,6 +1,7 @@
-"""Internal commands that manage the places of a worker's blocked clients in the wait queues.
+"""Internal commands with which a worker adds and removes blocked clients in a shard's wait queues.
 
-A place belongs to the ID of the transaction that sends the command (docs/internals/blocking.md).
+A queue entry is identified by the ID of the transaction that sends the command
+(docs/internals/blocking.md).
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # shards.lane.handler.Wa
 
 @command("SHARDIS.BLOCK", arity=-4, flags=FLAGS, keys=Keys(3, -1, flags="RO ACCESS"))
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Join the keys' wait queues and reply 0, or reply 1 if one of them exists. O(keys)
+    """Add a blocked client to the wait queues of its keys, unless one of the keys exists. O(keys)
 
-    Arguments: the type, the terms of its delegation (actors/ipc/delegations) or "", the keys. The
-    reply is 2 if clients are still blocked on the only key, although it exists.
+    Arguments: the awaited type; the terms on which this shard may serve the client itself
+    (actors/ipc/delegations), or ""; the keys. The reply is 0 if the client was queued and 1 if a
+    key exists, or 2 if the only key exists but other clients are still blocked on it.
     """
     transaction, serving, keys = ctx.transaction, ctx.serving, args[3:]
     exists = serving.has_any(ctx.database, keys)
@@ -40,35 +42,39 @@ def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.XPEEK", arity=-9, flags=FLAGS, keys=STREAMS)
 @native_only
 def xpeek() -> None:
-    """Check whether a read would block: key count, group, consumer, keys, the read. O(keys)
+    """Check whether an XREAD or XREADGROUP would block, without running it. O(keys)
 
-    If so, the reply is a line with XREAD's IDs, in which `$` is resolved. Otherwise it is 1.
+    Arguments: the key count, the group, the consumer, the keys, then the read command. The reply is
+    1 if it would not block. Otherwise it is a status line with XREAD's IDs, with `$` resolved.
     """
 
 
 @command("SHARDIS.XBLOCK", arity=-9, flags=FLAGS, keys=STREAMS)
 @native_only
 def xblock() -> None:
-    """If an XREAD would block, run it, join the queues and reply 0. Otherwise reply 1. O(keys)
+    """Add a client to the wait queues of its streams if its XREAD would block. O(keys)
 
-    The arguments are those of SHARDIS.XPEEK.
+    In that case, run the XREAD, discard its result and reply 0. Otherwise reply 1. The arguments
+    are those of SHARDIS.XPEEK.
     """
 
 
 @command("SHARDIS.XBLOCKGROUP", arity=-9, flags=F.WRITE | F.INTERNAL | F.NOSCRIPT, keys=STREAMS)
 @native_only
 def xblockgroup() -> None:
-    """Like SHARDIS.XBLOCK, for XREADGROUP, which creates its consumer. O(keys)
+    """Like SHARDIS.XBLOCK, but for XREADGROUP: a write, as it may create the consumer. O(keys)
 
-    A slot migration finds the group and the consumer at the same positions as in XCLAIM.
+    The group and the consumer are at the same argument positions as in XCLAIM, where slot migration
+    looks for them.
     """
 
 
 @command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
 def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Accept a delivery for a delegated move, while its target is a list or absent. O(1)
+    """Prepare to receive the element of a blocked list move straight from the source's shard. O(1)
 
-    Arguments: the move's ID, its terms, and the target, which is not locked.
+    Arguments: the move's ID, its terms (actors/ipc/delegations), and the target key, which is not
+    locked. This holds only while the target is a list or does not exist.
     """
     _, id, terms, key = args
     ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
@@ -77,7 +83,11 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Leave all wait queues and reply 0, or reply 1 if a key exists or is reserved. O(keys)"""
+    """Remove this transaction's blocked client from all wait queues, and reply 0. O(keys)
+
+    If one of the given keys exists, or keys are already locked to serve the client, leave it queued
+    and reply 1.
+    """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])
     if not stays:
@@ -87,22 +97,29 @@ def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FENCE", arity=1, flags=FLAGS)
 def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Do nothing. As a lock request, it first waits for the woken clients of all workers.
+    """Reply OK once the blocked clients that this shard has already woken have been served.
 
-    O(locked keys)
+    The handler does nothing. The command is sent as a lock request, which queues behind the woken
+    clients of all workers. O(locked keys)
     """
     reply.ok()
 
 
 @command("SHARDIS.WAKING", arity=2, flags=FLAGS)
 def waking(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return whether a woken client has yet to pop from a key in this slot. O(locked keys)"""
+    """Reply 1 if a woken client has yet to pop from a key in slot `args[1]`, otherwise 0.
+
+    O(locked keys)
+    """
     reply.integer(bool(ctx.serving.locked_awaited_keys(int(args[1]))))
 
 
 @command("SHARDIS.WAIT", arity=-4, flags=FLAGS)
 def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Join the queues of locked keys: type, [GROUP, name,] KEYS, keys. O(keys)"""
+    """Add a blocked client to the wait queues of keys that its transaction has locked. O(keys)
+
+    Arguments: the awaited type, optionally GROUP and a consumer group, then KEYS and the keys.
+    """
     ctx.serving.register(ctx.transaction.id, ctx.transaction.link, ctx.database, *awaited(args[1:]))
     reply.ok()
 
@@ -115,9 +132,10 @@ def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
 
 @command("SHARDIS.REQUEUE", arity=-7, flags=FLAGS)
 def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Requeue a waiter, paused: its ID, database, start time, then as in SHARDIS.WAIT.
+    """Put a blocked client back into the wait queues, at the place that its start time gives it.
 
-    O(keys + later waiters)
+    Arguments: its transaction ID, its database, when it began to wait (in ns), then the arguments
+    of SHARDIS.WAIT. It is not woken until SHARDIS.TURN RESUME. O(keys + later waiters)
     """
     id, database, since_ns = map(int, args[1:4])
     ctx.serving.register(id, ctx.transaction.link, database, *awaited(args[4:]), since_ns)
@@ -126,7 +144,11 @@ def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TURN", arity=-2, flags=FLAGS)
 def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """PAUSE or RESUME reservations, or END the wait; with IDs, for those waiters. O(keys)"""
+    """Pause, resume or end the wait of this transaction's blocked client. O(keys)
+
+    PAUSE keeps the client queued but stops waking it, RESUME undoes that, and END removes it from
+    the queues. If transaction IDs follow PAUSE or RESUME, those clients are affected instead.
+    """
     if args[1] == b"END":
         ctx.serving.unregister(ctx.transaction.id)
     else:

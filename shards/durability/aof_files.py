@@ -59,10 +59,10 @@ class AofFiles:
         return owner_of(self._index, self._shards, active_groups())
 
     async def link(self, target: Path, shards: int) -> None:
-        """Link the AOF files from before the last cut into another directory. O(files)
+        """Hard-link this shard's AOF files, except the current incr file, into `target`. O(files)
 
-        These files no longer change, so they are hard-linked, or copied across file systems. They
-        are named for a server with `shards` shards. Raises OSError.
+        These files no longer change. Across file systems they are copied instead. Their directory
+        and manifest are laid out for a server with `shards` shards. Raises OSError.
         """
         manifest = self.manifest.copy()
         manifest.increments.pop()

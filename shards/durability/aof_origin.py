@@ -1,8 +1,8 @@
-"""Chooses the JSON path rules for an AOF whose base file Redis has written.
+"""Chooses whose JSON path rules, Redis's or ours, to replay an AOF with if Redis wrote its base.
 
-Versions up to 0.3.0 appended to such an AOF without a mark, so the commands after the base may be
-Redis's or ours. A server must load its data as it did before, and follows our rules. An import
-follows those of Redis. Both warn of a write for which the choice matters.
+Versions up to 0.3.0 appended to such an AOF without marking where they took over, so the commands
+after the base may be Redis's or ours. A server uses our rules, because it must load its data as it
+did before. An import uses Redis's. Both warn about any write for which the choice matters.
 """
 
 from __future__ import annotations
@@ -28,7 +28,11 @@ VERSION: Final = re.compile(rb"(\d{1,3})\.(\d{1,2})\d?\.")
 
 
 def json_rules_after(base: RdbLoader, keyspace: Keyspace, *, is_import: bool = False) -> int:
-    """The flags of protocol/json_rules for the commands that follow a loaded base."""
+    """Return the JSON path rules for replaying the commands that follow the AOF base `base`.
+
+    The result is a set of protocol/json_rules flags. If Redis wrote the base, `is_import` selects
+    Redis's rules instead of ours.
+    """
     aux = dict(base.aux)
     version = aux.get(b"redis-ver", b"")
     may_be_own = version in OWN_VERSIONS and (

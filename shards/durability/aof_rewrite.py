@@ -62,10 +62,11 @@ class AofRewrite:
         self._base = rename(self._base)
 
     async def prepare(self, log: bool, root: Path) -> None:
-        """Create the next incr file and add it to the manifest, if `log` is set. Raises OSError.
+        """Begin a rewrite: if `log` (the AOF is on), create and list the next incr file.
 
-        With a different `root`, the AOF moves there once it has a base there. Until then, the
-        existing AOF continues in that incr file too.
+        `root` is the shards' common AOF directory. If it differs from the current one, the AOF
+        moves there when the new base is committed. Until then, the old AOF refers to the new incr
+        file through a symlink. Raises OSError.
         """
         files = self._files
         if self._next is not None:  # left by a rewrite that was aborted before its cut
@@ -103,7 +104,7 @@ class AofRewrite:
         self._next, self._prepared_at = (descriptor, manifest), time.monotonic()
 
     def _preallocate(self, descriptor: int) -> None:
-        """Reserve disk space in the new incr file for the writes after the cut. Raises OSError.
+        """Reserve disk space in the new incr file for the writes that will follow. Raises OSError.
 
         A failure is ignored while writes are refused, because a rewrite may then be the only way to
         free space.
@@ -122,9 +123,10 @@ class AofRewrite:
             release_preallocated(self._next[0])
 
     def cut(self, generation: Generation | None, second: int) -> None:
-        """Switch to the prepared incr file at the cut, if there is one.
+        """Switch logging to the incr file from `prepare`, if any, at the rewrite's snapshot point.
 
-        `second` is later than everything logged so far, and the same for all shards.
+        The file starts with the header of `generation`. `second` is its timestamp annotation: a
+        Unix time later than everything logged so far, and the same for all shards.
         """
         if self._next is None:
             return
@@ -139,7 +141,7 @@ class AofRewrite:
         self._writer.log.flush()
 
     def begin_base(self) -> Path:
-        """Return the path for the new base file. Call after the cut."""
+        """Return the temporary path to write the new base file to. Call this after `cut`."""
         directory = self._files.make_directory(self._next_root)
         self._rewritten = self._files.manifest.increment_sequence + (not self._writer.on)
         self._base = directory / f"{UNFINISHED}{os.getpid()}.aof"

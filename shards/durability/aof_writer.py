@@ -74,7 +74,10 @@ class AofWriter:
         self._next_durable = 0, 0.0  # (position, time): the next value of `_durable_at`
 
     def switch(self, descriptor: int, size: int) -> None:
-        """Write to the manifest's last incr file from now on."""
+        """Direct further AOF writes to `descriptor`, the manifest's last incr file.
+
+        `size` is the file's current size in bytes.
+        """
         self._record.begin_file(0)  # the switch still writes to the previous one
         self.log.switch(descriptor, size)
         self._runner.context.settings.aof_file = object()
@@ -82,7 +85,7 @@ class AofWriter:
         self._record.begin_file(self._files.manifest.increments[-1].sequence, size)
 
     def _reserve(self, size: int) -> bytes:
-        """Reserve disk space before a large write is executed. Returns an error if that fails."""
+        """Reserve `size` bytes of disk for a large write. Return b"", or a MISCONF error."""
         problem = self.write_error or self.space_error or self.log.reserve(size)
         return MISCONF_AOF + os.strerror(problem).encode() if problem else b""
 
@@ -97,9 +100,9 @@ class AofWriter:
             self.log.timestamps = bool(changes["aof-timestamp-enabled"])
 
     def flush(self) -> bool:
-        """Write the buffered AOF data and the slot map's stamps.
+        """Write the buffered AOF data to the file, recording any change of the slot map too.
 
-        Return False if that fails or the AOF is off.
+        Return False if the write fails or the AOF is off.
         """
         self.log.record_slot_map()
         return self.on and self.log.flush()
@@ -127,7 +130,7 @@ class AofWriter:
     # Fsync
 
     def cron(self) -> None:
-        """Write data that no reply has waited for, and fsync if due. Runs ten times a second."""
+        """Write the buffered AOF data, and start an fsync if due. Runs ten times a second."""
         now = time.monotonic()
         if self.log.synced >= self._next_durable[0]:
             self._durable_at = self._next_durable[1] or now
@@ -159,7 +162,10 @@ class AofWriter:
             self.log.start_sync()
 
     async def sync(self) -> bool:
-        """Wait until everything logged so far is on disk. Return False if that fails."""
+        """Wait until everything logged so far is on disk.
+
+        Return False if that fails or the AOF is off.
+        """
         wanted = self.log.logged
         while self.on and self.log.synced < wanted:
             if not self.log.flush():
@@ -178,8 +184,8 @@ class AofWriter:
     async def drain(self) -> Position | None:
         """Wait until everything logged so far is written, and fsynced if possible.
 
-        Otherwise it would land in the next incr file, although the new base has it too. Return the
-        durable position, or None without an AOF. Raises OSError.
+        Call this before a rewrite, or buffered writes would end up in both the new base and the
+        next incr file. Return the fsynced position, or None if the AOF is off. Raises OSError.
         """
         await self.sync()
         if self.on and not self.log.flush():
@@ -219,7 +225,10 @@ class AofWriter:
         return self.write_error or self.space_error or self.sync_error
 
     def report_error(self) -> None:
-        """Report the current disk error, or clear one from an earlier incarnation."""
+        """Pass the current disk error to `on_error`, or "" if there is none.
+
+        Reporting "" also clears an error left by this shard's previous process.
+        """
         self._runner.set_disk_full(bool(self.space_error))
         self.on_error(os.strerror(self.error) if self.error else "")
 
@@ -230,7 +239,10 @@ class AofWriter:
             logger.warning("Error writing to the AOF file: %s", os.strerror(problem))
 
     def _space_changed(self, problem: int) -> None:
-        """Handle the disk becoming full apart from the reserved space, or (0) free again."""
+        """Record that the disk is full apart from the AOF's reserved space, or has room again.
+
+        `problem` is the errno, or 0 if there is room again.
+        """
         if problem:
             self._log_error(problem)
         else:
@@ -240,7 +252,10 @@ class AofWriter:
             self.report_error()
 
     def _write_ended(self, problem: int) -> None:
-        """Handle a failed write, or (0) the first successful write after one."""
+        """Record an AOF write failure with errno `problem`, or with 0, that writes work again.
+
+        A failure under `appendfsync always` exits the process.
+        """
         if problem == 0:
             logger.info("AOF write error looks solved, shardis can write again.")
             self.write_error, self._record.has_gap = 0, False

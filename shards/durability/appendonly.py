@@ -88,10 +88,10 @@ class AppendOnly:
         return LoggedLink(link, self.log, self.census)
 
     async def record_groups(self, groups: KeyGroups) -> None:
-        """Record new key groups in the manifest of a sole shard. Raises OSError.
+        """Record new key groups in the AOF manifest of a one-shard server. Raises OSError.
 
-        After a merge the AOF is still named for several shards, and those of a later split must
-        agree with it.
+        After shrinking to one shard, the AOF is still named as one of several. The AOFs of shards
+        that are added later must record the same key groups as this one.
         """
         files = self.files
         manifest = files.manifest.copy()
@@ -105,7 +105,10 @@ class AppendOnly:
                 raise
 
     async def load(self, *, is_reload: bool = False) -> bool:
-        """Replay the AOF, and return whether there was one. Raises LoadError."""
+        """Replay the AOF, and return whether there was one. Raises LoadError.
+
+        `is_reload` skips the crash recovery that the shards otherwise perform together first.
+        """
         files = self.files
         await self._reshard()
         files.manifest = read_manifest(files.directory, files.manifest.name)
@@ -160,7 +163,7 @@ class AppendOnly:
         await self._loading.run()
 
     async def reload(self) -> None:
-        """Flush the dataset and load it again. On failure the process exits, having no data."""
+        """Delete all keys and replay the AOF. If that fails, exit the process."""
         self.log.flush()
         self.log.detach()
         for database in range(int(self._values["databases"])):
@@ -174,14 +177,17 @@ class AppendOnly:
             self.log.attach()
 
     def begin(self) -> None:
-        """Like `open`, for a new shard: any existing files are deleted. Raises LoadError."""
+        """Start a fresh AOF for a newly added shard, deleting any old files. Raises LoadError."""
         self.writer.stop()
         shutil.rmtree(self.files.directory, ignore_errors=True)
         self.files.manifest = Manifest(self.files.manifest.name)
         self.open(is_rdb=True)  # an RDB base includes the functions
 
     def open(self, *, is_rdb: bool = False) -> None:
-        """Start appending changes to the existing files. Raises LoadError."""
+        """Start logging changes to the AOF, creating its files if necessary. Raises LoadError.
+
+        With `is_rdb`, a newly created base file is in RDB format whatever the configuration says.
+        """
         files = self.files
         self.writer.configure(self._values)
         try:
@@ -228,7 +234,7 @@ class AppendOnly:
             self.writer.stop()  # the AOF was disabled during the load
 
     def _first_base(self) -> bytes:
-        """Serialize the current data, which is empty or was taken over, as the first base."""
+        """Return the shard's current data in RDB format, as the base file of a new AOF."""
         pieces: list[bytes] = []
         self.cut(pieces.append, is_base=True).step(0)
         return b"".join(pieces)

@@ -1,4 +1,8 @@
-"""Ties one shard's AOF to the others': generation headers, pending outcomes and their redo."""
+"""Logs the AOF annotations that let recovery keep the shards' AOFs consistent with each other.
+
+These are generation headers, and the parts of committed transactions that a crashed shard must
+redo. `LogHistory.redo` runs such parts after a restart.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ class LogHistory:
 
     @property
     def shards(self) -> int:
-        """The number of AOFs in this generation, which depend on each other."""
+        """The number of shards whose AOFs must be recovered together; 0 without a generation."""
         return len(self.generation.checkpoint) if self.generation else 0
 
     @property
@@ -50,9 +54,10 @@ class LogHistory:
         )
 
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
-        """Start an AOF generation by logging its header.
+        """Log the header that starts an AOF generation, which all shards begin together.
 
-        `was_sharded` means that the files already have an earlier header.
+        If `generation` is None, mark the AOF as independent of other shards instead. That is needed
+        only after an earlier header; `was_sharded` says that the loaded files contain one.
         """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
@@ -69,20 +74,27 @@ class LogHistory:
         self._header_end = self._log.logged
 
     def guard_format(self) -> None:
-        """Make older versions refuse the AOF, as soon as no upgrade can roll back to one."""
+        """Log a marker that makes older shardis versions refuse to load this AOF.
+
+        Does nothing if it is already logged, or while a live upgrade may still roll back.
+        """
         if self.generation and not self._is_guarded and not self._board.may_roll_back:
             self._is_guarded = True
             self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
-        """Log the parts of a transaction that dead shards must redo, before it becomes visible."""
+        """Log the parts of a committed transaction that crashed shards must redo when they restart.
+
+        `release` is the SHARDIS.RELEASE command that carries those parts. Call this before the
+        transaction's writes become visible.
+        """
         for debt in debts_in(release) if self.generation else ():
             for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):
                 self._log.annotate(line)
             self._log.require_seal()
 
     def redo(self, runner: Runner, recovered: Recovered) -> None:
-        """Execute and log the parts that this shard missed."""
+        """Run and log this shard's parts of committed transactions that it missed by crashing."""
         for debt in recovered.unpaid:
             # Only the part seals this line, so the two are kept or lost together.
             self._log.flush()

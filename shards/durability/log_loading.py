@@ -95,7 +95,10 @@ def take_over_old_file(place: Path, directory: Path, manifest: Manifest) -> Mani
 
 
 def replayable_sizes(paths: Sequence[Path]) -> list[int]:
-    """The sizes of an AOF's files without a tail of zeros. Raises OSError."""
+    """Return the size of each AOF file, not counting zeros left at its end by a power failure.
+
+    Raises OSError.
+    """
     bases = [path for path in paths[:1] if _is_complete(path)]
     return [*(path.stat().st_size for path in bases), *written_sizes(paths[len(bases) :])]
 
@@ -140,7 +143,7 @@ class LogLoading:
 
     @property
     def is_from_redis(self) -> bool:
-        """Whether Redis may have written the last of what has been loaded."""
+        """Whether the end of the loaded AOF may have been written by Redis rather than shardis."""
         return self._json_rules != SHARDIS_0_2
 
     async def load(self) -> None:
@@ -153,10 +156,10 @@ class LogLoading:
                 self._runner.set_slots(self._own_slots)
 
     def _serve_all_slots(self) -> None:
-        """Accept keys of all slots during the replay, and remember the shard's own slots.
+        """Make the shard accept keys of all slots for the replay, and remember the slots it owns.
 
-        A logged command had all its keys here, wherever their slots are now. The slot map may
-        change between any two steps.
+        Each logged command had all its keys on this shard, wherever their slots are now. This is
+        repeated before each replay step, because the slot map may change in between.
         """
         if (slots := self._runner.context.own_slots) is not None:
             self._own_slots = slots
@@ -229,9 +232,10 @@ class LogLoading:
             self._truncate(part, valid, in_multi, is_last)
 
     def _step(self, replay: Replay) -> bool:
-        """Replay one time slice of the AOF, with the refusal of script writes lifted.
+        """Replay the AOF for one time slice, and return True once the file is finished.
 
-        Scripts in an old AOF must write even if clients may not, as on a read-only replica.
+        Scripts may write meanwhile even if clients may not, as on a read-only replica, because an
+        old AOF can contain scripts.
         """
         self._serve_all_slots()
         scripts = self._runner.context.scripts
@@ -298,7 +302,11 @@ class LogLoading:
         await asyncio.sleep(0)
 
     def _truncate(self, part: Part, valid: int, in_multi: bool, is_last: bool) -> None:
-        """Handle a truncated file, by dropping its incomplete last command if that is allowed."""
+        """Cut a file that ends in an incomplete command or transaction back to `valid` bytes.
+
+        Raises LoadError instead unless `aof-load-truncated` is on and this is the last file with
+        data (`is_last`).
+        """
         if in_multi:
             logger.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", part.name)
         if self._values["aof-load-truncated"]:

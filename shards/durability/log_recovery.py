@@ -1,7 +1,7 @@
 """A shard's side of AOF recovery; the router's is router/control/durability/aof/recovery.
 
 When all shards start, one of them recovers all AOFs while the others wait. A shard that restarts
-alone only repairs its own, because the others have gone on.
+alone repairs only its own AOF, because the other shards have kept writing to theirs.
 """
 
 from __future__ import annotations

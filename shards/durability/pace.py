@@ -1,13 +1,13 @@
 """Paces a shard's snapshot: at full speed when idle, and as a share of its time under load.
 
     pace = Pace(now, commands)
-    step_us = pace.next_step_us(now, commands)  -> work for this long,
-    pace.ended(now)                             -> then serve clients for a while
+    step_us = pace.next_step_us(now, commands)     -> work for this long,
+    pace.ended(now)                                -> then serve clients for a while
     await asyncio.sleep(pace.pause_seconds)
 
-Steps are short, because a command that arrives during one waits for it to end. That affects every
-active writer, since each is waiting for a reply. A step's budget grows with the time since the last
-one, so a shard that gets to it late does not save more slowly.
+Steps are short, because a command that arrives during a step waits for the step to end. That
+affects every active writer, since each is waiting for a reply. A step's budget grows with the time
+since the previous step, so a shard that starts its steps late does not save more slowly.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ SERVED_MIN: Final = 20
 
 
 class Pace:
-    """Computes step budgets. Times are monotonic seconds; `commands` is the total processed."""
+    """Decides how long each step of a snapshot may take, and how long to pause between steps.
+
+    `now` is monotonic time in seconds, and `commands` is the shard's total of processed commands.
+    """
 
     def __init__(self, now: float, commands: int) -> None:
         self._ended = self._counted = now

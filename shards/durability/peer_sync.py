@@ -45,7 +45,7 @@ class PeerSync:
         self._in_flight: set[int] = set()
 
     def postpone_own(self, now: float) -> None:
-        """Record that this shard is performing its own fsync, so that its peers need not."""
+        """Move this shard's fsync deadline one interval ahead, so peers do not fsync for it."""
         self._board.set_sync_due(self._index, int(now * 1000) + INTERVAL_MS)
 
     def sync_overdue(self, shards: int, now: float) -> None:
@@ -57,7 +57,7 @@ class PeerSync:
                 self._start(shard, partial(self._in_flight.discard, shard))
 
     async def sync_all(self, shards: int) -> None:
-        """Fsync every other AOF that has unsynced writes, due or not."""
+        """Fsync the AOF of every other shard that has unsynced writes, even if not yet overdue."""
         for shard in self._board.overdue(shards, NEVER_MS):
             if shard != self._index:
                 done = asyncio.Event()
@@ -65,9 +65,9 @@ class PeerSync:
                 await done.wait()
 
     def _start(self, shard: int, on_done: Callable[[], object]) -> None:
-        """Start an fsync of another shard's AOF.
+        """Start an fsync of another shard's AOF, and call `on_done` when it succeeds or fails.
 
-        After an error the AOF stays overdue. Reporting it is up to its own shard.
+        After a failure the AOF stays overdue. The shard that owns the AOF reports the error.
         """
         sequence, directory = self._board.published(shard), self._directory_of(shard)
 

@@ -51,9 +51,10 @@ logger = logging.getLogger("shardis")
 
 
 def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own: bytes) -> int:
-    """Delete the leftovers of slot moves, and return their number.
+    """Delete the keys whose slot is not in the mask `own`, and return how many were deleted.
 
-    `own` refers to slots under these key groups, the keyspace to those under the active ones.
+    Slot migrations leave such keys behind. To compare with `own`, a key's slot is computed with the
+    key groups `groups`, which may differ from the active ones that the keyspace uses.
     """
     count, regrouped = 0, groups != active_groups()
     for database in range(databases):
@@ -146,7 +147,7 @@ class Resharding:
         return directory, read_manifest(directory, self._name)
 
     def _settle(self) -> None:
-        """Make the old AOFs agree on the committed transactions, and make room for the new ones."""
+        """Resolve in-doubt transactions in the old AOFs, and create an empty working directory."""
         if self._before == 1:
             directory, manifest = self._old(0)
             take_over_old_file(self._directory, directory, manifest)
@@ -161,7 +162,7 @@ class Resharding:
         self._pieces.mkdir(parents=True)
 
     async def _split(self, old: int) -> None:
-        """Load an old AOF, and write one piece with the keys of each new shard."""
+        """Load the AOF of old shard `old`, and split its keys into one RDB file per new shard."""
         loading = self._loading = LogLoading(
             self._runner, self._values, *self._old(old), self._on_libraries, is_strict=True
         )
@@ -214,7 +215,7 @@ class Resharding:
             os.close(descriptor)
 
     def _join(self) -> None:
-        """Merge this shard's pieces into the base file of its new AOF."""
+        """Merge the RDB files that `_split` wrote for this shard into the base of its new AOF."""
         made = self._directory / BEING_MADE / "new"
         directory = log_directory(made, self._folder, self._index, self._shards)
         directory.mkdir(parents=True, exist_ok=True)

@@ -1,13 +1,13 @@
 """A shard's side of saving and loading, driven by control messages from the router.
 
-The router pauses all shards before any takes its cut. So all files reflect one point in time, at
-which each transaction has been applied everywhere or nowhere
+The router pauses all shards before any starts its snapshot. So all files reflect one point in time,
+at which each transaction has been applied everywhere or nowhere
 (router/control/durability/snapshots/saving).
 
 A thread compresses and writes the data that the shard serializes
 (persistence/snapshot/snapshot_file). While clients are active, the shard spends a twentieth of its
-time walking the keyspace (shards/durability/pace), and the thread runs a quarter of the time.
-Copying keys that clients change ahead of the walk costs extra.
+time walking the keyspace (shards/durability/pace), and the thread runs a quarter of the time. A key
+that a client changes before the walk reaches it is copied first, which takes extra time.
 """
 
 from __future__ import annotations
@@ -126,9 +126,11 @@ class Saving:
     # Pausing the shard
 
     def hold(self, alone: bool, position: int = 0) -> asyncio.Future[None]:
-        """Lock the shard now, or at a future position. The result yields once that is granted.
+        """Pause the shard for a snapshot, and return a future that resolves once it is paused.
 
-        This must not be deferred to a task: a `release` may be the next message.
+        `alone` pauses all commands; otherwise reads continue. A nonzero `position` delays the pause
+        until that point in the order that all shards share. This is not a coroutine, because
+        `release` may be called for the very next control message.
         """
         assert self.granted is None, "the router saves one thing at a time"
         granted = self.granted = asyncio.get_running_loop().create_future()
@@ -165,7 +167,10 @@ class Saving:
     # Saving
 
     def _stamp(self, message: Save) -> list[tuple[bytes, bytes]]:
-        """The aux fields that identify this file of a snapshot."""
+        """Return the RDB aux fields that identify this shard's file within a snapshot.
+
+        They hold the snapshot's ID, the shard's index, the shard count, and where the AOF ends.
+        """
         index, shards = message["index"], message["shards"]
         folder, name = self.values["appenddirname"], self.values["appendfilename"]
         self.flush_aof()
@@ -181,7 +186,11 @@ class Saving:
         position: Position | None = None,
         stamp: Sequence[tuple[bytes, bytes]] = (),
     ) -> dict[str, Any]:
-        """Start a snapshot now; `saved` returns its result. `is_base`: it is an AOF base."""
+        """Start writing a snapshot to `path` in the background. `saved` waits for the outcome.
+
+        With `keep` the shard stays paused; otherwise it resumes now. `is_base` marks an AOF base
+        file. Return the change counter, key count and slot ranges at the snapshot point.
+        """
         assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
         changes = self.keyspace.changes
         keys = 0
@@ -208,7 +217,11 @@ class Saving:
     def export(
         self, path: Path, position: Position | None, only_functions: bool
     ) -> list[tuple[int, int, int]]:
-        """Like `save`, to the replicator's socket. Return the databases' sizes."""
+        """Start streaming a snapshot to the replicator's socket at `path`, and resume the shard.
+
+        `only_functions` leaves out all keys. Return (database, keys, keys with a TTL) for each
+        database that has keys to send, or [] if the socket cannot be opened.
+        """
         keyspace = self.keyspace
         backlog_max = max(EXPORT_BACKLOG_BYTES, keyspace.used_memory // 2)
         try:
@@ -268,7 +281,7 @@ class Saving:
         )
 
     async def saved(self) -> dict[str, Any]:
-        """Wait for the last save, and return its result."""
+        """Wait for the latest snapshot to finish. Return a dict whose "error" is "" on success."""
         assert self.task is not None
         return await asyncio.shield(self.task)
 

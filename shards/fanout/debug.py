@@ -1,8 +1,10 @@
 """Dispatches DEBUG in the process that holds the connection: a worker, or a shard's port.
 
 A subcommand runs here, on its key's shard, on all shards or in the router. The shard side is in
-shards/commands/server.py, and the router side in router/control/commands/debug.py. Subcommands that
-crash a process on purpose are refused: no test needs them, and the supervisor would restart it.
+shards/commands/server.py, and the router side in router/control/commands/debug.py.
+
+Subcommands that crash a process on purpose are refused: no test needs them, and the supervisor
+would only restart the process.
 """
 
 from __future__ import annotations
@@ -108,7 +110,10 @@ class Targets(Protocol):
         """Run a command on one shard and return its raw reply, even if that is an error."""
 
     async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
-        """Run args[i] on shard i. Return the first error or first reply. Raises CommandError."""
+        """Run args[i] on each shard i. Raises CommandError.
+
+        Return the first error reply if there is one, otherwise the first shard's reply.
+        """
 
     def slots_of(self, shard: int) -> bytes:
         """Return a shard's slot mask, one byte per slot, or b"" if it owns them all."""

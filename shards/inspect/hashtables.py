@@ -46,7 +46,10 @@ def unpack(reply: bytes) -> list[Figures]:
 
 
 def text(tables: Pair, full: bool) -> bytes:
-    """Format the statistics of the main tables, and of their rehashing targets if any."""
+    """Return the DEBUG HTSTATS text for the main tables, and their rehashing targets if any.
+
+    `full` adds the chain length statistics.
+    """
     main, target = tables
     return _text(0, main, full) + (_text(1, target, full) if target[0] else b"")
 

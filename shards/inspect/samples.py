@@ -16,7 +16,7 @@ WRONG_TYPE_NAME: Final = (
 
 
 def write_sample(reply: Reply, name: bytes) -> None:
-    """Reply with the sample of a type. Raises CommandError."""
+    """Write DEBUG PROTOCOL's sample of the reply type `name`. Raises CommandError if unknown."""
     sample = SAMPLES.get(word(name))
     if sample is None:
         raise CommandError(WRONG_TYPE_NAME)

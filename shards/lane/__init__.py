@@ -1,1 +1,1 @@
-"""The shard's interface to command handlers, both native and Python."""
+"""The interface between a shard and its command handlers, both Cython and Python."""

@@ -1,4 +1,4 @@
-"""Declares that the handler of a command is native."""
+"""A decorator for commands whose handler is written in Cython."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from protocol.commands import Command
 
 
 def native_only(declaration: Callable[[], None]) -> Callable[[], None]:
-    """Mark a function that only carries `@command` and a docstring. It is never called."""
+    """Mark a function as a stub that only declares a command whose handler is in Cython.
+
+    The stub carries `@command` and a docstring, and is never called.
+    """
     vars(declaration)["native_only"] = True
     return declaration
 

@@ -1,1 +1,1 @@
-"""Counted allocation, reference-counted blobs, the keyed hash."""
+"""Memory primitives: allocation with usage counters, reference-counted blobs, a seeded hash."""

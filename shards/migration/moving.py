@@ -126,7 +126,7 @@ def named(slots: bytes) -> list[int]:
 
 
 def document_keys(items: bytes) -> Iterator[bytes]:
-    """The keys that these items change in database 0, which search indexes cover."""
+    """Yield the database 0 keys that these migration items change, for search to index."""
     offset = 0
     while offset < len(items):
         database, key, kind, _, offset = item(items, offset)
@@ -135,7 +135,10 @@ def document_keys(items: bytes) -> Iterator[bytes]:
 
 
 class Place:
-    """The minimal context that persistence/migration/parcel needs."""
+    """A stand-in for a command context, with only the keyspace and the database number.
+
+    persistence/migration/parcel needs no more than that to deserialize a key.
+    """
 
     def __init__(self, keyspace: Any) -> None:
         self.keyspace = keyspace
@@ -143,7 +146,7 @@ class Place:
 
 
 class Leaving:
-    """The source's state while it sends the keys of some slots."""
+    """The state of a slot migration on its source shard, which sends the keys of `slots`."""
 
     def __init__(self, runner: Runner, locks: Locks, slots: list[int]) -> None:
         self.slots = slots
@@ -197,7 +200,10 @@ class Leaving:
         return left + sum(map(len, self.parts)) + self.following.waiting_bytes
 
     def left_slots(self) -> list[int]:
-        """Return the slots with keys to resend, or all slots if there are many such keys. O(1)"""
+        """Return the slots with changed keys still to send. O(1)
+
+        With WEIGHED_MAX or more such keys, return all the migrating slots instead.
+        """
         keys = [key for _, key in islice(self.changes.keys, WEIGHED_MAX)]
         if len(keys) == WEIGHED_MAX:
             return self.slots
@@ -207,7 +213,10 @@ class Leaving:
         return sorted({key_slot(key) for key in keys})
 
     def load(self, bytes_max: int, *, all_there_are: bool) -> None:
-        """Serialize the next keys into `parts`, up to one message and one time slice. O(keys)"""
+        """Serialize the next keys into `parts`, until about `bytes_max` bytes are ready. O(keys)
+
+        Also stop after one time slice or `keys_at_once` keys, unless `all_there_are` is set.
+        """
         until = time.perf_counter() + STEP_SECONDS
         cargo = self.cargo
         keys, unfinished = cargo.keys, self.unfinished
@@ -222,7 +231,10 @@ class Leaving:
         self.parts = split_chunks(cargo.take(), PLACE_BYTES)
 
     def _steps(self) -> Iterator[bool]:
-        """Add keys to the cargo in steps: all keys, then changed ones. Yields False when idle."""
+        """Serialize keys into the send buffer (`cargo`): first all keys, then those that change.
+
+        Yields True after each step of work, and False whenever there is nothing to send.
+        """
         changes = self.changes
         for slot in self.slots:
             changes.watch(slot)
@@ -284,7 +296,10 @@ class Leaving:
         return self.locks.has_whole or self.locks.is_locked(key)
 
     def _send_large(self, database: int, key: bytes) -> Iterator[bool]:
-        """Add a large key's current value to the cargo, chunk by chunk."""
+        """Serialize a large key into the send buffer (`cargo`), yielding after each chunk.
+
+        A locked key is queued for later instead.
+        """
         changes, cargo, following = self.changes, self.cargo, self.following
         if self._is_locked(key):
             changes.keys[database, key] = None
@@ -322,9 +337,10 @@ class Moving:
     `owned` is the shard's slot mask, or None if it owns all slots. `moved(slot, session)` builds
     the redirection error for a client on the shard's own port.
 
-    At the cutover, slots are sealed or served before the topology changes. That is recorded in the
-    passage before the deadline is checked against `clock`, so once the deadline has passed, the
-    router can tell from the passage whether the cutover happened.
+    At the cutover, the source stops serving the slots and the target starts, before the topology
+    changes. Each records this in `passage`, a shared memory buffer, and only then checks the
+    deadline against `clock`. So after the deadline, `passage` tells the router whether the cutover
+    happened.
     """
 
     def __init__(
@@ -399,7 +415,7 @@ class Moving:
 
     @property
     def _sealed(self) -> list[int]:
-        """The slots whose commands are refused, ahead of the topology change."""
+        """The outgoing slots that this shard has stopped serving, before the topology changes."""
         return self._leaving.slots if self._leaving is not None and self._leaving.sealed else []
 
     def open(self, slots: Mapping[int, bool]) -> None:
@@ -483,7 +499,10 @@ class Moving:
         return "until" not in message or self._clock() < message["until"]
 
     def _count(self, database: int | None, only: list[int] | None) -> bytes:
-        """Return the key count of each slot, as packed 32-bit integers. O(slots)"""
+        """Return the key count of each slot in `only`, as packed 32-bit integers. O(slots)
+
+        None for `only` means all slots, and None for `database` sums over all databases.
+        """
         slots = range(SLOTS) if only is None else only
         counts = array("I", bytes(4 * len(slots)))
         kept = self.kept
@@ -496,7 +515,11 @@ class Moving:
     # The source
 
     async def _fit(self, slots: list[int], room: int, indivisible_max: int) -> int:
-        """Return how many of the leading slots fit in `room` bytes. O(their keys), in steps."""
+        """Return how many of `slots`, from the start, have keys that fit in `room` bytes in total.
+
+        Also stop at a slot with a value that cannot be sent in parts of at most `indivisible_max`
+        bytes. O(their keys), yielding to the event loop in between.
+        """
         until = time.perf_counter() + STEP_SECONDS
         for count, slot in enumerate(slots):
             for size, indivisible in measure_slot(self._keyspace, slot):
@@ -515,7 +538,10 @@ class Moving:
         self._tell_search(slots)
 
     def _read(self, message: ReadSlots) -> dict[str, Any]:
-        """Write the next keys to the passage, and report the progress. O(keys)"""
+        """Write the next outgoing keys to the shared transfer buffer, and return the progress.
+
+        The result is just {"void": True} if there is no valid migration to continue. O(keys)
+        """
         place, seals = message["place"], message.get("seals", False)
         leaving = self._leaving
         if leaving is None or leaving.changes.is_void:
@@ -540,7 +566,11 @@ class Moving:
         }
 
     def _seal(self, message: ReadSlots) -> bool:
-        """Stop serving the leaving slots. Return False if keys are locked or still unsent."""
+        """Stop serving the outgoing slots for the cutover, and return True.
+
+        Return False instead if keys are locked or still unsent, or the message's deadline has
+        passed.
+        """
         leaving = self._leaving
         if leaving is None or leaving.changes.is_void or not leaving.is_done:
             return False
@@ -563,7 +593,11 @@ class Moving:
         return True
 
     def _let_go(self, slots: bytes, *, handed_over: bool = False) -> None:
-        """Release the WATCH and client tracking state of these slots. O(such keys)"""
+        """Mark watched keys in the mask `slots` as changed, and end their client tracking.
+
+        `handed_over` means that workers' clients now watch those keys on the target shard too.
+        O(such keys)
+        """
         self._executor.watches.leave_slots(slots, handed_over=handed_over)
         self._executor.tracking.leave_slots(slots)
 
@@ -622,10 +656,11 @@ class Moving:
         return size
 
     def _put(self, message: PutSlots) -> bool:
-        """Store the next keys, and start serving the slots after the last ones. O(bytes)
+        """Store the next migrated keys from the shared transfer buffer, and return True. O(bytes)
 
-        Return False if the transfer must restart because earlier keys may be missing, as after a
-        FLUSHALL on our own port or a restart of this process.
+        After the last keys, start serving their slots. Return False if the transfer must restart:
+        the deadline has passed, or earlier keys may be missing, as after a FLUSHALL on our own port
+        or a restart of this process.
         """
         if self._exchanges != self._keyspace.exchanges:
             return False
@@ -722,7 +757,10 @@ class Moving:
     # Both
 
     def own(self, owned: bytes | None) -> None:
-        """Apply a new mask of owned slots."""
+        """Make `owned` this shard's slot mask (None: all slots), after a topology change.
+
+        The keys of slots that the shard has lost are deleted in the background.
+        """
         if owned == self.owned:
             return
         before, now = (slots or ALL_SLOTS for slots in (self.owned, owned))
@@ -751,7 +789,10 @@ class Moving:
         self._executor.serve_waiters()  # send the replies queued above
 
     def forget_foreign(self) -> int:
-        """Delete loaded keys in slots of other shards. Return how many such slots. O(slots)"""
+        """After a load, start deleting the keys in slots that belong to other shards. O(slots)
+
+        Return the number of slots that had such keys.
+        """
         found = [
             slot
             for slot, is_kept in enumerate(self.kept or ())
@@ -768,7 +809,10 @@ class Moving:
         return self._keyspace.type(0, key, counted=False) is not None
 
     async def forget_others(self, ask_router: Callable[[ToRouter], Awaitable[Any]]) -> None:
-        """Delete loaded keys of open slots that the other shard now holds. O(keys in them)"""
+        """After a load, delete the keys that a key-by-key slot migration has put on another shard.
+
+        The router says which keys those are. O(keys in the migrating and importing slots)
+        """
         for slot, gives in list(self._open.items()):
             for database in self._keyspace.slot_databases(slot):
                 size = self._keyspace.slot_size(database, slot)

@@ -19,7 +19,10 @@ READ_BYTES_MIN: Final = 2 << 20
 
 
 class Hearing:
-    """A port's pub/sub links to all shards. The owner sets `connect` and `disconnect`."""
+    """The connections over which a shard's port receives pub/sub messages from all shards.
+
+    The creator must set the callbacks `connect` and `disconnect`, which open and close one.
+    """
 
     def __init__(self, host: Barriers, index: int) -> None:
         self.host = host
@@ -68,7 +71,10 @@ class Hearing:
                 self.up(shard, epoch, self.connect(shard, epoch))
 
     def look(self, shard: int) -> None:
-        """Deliver the messages on a readable link, after any earlier ones from other shards."""
+        """Read the pub/sub messages that `shard` has sent, and deliver them to subscribers.
+
+        Messages that other shards published earlier are fetched and delivered first.
+        """
         self._take(shard)
         if self.subscriptions.order:
             for other in self.subscriptions.order.awaited():

@@ -29,7 +29,8 @@ NULL = b"$-1\r\n"
 class LockedKeys:
     """Reads, locks and deletes the keys of one MIGRATE (a `Source` of sessions/cluster/targets).
 
-    `record` is that of the enclosing EXEC, if any, which already holds the whole shard.
+    Inside an EXEC, `record` collects the transaction's writes, and no keys are locked because the
+    EXEC has locked the whole shard. Otherwise `record` is None.
     """
 
     def __init__(
@@ -104,9 +105,9 @@ class Migrator:
             keys.release()
 
     async def _move_inside(self, migration: Migration) -> bytes:
-        """Move the keys internally if their slot is open to the target shard; else return b"".
+        """Have a worker move the keys, if their slot is migrating to a shard of this server.
 
-        Raises CommandError.
+        Return MIGRATE's raw reply, or b"" if the target is not such a shard. Raises CommandError.
         """
         slots = {key_slot(key) for key in migration.keys[:1]}
         if not any(slot in slots for slot, _, _ in self.cluster.open):

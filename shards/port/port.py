@@ -56,9 +56,10 @@ Replies are immediate here, so polling again is cheaper than a loop iteration.
 def without(
     ranges: Sequence[tuple[int, int, int]], dropped: bytes, node: int
 ) -> list[tuple[int, int, int]]:
-    """Remove the slots that a node has dropped from these ranges. O(slots)
+    """Return the (first, last, owner) slot ranges without the slots that `node` has dropped.
 
-    See router/control/topology/shard_ports/slot_assignment.py.
+    `dropped` has one byte per slot, which marks those removed with CLUSTER DELSLOTS or a related
+    command; see router/control/topology/shard_ports/slot_assignment.py. O(slots)
     """
     found = []
     for first, last, owner in ranges:
@@ -75,7 +76,10 @@ def without(
 
 
 class ShardPort(Barriers):
-    """The connections of one shard. `settings` is its live configuration, by directive name."""
+    """Serves the clients connected directly to one shard.
+
+    `settings` is the live configuration, by directive name.
+    """
 
     dispatcher: LocalDispatcher
 
@@ -131,7 +135,10 @@ class ShardPort(Barriers):
         self.owned = bytes(SLOTS)  # one byte per slot, 1 if this node owns it
 
     def install(self, topology: Topology) -> None:
-        """Apply a new topology to redirections, leaving out the slots that this node dropped."""
+        """Update the port's cluster view and MOVED redirections from a new topology.
+
+        Slots that this node has removed with CLUSTER DELSLOTS stay unassigned.
+        """
         self.topology = topology
         slots = topology.slots
         if self.dropped is not None:
@@ -150,9 +157,10 @@ class ShardPort(Barriers):
         self.refresh()
 
     def _close_connections_to(self, port_offset: int) -> None:
-        """Close the clients inherited from a removed node, whose ports a new node now reuses.
+        """Close the connections that clients made to the ports at `port_offset`.
 
-        Otherwise they would follow a MOVED to the new node on their old connection, forever.
+        This shard inherited them from a removed node, whose ports a new node now reuses. If they
+        stayed open, clients would follow a MOVED to the new node on their old connection, forever.
         """
         bases = self.cluster.settings["port"], self.cluster.settings["tls-port"]
         ports = tuple(f":{base + port_offset}" for base in bases if base)
@@ -162,7 +170,11 @@ class ShardPort(Barriers):
         self.schedule_flush()
 
     def drop_slots(self, slots: bytes | None) -> None:
-        """Apply CLUSTER DELSLOTS: a mask as in router/control/topology/shard_ports, or None."""
+        """Set the slots that this node treats as unassigned after CLUSTER DELSLOTS.
+
+        `slots` has one byte per slot, or is None if there are no such slots; see
+        router/control/topology/shard_ports/slot_assignment.py.
+        """
         self.dropped = slots
         assert self.topology is not None
         self.install(self.topology)
@@ -223,7 +235,7 @@ class ShardPort(Barriers):
         return self.acks.end(session, reply)
 
     def unblock(self, session: Session, error: bool) -> bool:
-        """Apply CLIENT UNBLOCK to a client blocked in WAIT or WAITAOF."""
+        """Apply CLIENT UNBLOCK to a client in WAIT or WAITAOF. Return False if it is in neither."""
         return self.acks.unblock(session, error)
 
     # Commands that need other processes
@@ -253,7 +265,7 @@ class ShardPort(Barriers):
 
     @asynccontextmanager
     async def alone(self) -> AsyncIterator[None]:
-        """Lock the whole shard for the duration of the block."""
+        """Lock the whole shard exclusively for the duration of the `async with` block."""
         executor = self.dispatcher.executor
         granted = self.loop.create_future()
         ticket = executor.lock_alone(lambda _: granted.set_result(None))
@@ -274,7 +286,8 @@ class ShardPort(Barriers):
     ) -> bytes:
         """Run an internal command synchronously in database 0, and return its raw reply.
 
-        `record` is that of the enclosing EXEC. The permissions of `client` apply to script calls.
+        Inside an EXEC, `record` collects the transaction's writes. If the command runs a script,
+        the script's calls have the ACL permissions of `client`.
         """
         session = self.dispatcher.open_session(0)
         session.pinned = self.index
@@ -297,7 +310,10 @@ class ShardPort(Barriers):
         return {**stats, "migrate_sockets": len(self.targets.idle)}
 
     def cron(self) -> None:
-        """Do periodic work. Called a few times a second."""
+        """Refresh the cluster state, close timed-out or evicted clients, and publish I/O counters.
+
+        Called a few times a second.
+        """
         self.refresh()
         self.connections.sweep()
         self.dispatcher.evict_clients()
@@ -339,7 +355,10 @@ async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> 
 async def run_inside(
     port: ShardPort, session: Session, id: int, args: list[bytes], record: Gathering
 ) -> bytes:
-    """Run one command of such an EXEC, logging it to `record`. Return its raw reply."""
+    """Run one queued command for `execute`, and return its raw reply.
+
+    `id` is the command's ID in the command table, and `record` collects the EXEC's writes.
+    """
     denied = session.denial_in_exec(id, args)
     if denied is not None:
         return b"-%b\r\n" % denied

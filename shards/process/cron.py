@@ -82,7 +82,10 @@ class Cron:
         self.reclaimer.check()
 
     def set_client_pause(self, mode: str, until: float) -> None:
-        """Apply CLIENT PAUSE, which suspends expiry until `until`."""
+        """Apply CLIENT PAUSE: suspend expiry until the monotonic time `until`.
+
+        An empty `mode` ends the pause.
+        """
         self.expire_from = until if mode else 0.0
         self.runner.set_paused(bool(mode))
 
@@ -126,7 +129,11 @@ class Cron:
         self.loop.call_later(period, self._cron)
 
     def _collect_garbage(self) -> None:
-        """Run the cycle collector. Full runs visit all search indexes, so are rate-limited."""
+        """Run Python's cycle collector.
+
+        A full collection visits all search indexes, so if there are any, full collections are
+        rate-limited, and only the youngest generation is collected in between.
+        """
         search = self.runner.context.search
         if search is None or not search.indexes:
             gc.collect()
@@ -139,7 +146,10 @@ class Cron:
         self.collect_all_at = self.collected_at + (time.thread_time() - started) / GARBAGE_SHARE
 
     def _warn_of_field_ttls(self) -> None:
-        """Warn once that field TTLs are replicated: replicas don't announce their support."""
+        """Log a warning, once, if the shard has hash field TTLs and the server has replicas.
+
+        Some replicas cannot apply field TTLs, and replicas do not announce whether they can.
+        """
         is_due = self.boot.status_board.replica_count[0] and not self.has_warned_of_field_ttls
         if is_due and has_field_ttls(self.keyspace):
             self.has_warned_of_field_ttls = True

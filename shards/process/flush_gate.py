@@ -20,7 +20,10 @@ FLUSHED_SECONDS_MAX = 1.0
 
 
 class FlushGate:
-    """Delays replies after FLUSHALL on a one-shard server. With more shards, the worker waits."""
+    """Delays replies after FLUSHALL until the empty snapshot is saved, on a one-shard server.
+
+    With several shards, the worker delays the reply instead.
+    """
 
     def __init__(
         self,
@@ -69,6 +72,9 @@ class FlushGate:
                 self.scheduler.wake(number)
 
     def release(self) -> None:
-        """Release the held replies: a transaction that blocks the save may be waiting for one."""
+        """Stop waiting for the snapshot, and let the delayed replies go out.
+
+        A transaction that blocks the save may itself be waiting for one of those replies.
+        """
         for flush in self.flushes:
             flush.cancel()

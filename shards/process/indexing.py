@@ -24,7 +24,7 @@ IDLE_CHECK_SECONDS: Final = 0.25
 
 
 class Indexing:
-    """Schedules indexing slices. Idle until the data is loaded and the shard has an index."""
+    """Runs search indexing in short time slices, once the data is loaded and an index exists."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, executor: Executor, page: SharedPage, shard: int
@@ -44,7 +44,10 @@ class Indexing:
         self._runner.context.on_search = self._adopt
 
     async def load(self, waits: Callable[[], bool]) -> None:
-        """Build the indexes after the keys have loaded, for as long as `waits` returns True."""
+        """Build the search indexes from the loaded keys, and wait until they are complete.
+
+        Return early once `waits()` is False; the rest is then built in the background.
+        """
         self._has_all_keys = True
         catalog, started = self._catalog, time.monotonic()
         if catalog is None or not catalog.indexes:
@@ -73,9 +76,9 @@ class Indexing:
         catalog.has_all_keys = lambda: self._has_all_keys
 
     def _wake(self) -> None:
-        """Schedule an indexing slice, and publish which indexes are being built.
+        """Schedule a time slice of indexing, and tell the workers which indexes are being built.
 
-        Publishing at once makes workers hold back the very next query.
+        The workers are told at once, so that even the very next query waits for those indexes.
         """
         assert self._catalog is not None
         self._page.set_index_builds(self._shard, self._catalog.build_mask())

@@ -1,4 +1,7 @@
-"""Samples slot and key statistics while clients keep requesting them, or with `key-survey`."""
+"""Samples slot and key statistics for as long as clients keep requesting them.
+
+With `key-survey always`, sampling never stops.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ LATER_WALK_US: Final = 200
 
 
 class KeySampling:
-    """Runs a shard's key sampling. It starts at the first request, which gets only key counts."""
+    """Samples a shard's keys to find the largest, longest and busiest ones.
+
+    Sampling starts at the first request for statistics, which therefore gets only key counts.
+    """
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
@@ -42,7 +48,10 @@ class KeySampling:
         self._begin(self._began_at)
 
     def answer(self, *, slots: bool) -> dict[str, Any]:
-        """Return the statistics so far as a SurveyFigures, with per-slot lines if `slots`."""
+        """Return the key statistics so far as a SurveyFigures dict, starting sampling if needed.
+
+        With `slots`, include the statistics of each slot.
+        """
         self._asked_at = time.monotonic()
         if self._survey is None:
             self._start()
@@ -57,7 +66,10 @@ class KeySampling:
         }
 
     def _owned(self, busiest: list[tuple[float, int, bytes]]) -> list[tuple[float, int, bytes]]:
-        """Drop other shards' keys: copies that a batch ran on, and keys whose slot has moved."""
+        """Return the entries of `busiest` whose key belongs to this shard.
+
+        The others are temporary copies of other shards' keys, or keys whose slot has migrated.
+        """
         owned = self._runner.context.own_slots
         return [entry for entry in busiest if owned is None or owned[key_slot(entry[2])]]
 

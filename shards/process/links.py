@@ -28,7 +28,7 @@ MEMBERS_SECONDS = 1.0
 
 
 class ShardLinks:
-    """Opens and closes links as processes come and go."""
+    """Opens and closes a shard's connections to workers and other shards as they start and exit."""
 
     def __init__(
         self,
@@ -67,13 +67,20 @@ class ShardLinks:
         return None
 
     def await_members(self) -> None:
-        """After a restart, give all peers time to resubscribe before commands run."""
+        """After a shard restart, delay commands until all peers have resent their subscriptions.
+
+        The delay is at most MEMBERS_SECONDS.
+        """
         if self.boot.epoch > 1 and len(self.links) > 1:
             self.executor.await_members([number for _, number in self.links.values()])
             self.loop.call_later(MEMBERS_SECONDS, self.scheduler.serve_all)
 
     def link_all(self, topology: Topology) -> None:
-        """Bind links for all workers, and for the other shards' ports, which subscribe here."""
+        """Listen for every worker in `topology`, and close the links of peers that have left it.
+
+        If this shard has its own port, also listen for the other shards' ports, which subscribe to
+        pub/sub messages here.
+        """
         present = {worker for worker, _ in topology.workers}
         present.update(PORTS + shard for shard, _, _ in topology.shards)
         for gone in {*self.links, *self._deferred} - present:
@@ -105,7 +112,10 @@ class ShardLinks:
         hearing.install(self.boot.topology)
 
     def _connect_port(self, shard: int, epoch: int) -> SocketLink:
-        """Connect our port to another shard. It needs no bulk link."""
+        """Open and return the link on which our port receives pub/sub messages from `shard`.
+
+        Unlike a worker, the port needs no second link for bulk data.
+        """
         index, own_epoch = PORTS + self.boot.index, self.boot.epoch
         link = ZmtpLink(link_path(self.boot.directory, shard, epoch, index, own_epoch), False)
         assert self.port is not None
@@ -117,9 +127,10 @@ class ShardLinks:
         link.close()
 
     def _link(self, worker: int, epoch: int, turn: int = 0) -> None:
-        """Bind the links for this incarnation of a worker, replacing those of earlier ones.
+        """Listen for the worker process started as `epoch`, closing links to earlier processes.
 
-        A nonzero `turn` forces new links, and discards the messages in flight.
+        If that process already has links, they are kept, unless `turn` (a reconnection count) is
+        nonzero. Replacing links discards the messages in flight.
         """
         if known := self._epoch_of(worker):
             if known == epoch and not turn:
@@ -144,11 +155,17 @@ class ShardLinks:
         self.scheduler.add_links(main, bulk, number)
 
     def _epoch_of(self, worker: int) -> int:
-        """The epoch of a peer's open or deferred link; 0 if there is none."""
+        """Return the epoch (start count) of the peer process that we listen for, or 0 if none.
+
+        This includes a peer whose link is waiting for the socket directory to be recreated.
+        """
         return (self.links.get(worker) or self._deferred.get(worker, (0, 0)))[0]
 
     def _bind(self, path: str) -> tuple[SocketLink, SocketLink] | None:
-        """Listen at this endpoint. None if the socket directory is gone or is another user's."""
+        """Listen for a peer at the socket `path`, and return the main link and the bulk link.
+
+        Return None if the socket directory is gone or belongs to another user.
+        """
         io_threads = bool(self.values["zeromq-io-threads"])
         try:
             if os.lstat(self.boot.directory).st_uid == self._owner:
@@ -179,7 +196,11 @@ class ShardLinks:
         self.scheduler.serve_ready()  # requests may have waited for its rounds or locks
 
     def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int, int]]:
-        """Disconnect a dead worker. Return the ID, number and time of its open transactions."""
+        """Disconnect a dead worker, and return the transactions that it left open.
+
+        Each is a tuple of its ID, its number and its time in ms. First take over `parts`, the
+        unfinished requests recovered from the journal of that worker.
+        """
         self.executor.catch_up()
         self.executor.adopt(parts)
         if self._epoch_of(worker) == epoch:

@@ -86,7 +86,7 @@ class LiveConfig:
         self.keyspace.lfu_decay_minutes = self.settings.lfu_decay_time
 
     def share_tracking(self) -> None:
-        """Give this shard its share of tracking-table-max-keys."""
+        """Set this shard's limit on tracked keys to an equal share of tracking-table-max-keys."""
         keys_max = int(self.values["tracking-table-max-keys"])
         self.executor.tracking.keys_max = -(-keys_max // max(1, len(self.boot.topology.shards)))
         if self.executor.tracking.attached:

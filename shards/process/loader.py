@@ -87,11 +87,17 @@ class Loader:
             await self.moving.forget_others(self.router.ask)
 
     def progress(self) -> dict[str, Any] | None:
-        """Return load progress for INFO. It is kept after the load, for the totals over shards."""
+        """Return the load progress for INFO, or None if nothing has been loaded.
+
+        The final values remain after the load, because INFO sums them over all shards.
+        """
         return self._final_progress if self.loading is None else self.loading.progress()
 
     def expire_loaded(self) -> None:
-        """Delete the expired keys kept at load, now that replicas will receive the DELs."""
+        """Delete the loaded keys that had already expired, now that replicas will get the DELs.
+
+        Applies only when the server starts from a snapshot and resumes its replication stream.
+        """
         resumes = self.boot.epoch == 1 and stream_path(self.boot.directory).exists()
         if resumes and not self.values["appendonly"]:
             self.runner.refresh_time()
@@ -100,7 +106,10 @@ class Loader:
                 self.saving.expired += count
 
     async def join(self) -> bool:
-        """Prepare a new shard before it is announced to the others. Return False on failure."""
+        """Prepare a newly added shard: copy the functions and search indexes, and start its AOF.
+
+        Runs before the other shards learn of it. Return False if the AOF cannot be created.
+        """
         await self._fetch_libraries()
         if self.values["appendonly"]:
             try:
@@ -110,7 +119,7 @@ class Loader:
         return True
 
     async def has_definitions(self) -> bool:
-        """Whether no function or index has changed since `join`."""
+        """Whether this shard's functions and search indexes still match the other shards'."""
         definitions = await self.router.ask({"op": "libraries"})
         return definitions is None or definitions == current_definitions(self.runner.context)
 
@@ -160,7 +169,10 @@ class Loader:
                 logger.warning("%s", warning)
 
     async def _fetch_libraries(self) -> None:
-        """Copy the other shards' functions and indexes, which may be newer than the snapshot."""
+        """Copy the function libraries and search index definitions from the other shards.
+
+        Theirs may be newer than those in this shard's snapshot.
+        """
         definitions = await self.router.ask({"op": "libraries"})
         if definitions is not None and definitions != current_definitions(self.runner.context):
             restore_definitions(self.runner.context, definitions, b"FLUSH")
@@ -192,14 +204,21 @@ class Loader:
         return shards > 1 and len(slot_files.read_slot_map(self.files.root) or ()) != shards
 
     async def _store_slot_map(self) -> None:
-        """Store even the initial map, so that an archive unpacked in place replaces a later one."""
+        """Write the current slot map to the AOF directory, even if no slot has ever moved.
+
+        Every archive of that directory then has a slot map, which overwrites a newer one when the
+        archive is unpacked in place.
+        """
         topology, path = self.boot.topology, self.files.root / slot_files.SLOT_MAP
         text = slot_files.slot_map(layout.ranges_of(topology.slots, len(topology.shards)))
         with contextlib.suppress(OSError):  # the first slot move retries
             await DATA_DISK.run(durable.replace_file, path, text)
 
     def _drop_foreign_keys(self) -> None:
-        """Delete the leftovers of slot moves. Raises LoadError if no move explains them."""
+        """Delete the loaded keys whose slots have migrated to other shards.
+
+        Raises LoadError if there are such keys but no stored slot map accounts for them.
+        """
         directory = self.files.root
         count = sum(
             self.keyspace.slot_size(database, slot)

@@ -318,7 +318,7 @@ class ShardProcess:
         self.router.notify({"op": "ready"})
 
     def _needs_disk(self) -> bool:
-        """Whether replies wait for an fsync, or commands for a save or rewrite's snapshot point."""
+        """Whether clients wait on the disk: for an AOF fsync, or in a pause for a snapshot."""
         return self.appendonly.log.is_awaited or self.saving.ticket is not None
 
     def _before_port_output(self) -> None:
@@ -326,12 +326,19 @@ class ShardProcess:
         self.census.before_reply()
 
     def _answer_outside(self, message: messages.ToChild) -> Any:
-        """Handle a control message, after applying any list moves that clients saw complete."""
+        """Handle a control message that arrives while no script is running, and return the reply.
+
+        First apply the list elements that other shards have moved here, since clients may already
+        have seen those moves complete.
+        """
         self.executor.receive_deliveries()
         return self._on_control(message)
 
     def _answer_inside(self, message: messages.ToChild) -> Any:
-        """Handle a control message in the middle of a script, or defer it if that is unsafe."""
+        """Handle a control message that arrives during a script, and return the reply.
+
+        Return NotImplemented to defer a message that is unsafe to handle before the script ends.
+        """
         return self._on_control(message) if message["op"] in HARMLESS else NotImplemented
 
     def _on_control(self, message: messages.ToChild) -> Any:
@@ -476,9 +483,10 @@ class ShardProcess:
         return self.port.cluster.moved(slot, owner, session)
 
     def _load_scripts(self, texts: list[bytes], *, flush: bool) -> list[tuple[bytes, bytes]]:
-        """Apply a group's SCRIPT FLUSH (if `flush`) and SCRIPT LOAD to this shard.
+        """Cache these scripts on this shard, after emptying the script cache if `flush` is set.
 
-        Return a (digest, error) pair for each script, of which one is empty.
+        This applies the SCRIPT LOAD and SCRIPT FLUSH that members of a replication group share.
+        Return (digest, b"") for each script that was loaded, and (b"", error) for each that failed.
         """
         host, results = self.runner.context.scripts, []
         if flush:

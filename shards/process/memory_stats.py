@@ -21,7 +21,7 @@ REST: Final = 50
 
 
 class Index(NamedTuple):
-    """The result of `Keyspace.index_figures`."""
+    """The memory use of a database's key tables or expiry tables (`Keyspace.index_figures`)."""
 
     total_bytes: int
     table_bytes: int
@@ -41,7 +41,7 @@ class MemoryStats:
         self.record_baseline()
 
     def record_baseline(self) -> None:
-        """Record the baseline before any keys exist, which is mostly the interpreter's memory."""
+        """Measure the memory use without keys, mostly the interpreter's, as a baseline."""
         figures = allocator_figures()
         self._allocated = figures["in_use"] + figures["mapped"] - self._keyspace.used_memory
         self._others = resident_bytes(os.getpid()) - figures["arena"] - figures["mapped"]

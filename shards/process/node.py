@@ -1,4 +1,7 @@
-"""A shard's part of a `cluster-member server` node: follows the view and relays pub/sub."""
+"""Connects a shard to Redis Cluster when the whole server is one node (`cluster-member server`).
+
+The shard follows changes of the cluster's slot map, and relays pub/sub to and from other nodes.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +30,11 @@ logger = logging.getLogger("shardis")
 
 
 class ShardNode:
-    """Connects a shard to the cluster bus, which subscribes to everything on its own link.
+    """Connects a shard to the cluster bus, which runs in the router.
 
-    Messages for other nodes are therefore treated like those for a worker: they wait for the AOF,
-    are withdrawn by a rollback, and are dropped if the router falls too far behind.
+    The bus subscribes to all of the shard's pub/sub messages, over a link like a worker's. So
+    messages for other nodes are treated like those for a worker: they wait for the AOF, are
+    withdrawn by a rollback, and are dropped if the router falls too far behind.
     """
 
     def __init__(
@@ -77,7 +81,10 @@ class ShardNode:
         self._scheduler.serve_more()
 
     def _declares_writes(self, args: list[bytes]) -> bool:
-        """Whether a script has a shebang, or is a function, and lacks the no-writes flag."""
+        """Whether the called script or function declares flags that omit no-writes.
+
+        False for an unknown script, or one without a shebang.
+        """
         return F.WRITE in command_flags([flags_of_call(args, self._scripts.flags_of)])
 
     def _relay(self, link: MemoryLink, data: bytes) -> None:

@@ -59,7 +59,10 @@ class Reclaimer:
         self.cpu_seconds = 0.0  # spent in slices
 
     def check(self) -> None:
-        """Start a sweep if one is due. Reschedules itself."""
+        """Start returning unused heap memory to the operating system, if enough has built up.
+
+        Schedules the next check itself.
+        """
         now, slack = time.monotonic(), self._slack()
         self.baseline = min(self.baseline, slack)
         self.checks = self.checks + 1 if self._is_excess(slack - self.baseline) else 0

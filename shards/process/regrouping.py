@@ -1,4 +1,4 @@
-"""The sole shard's part in changing the key groups (router/control/topology/key_groups)."""
+"""Changes the key groups of a running one-shard server (router/control/topology/key_groups)."""
 
 from __future__ import annotations
 
@@ -48,9 +48,10 @@ class Regrouping:
         return ""
 
     def _relink(self) -> Iterator[int | None]:
-        """Move keys and indexed documents to their new slots, in steps. The last yields the count.
+        """Move keys and indexed documents to their slots under the new key groups, in steps.
 
-        The first step follows all commands that were routed under the old rules.
+        Yields None after each step, and finally the number of keys moved. The first step runs after
+        all commands that were routed with the old key groups.
         """
         replica = self._context.replica
         # Locks and the staged keys of a full sync may have the old slots.

@@ -39,9 +39,10 @@ class RouterClient:
         self.notify({"op": "log-problem", "error": reason})
 
     def report_aof_gap(self) -> None:
-        """Report a gap in the AOF, so that the router rewrites it.
+        """Tell the router that writes are missing from the AOF, so that it starts a rewrite.
 
-        A note in shared memory makes this process's successor repeat the report if we die first.
+        A flag in shared memory makes the restarted shard repeat the report if this process dies
+        before the router replies.
         """
         assert self.control is not None
         note = partial(self.boot.notes.write, ROOM_FOR_WORKERS + self.boot.index)
@@ -50,7 +51,7 @@ class RouterClient:
         told.add_done_callback(lambda _: note(None))
 
     def resend_aof_gap(self) -> None:
-        """Report a gap in the AOF that the previous incarnation died before reporting."""
+        """Repeat a `report_aof_gap` that this shard's previous process died before completing."""
         if self.boot.notes.read(ROOM_FOR_WORKERS + self.boot.index) == LOG_LOST:
             self.report_aof_gap()
 

@@ -15,7 +15,7 @@ BURSTS_MAX: Final = 2 * BURSTS_PER_TICK
 
 
 class Sampling:
-    """Spreads short bursts of sampling over time, so that it costs well under 1% of a CPU."""
+    """Samples requests in short, spaced bursts, so that it costs well under 1% of a CPU."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, runner: Runner) -> None:
         self._loop = loop
@@ -25,7 +25,10 @@ class Sampling:
         self._pause = 0.0
 
     def answer(self, message: TakeSample) -> dict[str, Any]:
-        """Return the requests since the last call, and `message["keys"]` random stored keys."""
+        """Return the requests sampled since the last call, and `message["keys"]` random keys.
+
+        Each call also starts or prolongs the sampling.
+        """
         self._bursts_left = BURSTS_MAX
         self._pause = message["tick"] / BURSTS_PER_TICK
         if self._sampler is None:

@@ -1,7 +1,7 @@
-"""Applies the primary's data in one shard: the parts of rounds, and a full sync.
+"""Applies the primary's data in one shard: batches of replicated commands, and full syncs.
 
-The router frames a full sync (router/control/replication/sync_target), and the replicator sends the
-keys. They stay invisible until all shards commit together.
+The router begins and commits a full sync (router/control/replication/sync_target), and the
+replicator process sends the keys. The keys stay invisible until all shards commit together.
 """
 
 from __future__ import annotations
@@ -61,7 +61,10 @@ class ShardReplica:
         return run_replicated(self._runner, part, is_ordered)
 
     def add_piece(self, offset: int, piece: bytes) -> None:
-        """Receive more of a large part. Raises CommandError if the earlier pieces are gone."""
+        """Buffer the chunk at `offset` of a large batch of replicated commands.
+
+        Offset 0 starts a new batch. Raises CommandError if the earlier chunks are gone.
+        """
         if offset == 0:
             self._large_part = Assembly()
         if offset != len(self._large_part):
@@ -69,17 +72,22 @@ class ShardReplica:
         self._large_part.append(piece)
 
     def apply_pieces(self, length: int, *, is_ordered: bool) -> Outcome:
-        """Run the large part. Raises CommandError if it is incomplete."""
+        """Run the replicated commands that `add_piece` has buffered, and return their outcome.
+
+        With `is_ordered`, events and messages are returned instead of published. Raises
+        CommandError unless exactly `length` bytes are buffered.
+        """
         part, self._large_part = self._large_part, Assembly()
         if len(part) != length:
             raise CommandError(LOADING)
         return run_replicated(self._runner, part, is_ordered)
 
     def stage(self, piece: bytes, *, is_last: bool) -> bool:
-        """Buffer a chunk of RDB data, and load it into the staging area after the last chunk.
+        """Buffer a chunk of a full sync's RDB data, and after the last, load it into staging.
 
-        True: it has paused in a large value, and continues when called with an empty last chunk.
-        Raises CommandError: LOADING if the sync was aborted, or an error for invalid data.
+        Return True if loading has paused inside a large value; call again with an empty last chunk
+        to continue. Raises CommandError: LOADING if the sync was aborted, or an error for invalid
+        data.
         """
         if self._staging is None:
             raise CommandError(LOADING)
@@ -101,7 +109,10 @@ class ShardReplica:
         return False
 
     def answer(self, message: SyncStep) -> int:
-        """Take one step of a full sync. Returns the number of keys in the dataset."""
+        """Run the full sync step in `message`: begin, flush, commit or abort.
+
+        Return the number of keys that the shard then has.
+        """
         match message["step"]:
             case "begin":
                 self._abort()

@@ -1,1 +1,4 @@
-"""The hooks of Redis's six core types, one file each. They are imported through the registry."""
+"""Type-specific callbacks, such as RDB encoding and undo, for Redis's six core types.
+
+There is one file per type, imported through the type registry.
+"""
