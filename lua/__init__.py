@@ -1,4 +1,4 @@
-"""Lua 5.1 for scripts and functions. Importing this package loads the Lua library once.
+"""Loads the Lua library once, on import. This package runs Lua 5.1 for scripts and functions.
 
 The interpreter comes from lupa's wheel, whose extension module exports the C API
 (docs/decisions/lua-from-lupa.md). Our extension modules are not linked against it. They resolve its

@@ -1,7 +1,7 @@
-"""The Lua debugger's commands and output, which match Redis's.
+"""Implements the commands and output of the Lua debugger (SCRIPT DEBUG), which match Redis's.
 
-lua/debugger calls the `Console` at each line of the script, and provides the `Frame`. Output is
-buffered, and sent to the client when the script stops to wait for a command.
+lua/debugger calls the `Console` at each line of the script, and provides the `Frame` to inspect.
+Output is buffered, and sent to the client when the script stops to wait for a command.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Proves from a script's text that it uses no keys but those in KEYS, and no server-wide state.
+"""Tries to prove from a script's text that it uses only its KEYS, and no server-wide state.
 
 The proof is conservative. It needs every call to have the form `redis.call("NAME", ...)`, with
 `KEYS[i]` in each key position, or a local variable that is never anything else. It looks only at

@@ -1,4 +1,4 @@
-"""The fake client for commands that need one inside a script: PING, SELECT, TIME, COMMAND."""
+"""Provides a fake client for commands that need one in a script: PING, SELECT, TIME, COMMAND."""
 
 from __future__ import annotations
 
