@@ -1,1 +1,4 @@
-"""The data plane: one strictly single-threaded actor per shard that owns its keyspace."""
+"""Stores the data and runs commands on it. Each shard is a process that owns part of the keys.
+
+A shard accesses its keyspace from a single thread, and takes its work as messages.
+"""

@@ -1,4 +1,4 @@
-"""Expiry options and counts, which several families of commands take."""
+"""Lists the expiry options and parses positive counts, for several command families."""
 
 from __future__ import annotations
 

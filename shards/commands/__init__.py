@@ -1,7 +1,7 @@
-"""The commands that run in shards: one module per family, with declarations and handlers.
+"""Declares and implements the commands that run in shards, with one module per command family.
 
-`FAMILIES` lists those modules. `CommandTable.from_modules` builds the server's command table from
-them and from the modules of the other commands.
+`FAMILIES` lists these modules. `CommandTable.from_modules` builds the server's command table from
+them and from the command modules of other packages.
 """
 
 from types import ModuleType

@@ -1,4 +1,4 @@
-"""Commands that work on the keys of a slot. A cluster node has only database 0."""
+"""Implements the commands that work on the keys of one slot. A cluster node has only database 0."""
 
 from __future__ import annotations
 

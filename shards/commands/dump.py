@@ -1,8 +1,8 @@
-"""DUMP, RESTORE and MIGRATE: values serialized in the RDB format.
+"""Implements DUMP, RESTORE and MIGRATE, which serialize values in the RDB format.
 
-A client's MIGRATE runs in the process that holds the connection, so that shards keep serving while
-it waits for the target (router/worker/commands/migration.py, shards/port/migration.py). The handler
-here serves only scripts.
+The MIGRATE handler here serves only scripts. A client's MIGRATE runs in the process that holds the
+connection, so that shards keep serving while it waits for the target
+(router/worker/commands/migration.py, shards/port/migration.py).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hash commands. The handlers are native."""
+"""Declares the hash commands. Their handlers are written in Cython."""
 
 from __future__ import annotations
 

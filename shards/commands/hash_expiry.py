@@ -1,4 +1,4 @@
-"""Hash commands that set, read or remove the TTLs of fields. The handlers are native."""
+"""Declares the commands that set, read or remove hash field TTLs. Their handlers are in Cython."""
 
 from __future__ import annotations
 

@@ -1,10 +1,14 @@
-"""Internal commands, which workers send to shards. A client that names one gets "unknown command".
+"""Implements internal SHARDIS.* commands, which workers send to shards for cross-shard requests.
 
-LOCK, COMMIT, RELEASE       steps of a transaction, which the executor carries out itself
-COPIES, PROBE, SPECULATE    lock the keys of a batch of commands, and run it speculatively
-PUT, POP, MEET, SILENT      apply the writes of such a batch
-LEND, PIECE, BORROW         copy a value to another shard, for WITH, INTO or STORE
-DIGEST, HTSTATS, POPULATE   this shard's part of a DEBUG subcommand
+Workers are the processes that hold client connections. A client that sends one of these commands
+gets "unknown command". The main ones are:
+
+    LOCK, COMMIT, RELEASE       steps of a transaction, which the shard's executor handles itself
+    COPIES, PROBE, SPECULATE    lock the keys of a batch of commands, and run it speculatively:
+                                compute its replies and writes, then roll it back
+    PUT, POP, MEET, SILENT      apply the writes of such a batch
+    LEND, PIECE, BORROW         copy a value to another shard, where WITH, INTO or STORE uses it
+    DIGEST, HTSTATS, POPULATE   run this shard's part of a DEBUG subcommand
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The list family. The handlers are in list_native.pyx."""
+"""Declares the list commands. Their handlers are in list_native.pyx."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Registers the native handlers of all command families."""
+"""Registers the Cython handlers of all command families."""
 
 from __future__ import annotations
 

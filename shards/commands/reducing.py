@@ -1,6 +1,7 @@
-"""Internal commands that compute a shard's partial result of a cross-shard command.
+"""Implements internal commands that compute a shard's partial result of a cross-shard command.
 
-For example, a shard unites its own sets for a SUNION, so that only the union has to be copied.
+For SUNION, for example, a shard computes the union of its own sets, so that only this union has to
+be copied.
 """
 
 from __future__ import annotations

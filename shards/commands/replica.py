@@ -1,4 +1,7 @@
-"""Internal commands with which the replicator applies the primary's data (replication/replica)."""
+"""Implements the internal commands that apply a primary's data to a shard of a replica.
+
+The replicator process, which holds the connection to the primary, sends them (replication/replica).
+"""
 
 from __future__ import annotations
 

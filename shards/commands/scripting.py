@@ -1,4 +1,4 @@
-"""EVAL, FCALL, SCRIPT and FUNCTION. shards/execution/scripts/scripts runs the scripts."""
+"""Implements EVAL, FCALL, SCRIPT and FUNCTION. shards/execution/scripts runs the scripts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The shard side of DEBUG and MEMORY."""
+"""Implements the parts of DEBUG and MEMORY that run in a shard."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Set commands. The handlers are native."""
+"""Declares the set commands. Their handlers are written in Cython."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SORT and SORT_RO, which sort a collection's elements or the keys that they refer to."""
+"""Implements SORT and SORT_RO, which sort a collection by its elements or by other keys' values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""XCFGSET and XIDMPRECORD, which manage the deduplication of XADD IDMP."""
+"""Implements XCFGSET and XIDMPRECORD, which manage how XADD IDMP detects duplicate entries."""
 
 from __future__ import annotations
 

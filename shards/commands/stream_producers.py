@@ -1,6 +1,7 @@
-"""Deduplication for XADD IDMP. shards/types/producers.pxd describes how its state is stored.
+"""Detects duplicate entries for XADD IDMP, by remembering each producer's recent idempotency IDs.
 
-Every change is propagated as an XGROUP command, so a replica of any version can follow it.
+shards/types/producers.pxd describes how this state is stored. Every change to it is propagated as
+an XGROUP command, so a replica of any version can apply the change.
 """
 
 from __future__ import annotations

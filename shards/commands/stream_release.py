@@ -1,6 +1,7 @@
-"""XNACK, which releases pending entries.
+"""Implements XNACK, which releases pending stream entries so that any consumer can claim them.
 
-RDB 11 needs an owner for every pending entry, so released entries belong to the consumer "".
+RDB version 11 needs an owner for every pending entry, so released entries belong to a consumer with
+an empty name.
 """
 
 from __future__ import annotations

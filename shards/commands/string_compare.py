@@ -1,4 +1,4 @@
-"""Comparing a string with a value or a digest: DIGEST, DELEX, DELIFEQ and the conditions of SET."""
+"""Compares a string with a value or a digest, for DIGEST, DELEX, DELIFEQ and conditional SET."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Internal commands for client-side caching; see shards/execution/state/tracking."""
+"""Implements the internal commands for client-side caching; see shards/execution/state/tracking."""
 
 from __future__ import annotations
 

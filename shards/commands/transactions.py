@@ -1,7 +1,8 @@
-"""Internal commands for the shard side of WATCH, aborts and pipelined calls.
+"""Implements internal commands for a shard's part of WATCH, aborts and batched script calls.
 
-Watches are stored on the shard that owns the key (shards/execution/state/watches). A client on a
-shard's own port uses the same table directly.
+Watches are stored on the shard that owns the key (shards/execution/state/watches). Workers use
+these commands to reach the table of watches. A client that is connected to the shard's own port
+uses the same table directly.
 """
 
 from __future__ import annotations

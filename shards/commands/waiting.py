@@ -1,7 +1,7 @@
-"""Internal commands with which a worker adds and removes blocked clients in a shard's wait queues.
+"""Implements the internal commands that add and remove blocked clients in a shard's wait queues.
 
-A queue entry is identified by the ID of the transaction that sends the command
-(docs/internals/blocking.md).
+A worker (the process that holds the client's connection) sends each command in a transaction, whose
+ID identifies the queue entry (docs/internals/blocking.md).
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""A shard's side of persistence: it writes and loads its snapshot and its AOF."""
+"""Writes and loads one shard's snapshot and AOF."""

@@ -1,4 +1,4 @@
-"""The files of one shard's AOF: their directory, their manifest, and the disk thread."""
+"""Manages one shard's AOF files: their directory, their manifest, and the disk I/O thread."""
 
 from __future__ import annotations
 

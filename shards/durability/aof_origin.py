@@ -1,8 +1,10 @@
-"""Chooses whose JSON path rules, Redis's or ours, to replay an AOF with if Redis wrote its base.
+"""Chooses the JSON path rules for replaying an AOF whose base file was written by Redis.
 
-Versions up to 0.3.0 appended to such an AOF without marking where they took over, so the commands
-after the base may be Redis's or ours. A server uses our rules, because it must load its data as it
-did before. An import uses Redis's. Both warn about any write for which the choice matters.
+Redis and shardis interpret some JSON paths differently. shardis up to 0.3.0 appended to such an AOF
+without marking where it took over, so either may have logged the commands after the base.
+
+A server replays them with the shardis rules, because it must load its data as it did before. An
+import uses Redis's rules. Both warn about any write for which the choice matters.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One shard's part of an AOF rewrite, which the control process directs step by step.
+"""Performs one shard's part of an AOF rewrite, which the control process directs step by step.
 
 The steps are `prepare`, `cut`, `begin_base`, `finish_base`, and `commit_base` or `discard_base`.
 """

@@ -1,4 +1,7 @@
-"""Appends to one shard's AOF: the fsync policy, the replies that wait for it, and disk errors."""
+"""Appends to one shard's AOF, applies the fsync policy, and handles disk errors.
+
+It also releases the replies that are waiting for an fsync.
+"""
 
 from __future__ import annotations
 

@@ -1,14 +1,16 @@
-"""One shard's AOF: loaded at startup, and written while the shard serves.
+"""Loads one shard's AOF at startup, and logs writes to it while the shard serves clients.
 
-    one shard   dir/appendonlydir/          the same files and paths as redis-server
-    more        dir/shard-N/appendonlydir/  each is a valid AOF
+The AOF's location depends on the shard count at server startup (persistence/aof/log_layout):
 
-The layout depends on the shard count at server startup; see persistence/aof/log_layout.
+    one shard        dir/appendonlydir/          the same files and paths as redis-server
+    several shards   dir/shard-N/appendonlydir/  each directory is a valid AOF
 
-`AppendOnly` loads the AOF, and owns its other parts: `files`, `writer` and `rewrite`.
-`load` replays the files, `open` starts logging, and `apply` handles CONFIG SET. Links to workers
-are wrapped (`wrap`), so that no reply is sent before the AOF is as durable as `appendfsync`
-requires (persistence/aof/logged_link). A shard port calls `log.settle_output` before it writes.
+`AppendOnly` owns the components `files`, `writer` and `rewrite`. Its `load` replays the files,
+`open` starts logging, and `apply` handles CONFIG SET.
+
+No reply is sent before the AOF is as durable as `appendfsync` requires. To ensure this, `wrap`
+wraps each connection to a worker (persistence/aof/logged_link). For clients that are connected
+directly to the shard, its port calls `log.settle_output` before it sends replies.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Logs the AOF annotations that let recovery keep the shards' AOFs consistent with each other.
 
-These are generation headers, and the parts of committed transactions that a crashed shard must
-redo. `LogHistory.redo` runs such parts after a restart.
+There are two kinds. A generation header marks a point that all shards log together. The other kind
+records a crashed shard's part of a committed transaction, which `LogHistory.redo` runs after the
+shard restarts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A shard's side of AOF recovery; the router's is router/control/durability/aof/recovery.
+"""Repairs AOFs before a shard loads them, as directed by router/control/durability/aof/recovery.
 
 When all shards start, one of them recovers all AOFs while the others wait. A shard that restarts
 alone repairs only its own AOF, because the other shards have kept writing to theirs.

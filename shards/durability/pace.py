@@ -1,12 +1,12 @@
-"""Paces a shard's snapshot: at full speed when idle, and as a share of its time under load.
+"""Paces a shard's snapshot, which runs at full speed when idle, and part of the time under load.
 
     pace = Pace(now, commands)
-    step_us = pace.next_step_us(now, commands)     -> work for this long,
-    pace.ended(now)                                -> then serve clients for a while
-    await asyncio.sleep(pace.pause_seconds)
+    step_us = pace.next_step_us(now, commands)     work on the snapshot for this long,
+    pace.ended(now)
+    await asyncio.sleep(pace.pause_seconds)        then serve clients for a while
 
-Steps are short, because a command that arrives during a step waits for the step to end. That
-affects every active writer, since each is waiting for a reply. A step's budget grows with the time
+Steps are short, because a command that arrives during a step waits for the step to end. That delays
+every active writer, since each is waiting for a reply. A step's time budget grows with the time
 since the previous step, so a shard that starts its steps late does not save more slowly.
 """
 

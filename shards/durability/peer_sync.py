@@ -1,7 +1,7 @@
-"""Fsyncs the AOF of a shard that is busy, stopped or dead.
+"""Lets a shard fsync the AOF of another shard that is busy, stopped or dead.
 
-Every write depends on what the other shards wrote before it, so one unsynced AOF would make a power
-failure discard the later writes of all shards.
+Recovery keeps a write only if the earlier writes of all other shards have survived too. With one
+unsynced AOF, a power failure would therefore discard the later writes of all shards.
 """
 
 from __future__ import annotations

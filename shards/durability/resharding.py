@@ -1,4 +1,7 @@
-"""Converts the AOFs to another shard count or other key groups, before any client is served.
+"""Converts the AOFs at startup if the shard count or the key groups have changed.
+
+Key groups are rules that give keys an implied hash tag by prefix, so they affect which shard owns a
+key. The conversion ends before any client is served:
 
 1. All shards inspect the old AOFs, and the first resolves in-doubt transactions
    (persistence/aof/recovery).

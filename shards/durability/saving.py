@@ -1,4 +1,4 @@
-"""A shard's side of saving and loading, driven by control messages from the router.
+"""Saves and loads one shard's snapshot, as directed by the router (the control process).
 
 The router pauses all shards before any starts its snapshot. So all files reflect one point in time,
 at which each transaction has been applied everywhere or nowhere

@@ -1,1 +1,1 @@
-"""Commands that a worker or a shard's port fans out to the processes concerned."""
+"""Forwards a command from the process that holds the client's connection to those that run it."""

@@ -1,7 +1,8 @@
-"""Dispatches DEBUG in the process that holds the connection: a worker, or a shard's port.
+"""Dispatches DEBUG subcommands from the process that holds the client's connection.
 
-A subcommand runs here, on its key's shard, on all shards or in the router. The shard side is in
-shards/commands/server.py, and the router side in router/control/commands/debug.py.
+That process is a worker, or a shard if the client uses the shard's own port. A subcommand runs in
+that process, on its key's shard, on all shards, or in the router (the control process). The shard
+side is in shards/commands/server.py, and the router side in router/control/commands/debug.py.
 
 Subcommands that crash a process on purpose are refused: no test needs them, and the supervisor
 would only restart the process.

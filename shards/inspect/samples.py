@@ -1,4 +1,4 @@
-"""DEBUG PROTOCOL: a sample of each type of reply, the same as redis-server's."""
+"""Builds the replies of DEBUG PROTOCOL: a sample of each RESP type, the same as redis-server's."""
 
 from __future__ import annotations
 

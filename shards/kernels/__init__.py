@@ -1,1 +1,1 @@
-"""Pure computations on bytes: no keyspace, no reply, no clock."""
+"""Algorithms on bytes, such as geohash and HyperLogLog. They use no keyspace, reply or clock."""

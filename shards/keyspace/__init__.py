@@ -1,6 +1,7 @@
-"""The keyspace of one shard: entries, tables by slot, expiry, lazy freeing.
+"""Stores one shard's keys in one hash table per slot, and handles expiry and lazy freeing.
 
-One table per slot stays small, so resizing is cheap. It costs a cache miss per lookup, which
-prefetching hides. One table per shard would need a per-slot key list, at two pointers per key.
-Fenwick trees over the slots' key counts let RANDOMKEY choose uniformly and SCAN skip empty slots.
+A table per slot stays small, so resizing it is cheap. It costs an extra cache miss per lookup,
+which prefetching hides. A single table per shard would need a list of keys for each slot, at two
+pointers per key. Fenwick trees over the slots' key counts let RANDOMKEY choose uniformly and SCAN
+skip empty slots.
 """

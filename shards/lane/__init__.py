@@ -1,1 +1,1 @@
-"""The interface between a shard and its command handlers, both Cython and Python."""
+"""Defines the interface through which Cython and Python command handlers use their shard."""

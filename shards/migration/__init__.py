@@ -1,1 +1,1 @@
-"""A shard's side of slot migration, as source or target."""
+"""Moves slots and their keys out of a shard, or into it, during a slot migration."""

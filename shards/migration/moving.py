@@ -1,44 +1,47 @@
-"""A shard's side of slot migration, driven by router/control/topology/slot_migration.
+"""Sends or receives a shard's keys when slots migrate between the shards of one server.
 
-    source  slots-fit       -> how many of the leading slots fit in "bytes"
+The router (the control process) directs a move with the messages below, from
+router/control/topology/slot_migration. Quoted words are message fields, and -> marks the reply.
+
+    source  slots-fit       -> how many of the listed slots, from the first, fit in "bytes"
             slots-blocked   -> how many blocked commands the move would return to workers
             slots-leave     start tracking changes in these slots. "keys" is the approximate number
-                            of keys per read; 0 means as many as fit
-            slots-read      write the next keys to actors/ipc/passage: first the existing keys, then
-                            those changed since. Data that does not fit is split, and each part but
-                            the last is marked "cut". With "seals", write all remaining keys, then
-                            seal the slots: hide them and refuse their commands. Does nothing after
-                            the deadline "until". "bytes" limits the size
-            slots-awaited   -> the slots that clients blocked on these slots are waiting for
-            slots-left      -> the slots with changed keys; all of them if there are many such keys
-    target  slots-await     wait until leftovers of these slots are deleted -> the number of keys
-                            that remain, which no move accounts for
+                            of keys per slots-read; 0 means as many as fit
+            slots-read      write up to "bytes" of keys to shared memory (actors/ipc/passage): first
+                            the existing keys, then those changed since. Data that does not fit is
+                            split, and each part but the last is marked "cut". With "seals", write
+                            all remaining keys, then seal the slots: hide them and refuse their
+                            commands. Does nothing after the deadline "until"
+            slots-awaited   -> all slots in which the clients blocked on these slots are waiting
+            slots-left      -> the slots with changed keys still to send; all if there are many keys
+    target  slots-await     wait until old keys of these slots are deleted -> the number of keys
+                            that remain in them, which no move accounts for
             slots-put       store these keys, hidden from counts, scans and commands. With "sealed",
                             they are the last ones, and the slots are then served. "until" is as
-                            above. With "indexed", reply once search has indexed them
+                            above. With "indexed", reply once search has indexed the keys
                             -> how many bytes to send next time; 0 if the copy must start over
             slots-received  -> the memory that the imported keys use, which maxmemory ignores so far
-            slots-charge    start counting it, after the source has discounted it (slots-credit)
+            slots-charge    count that memory, after the source has discounted it (slots-credit)
     both    slots-unseal    undo the seal: the source resumes serving the slots
             topology        assign the slots to the target; the source deletes their keys in the
                             background
-            open-slots      the keys of these slots are migrating one by one
+            open-slots      mark these slots as open: their keys are migrating one by one
                             (router/control/topology/shard_ports/open_slots.py)
             slots-stay, slots-drop      abort the move
             slots-size      like slots-await, but allowed at any time
             slots-count     -> the key count of each slot, four bytes each, in one or all databases
             slots-have      -> which of these keys exist here, one byte each
 
-Keys travel as items of persistence/migration/transfer. A large value is sent in chunks, as it was
-when the first chunk was sent, followed by the commands that have changed it since
+Keys are sent in the format of persistence/migration/transfer. A large value is sent in chunks, as
+it was when the first chunk was sent, followed by the commands that have changed it since
 (shards/migration/following). If it is overwritten meanwhile, it is sent again.
 
 The target logs imported keys to its AOF as ordinary writes, and the source logs their deletion.
 After a crash in between, an AOF has keys of other shards, which `forget_foreign` deletes. None of
 this is replicated.
 
-Only this module tells the runner which slots to serve: the owned slots minus the sealed ones, with
-open (migrating or importing) slots taking precedence.
+Only this module tells the shard's command runner which slots to serve: the owned slots minus the
+sealed ones, with open (migrating or importing) slots taking precedence.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Built-in equivalents of Redis's modules, one folder each.
+"""Implements built-in equivalents of Redis's modules, such as JSON and search, one folder each.
 
-Every process imports a module's `commands`, which therefore imports third-party libraries lazily.
+Every server process imports each folder's `commands.py`, so that file must import third-party
+libraries lazily.
 """
 
 from types import ModuleType

@@ -1,4 +1,4 @@
-"""All native handlers of a shard: the core commands' and the modules'."""
+"""Registers all of a shard's Cython command handlers, for both core and module commands."""
 
 from __future__ import annotations
 

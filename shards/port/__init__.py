@@ -1,1 +1,1 @@
-"""A shard's own port, where cluster clients bypass the workers."""
+"""Serves a shard's own TCP port, where cluster clients reach the shard without a worker process."""

@@ -1,8 +1,8 @@
-"""Pub/sub delivery for the clients of a shard's own port.
+"""Delivers pub/sub messages to the clients that are connected directly to a shard's own port.
 
-Like a worker, the port has a link to every shard (an in-memory one to its own). It sends
-subscriptions and receives published messages over these links (protocol/envelope). Keyspace events
-come only from its own shard, as on a Redis Cluster node.
+Like a worker process, the port has a connection to every shard (an in-memory one to its own shard).
+It sends subscriptions and receives published messages over these connections (protocol/envelope).
+Keyspace events come only from its own shard, as on a Redis Cluster node.
 """
 
 from __future__ import annotations
@@ -43,7 +43,11 @@ class Hearing:
     def send_subscriptions(
         self, shard: int, number: int, entries: bytes, since_ns: int = 0
     ) -> None:
-        """Send subscription changes to a shard, which acknowledges them if `number` is not 0."""
+        """Send the encoded subscription changes `entries` to a shard.
+
+        The shard acknowledges them with the request ID `number`, unless that is 0. If `since_ns` is
+        not 0, it also sends the messages published to these subscriptions since that time.
+        """
         epoch, link = self.links[shard]
         link.post(subscribe_message(epoch, number, entries, since_ns))
 

@@ -1,8 +1,8 @@
-"""MIGRATE on a shard's own port. The shard keeps serving while the keys are sent.
+"""Runs MIGRATE for clients on a shard's own port. The shard keeps serving while keys are sent.
 
-The keys are locked from when they are read until the transferred ones are deleted. With COPY they
-are read atomically and not locked. If the target is another shard of this server and the slot is
-migrating to it, a worker moves the keys (router/worker/commands/key_moves.py).
+The keys are locked before they are read, and stay locked until the transferred ones are deleted.
+With COPY they are read atomically and not locked. If the target is another shard of this server and
+the slot is migrating to it, a worker process moves the keys (router/worker/commands/key_moves.py).
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""A shard's own port: cluster-aware clients are served by the shard itself, without a worker.
+"""Serves cluster-aware clients on a shard's own TCP port, without a worker process in between.
 
-`ShardPort` is the host of a LocalDispatcher (see sessions/core/dispatcher), and owns the listening
-sockets that the router has bound for this shard. Everything runs in the shard's one thread; what
-only the router can answer (CONFIG, INFO) goes over the shard's control link.
+`ShardPort` owns the listening sockets that the router (the control process) has bound for this
+shard, and runs commands through a LocalDispatcher (sessions/core/dispatcher). Everything runs in
+the shard's one thread. Commands that only the router can answer, such as CONFIG and INFO, are
+forwarded over the shard's control connection.
 """
 
 from __future__ import annotations

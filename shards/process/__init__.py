@@ -1,1 +1,1 @@
-"""The shard process: start-up, the event loop, the control link and stats."""
+"""Runs the shard process: startup, the event loop, messages from the control process, and stats."""

@@ -1,4 +1,4 @@
-"""Control messages about a shard's AOF: fsync, reload, backup and the steps of a rewrite."""
+"""Handles the control process's requests about a shard's AOF: fsync, reload, backup and rewrite."""
 
 from __future__ import annotations
 

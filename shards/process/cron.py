@@ -1,4 +1,4 @@
-"""A shard's periodic work: active expiry, eviction, housekeeping and published counters."""
+"""Runs a shard's periodic work: active expiry, eviction, housekeeping and publishing counters."""
 
 from __future__ import annotations
 

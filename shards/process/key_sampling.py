@@ -1,6 +1,7 @@
-"""Samples slot and key statistics for as long as clients keep requesting them.
+"""Samples a shard's keys for per-slot statistics and the largest, longest and busiest keys.
 
-With `key-survey always`, sampling never stops.
+Sampling runs for as long as clients keep requesting the results. With `key-survey always`, it never
+stops.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A shard's data links: to every worker and, in cluster mode, to the other shards' ports."""
+"""Manages a shard's connections to every worker and, in cluster mode, to the other shards.
+
+Workers are the processes that hold client connections. Other shards connect on behalf of the
+clients on their own ports.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A shard's memory statistics for INFO and MEMORY STATS.
+"""Collects a shard's memory statistics for INFO and MEMORY STATS.
 
 Frequent polling must not delay clients, however large the dataset. Querying malloc visits every
-free chunk, so it is done only before the first key, and later growth is added to that baseline. The
-key tables, one per slot, are measured at most about 2% of the time.
+free chunk, so it is done only before the first key is stored, and later growth is added to that
+baseline. Measuring the key tables, one per slot, takes at most about 2% of the shard's time.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Returns the memory of deleted keys to the operating system, in the background.
 
-The trigger is the shard's slack: resident bytes that hold no data. Some slack can never be
-returned (the interpreter, partly used pages), so only its growth since the last sweep counts.
-If a sweep leaves too much, the keys are defragmented and the heap is swept again.
+A sweep releases the heap's free pages. It is triggered by the shard's slack: resident bytes that
+hold no data. Some slack can never be returned (the interpreter, partly used pages), so only its
+growth since the last sweep counts. If a sweep leaves too much slack, the keys are defragmented and
+the heap is swept again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Changes the key groups of a running one-shard server (router/control/topology/key_groups)."""
+"""Moves the keys of a running one-shard server to their new slots when the key groups change.
+
+Key groups are rules that give keys an implied hash tag by prefix.
+router/control/topology/key_groups directs the change.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The messages that a shard sends to the control process on its own initiative."""
+"""Sends a shard's own requests and notifications to the router (the control process)."""
 
 from __future__ import annotations
 

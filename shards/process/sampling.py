@@ -1,4 +1,7 @@
-"""Samples requests and stored keys for `shards auto`, for as long as the router keeps asking."""
+"""Samples a shard's requests and keys, from which `shards auto` chooses the number of shards.
+
+Sampling runs for as long as the router (the control process) keeps asking for samples.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The shard side of being a replica."""
+"""Applies replicated data to a shard when the server is a replica."""

@@ -1,7 +1,8 @@
 """Applies the primary's data in one shard: batches of replicated commands, and full syncs.
 
-The router begins and commits a full sync (router/control/replication/sync_target), and the
-replicator process sends the keys. The keys stay invisible until all shards commit together.
+The router (the control process) begins and commits a full sync
+(router/control/replication/sync_target). The replicator process, which is connected to the primary,
+sends the keys. They stay invisible until all shards commit together.
 """
 
 from __future__ import annotations

@@ -1,1 +1,4 @@
-"""Data structures without commands; each has check() and a plain-Python model in the tests."""
+"""Implements the data structures that hold values, without any command handling.
+
+Each has a `check()` of its invariants, and the tests compare it with a plain-Python model.
+"""

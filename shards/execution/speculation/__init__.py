@@ -1,1 +1,1 @@
-"""Executes batches of cross-shard requests speculatively, and turns them into writes."""
+"""Runs batches of cross-shard requests on trial, and turns their results into writes to commit."""

@@ -1,1 +1,1 @@
-"""Per-shard state beside the data: locks, blocked clients, watches, tracking, maxmemory."""
+"""Holds a shard's state other than data: locks, blocked clients, watches, tracking, maxmemory."""

@@ -1,1 +1,1 @@
-"""Rollback of scripts and transactions that have not committed."""
+"""Rolls back scripts and transactions that have not committed."""

@@ -1,4 +1,4 @@
-"""The shape of a Bloom filter, and its encoding as the first chunk of BF.SCANDUMP."""
+"""Describes a Bloom filter's dimensions, and encodes them as the first chunk of BF.SCANDUMP."""
 
 from __future__ import annotations
 

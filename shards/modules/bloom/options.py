@@ -1,4 +1,4 @@
-"""The options that create a Bloom filter, with RedisBloom's error texts."""
+"""Parses the options that create a Bloom filter, with RedisBloom's error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The errors of JSON commands. Clients match on Redis's texts, including those without a code."""
+"""Defines the error messages of JSON commands.
+
+Clients match on the text, so the messages are Redis's, even where those lack an error code.
+"""
 
 from typing import Final
 

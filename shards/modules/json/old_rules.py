@@ -1,9 +1,9 @@
-"""Replays JSON writes from a primary or an AOF under the path rules that first applied to them.
+"""Replays JSON writes from a primary or an AOF with the path rules of the server that ran them.
 
 Versions of Redis and shardis interpret some paths differently; protocol/json_rules lists how. Our
 own AOFs do not say which version logged a command, so loading one always follows the rules of
-0.2.0. A write that depends on any other rules is logged as its result (a JSON.SET or JSON.DEL),
-which means the same to every version.
+shardis 0.2.0. A write that depends on any other rules is logged as its result (a JSON.SET or
+JSON.DEL), which means the same to every version.
 """
 
 from __future__ import annotations

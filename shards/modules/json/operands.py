@@ -1,4 +1,4 @@
-"""Helpers shared by the JSON commands: declarations, and resolving keys and paths."""
+"""Helpers shared by the JSON commands: command flags and key specs, and key and path lookup."""
 
 from __future__ import annotations
 

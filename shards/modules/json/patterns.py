@@ -1,4 +1,7 @@
-"""The regular expressions of filters. RE2 matches in linear time, so none can hang a shard."""
+"""Compiles the regular expressions in JSONPath filters.
+
+It uses RE2, which matches in linear time, so no pattern can hang a shard.
+"""
 
 from __future__ import annotations
 

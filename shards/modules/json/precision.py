@@ -1,7 +1,7 @@
-"""Narrow floating-point types, for JSON.SET's FPHA option and for typed arrays in RDB files.
+"""Rounds numbers to low-precision float types, for JSON.SET FPHA and typed arrays in RDB files.
 
-Numbers are always stored as doubles. A narrow one becomes the double with the fewest digits that
-rounds back to it as a float32, so 1.1 still reads as 1.1.
+Numbers are always stored as doubles. A low-precision number is stored as the double with the fewest
+digits that converts to the same float32, so 1.1 still reads as 1.1.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The JSON commands that describe values. A legacy path answers for its first match."""
+"""Implements the read-only JSON commands that describe a value, such as its type or length.
+
+With a legacy path (one without `$`), a command replies for the first match only.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The shapes of JSON replies: one answer per match for JSONPath, a single one for a legacy path."""
+"""Builds JSON command replies: one result per match for a JSONPath, but one for a legacy path."""
 
 from __future__ import annotations
 

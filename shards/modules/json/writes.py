@@ -1,7 +1,7 @@
-"""Writes that may touch many places of a document: set, merge and delete.
+"""Sets, merges and deletes values at all the places in a JSON document that a path matches.
 
-All checks come before the first change. Changes are made from the deepest address up, so that
-none moves a place that is still to be changed.
+All checks come before the first change. The deepest matches are changed first, so that no change
+moves a value that is still to be changed.
 """
 
 from __future__ import annotations

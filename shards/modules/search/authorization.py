@@ -1,7 +1,7 @@
-"""ACL checks for changes to an index definition.
+"""Checks ACL permissions for the commands that create, change or drop a search index.
 
 Shards learn of an ACL change at different times. If each shard checked permissions itself, their
-definitions could diverge, so the first shard decides for all.
+index definitions could diverge, so the first shard decides for all.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Which fields a query must wait for after FT.ALTER. Any process may import this."""
+"""Finds the fields that a query reads, so that it can wait until FT.ALTER has indexed them.
+
+Any process may import this module, not only shards.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds the TIMEOUT of a query, which limits its wait for an index. Any process may import this."""
+"""Finds a search query's TIMEOUT, which limits how long it waits for an index to be built.
+
+Any process may import this module, not only shards.
+"""
 
 from __future__ import annotations
 

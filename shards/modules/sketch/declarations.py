@@ -1,4 +1,4 @@
-"""Arguments of @command for a command on one key."""
+"""Defines shared @command arguments (flags and key specs) for single-key sketch commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands on one series, and TS.MADD."""
+"""Implements TS.MADD and the TS.* commands that work on a single time series."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The options of a new or altered series, and the rules that ts-compaction-policy gives it."""
+"""Parses the options of a new or altered time series, and creates it under ts-compaction-policy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A series' options and compaction links as Python values, and the errors that handlers share."""
+"""Represents a time series' options and compaction rules in Python, and defines shared errors."""
 
 from __future__ import annotations
 

@@ -1,15 +1,17 @@
-"""How a handler reaches the *peers* of its series: its source, and its rules' destinations.
+"""Lets a TS.* handler access the series that compaction rules link to its own, on any shard.
 
-It reads their links with `links_of`, and writes to them with *outputs*, which are internal
-single-key commands. What happens then depends on how the command was sent:
+A series' *peers* are its compaction source and destinations, and its *links* name them. A handler
+reads the peers' links with `links_of`. It writes to peers with *outputs*, which are internal
+single-key commands. There are three cases:
 
-    in a worker's plan      The plan supplies the links, and sends the outputs to their shards.
-    with all keys here      They are read and run directly.
-    otherwise               It is refused before it changes anything. A script or a batch then moves
-                            to the worker.
+    A worker coordinates the command    The worker supplies the links, and sends the outputs to
+    (SHARDIS.LINKED)                    their shards.
+    All keys are on this shard          The links are read, and the outputs run, directly.
+    Otherwise                           The command is refused before it changes anything. A script
+                                        or a batch then moves to the worker.
 
-Replicas get the client's command, and follow its links themselves. Each shard's AOF gets the
-changes to its own keys, in a form that follows none.
+Replicas get the client's command, and update the peers themselves. Each shard's AOF gets only the
+changes to its own keys, in a form that does not update peers when it is replayed.
 """
 
 from __future__ import annotations

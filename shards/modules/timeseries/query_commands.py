@@ -1,4 +1,7 @@
-"""The commands that select series by their labels. All shards answer, and the worker merges."""
+"""Implements the commands that select time series by their labels, such as TS.MRANGE.
+
+All shards answer, and the worker that holds the client's connection merges their replies.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""FT.AGGREGATE: a pipeline that starts on every shard and ends in the merge."""
+"""Implements FT.AGGREGATE. Each shard runs the first steps, and a merge of their rows the rest."""

@@ -1,10 +1,11 @@
-"""The state of open FT.AGGREGATE cursors.
+"""Stores the state of open FT.AGGREGATE cursors.
 
-The first shard holds all cursors, because clients may read through any worker. A cursor holds no
-document ids, which are reused and do not survive slot moves.
+The first shard holds all cursors, because a client may read a cursor over any connection. A cursor
+holds no document ids, because ids are reused and do not survive slot migrations.
 
-While its index does not change, a cursor reads ahead: it keeps the encoded rows of further pages.
-These rows are valid while every shard reports the same version stamp as before they were read.
+While its index does not change, a cursor reads ahead: it keeps the encoded rows of later pages.
+These rows are valid while every shard reports the same index version (stamp) as before they were
+read.
 """
 
 from __future__ import annotations

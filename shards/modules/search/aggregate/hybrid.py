@@ -1,4 +1,7 @@
-"""The worker's side of FT.HYBRID: fuses the best text matches with the nearest vectors."""
+"""Combines the shards' best text matches and nearest vectors into one ranking, for FT.HYBRID.
+
+This code runs in the worker, the process that holds the client's connection.
+"""
 
 from __future__ import annotations
 

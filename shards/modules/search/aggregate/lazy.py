@@ -1,4 +1,4 @@
-"""This package's modules, each imported on first use.
+"""Imports each module of the aggregate package on first use.
 
 A process that never aggregates does not load them, and a query runs no import statement.
 """

@@ -1,4 +1,4 @@
-"""Reads a pipeline's properties by column, from the index or from the documents."""
+"""Loads the fields that an FT.AGGREGATE needs, by column, from the index or from the documents."""
 
 from __future__ import annotations
 

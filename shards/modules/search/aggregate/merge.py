@@ -1,4 +1,7 @@
-"""Finishes a pipeline from the shards' parts. Runs in a worker, without NumPy."""
+"""Merges the shards' partial FT.AGGREGATE results, and runs the remaining pipeline steps.
+
+This code runs in a worker (a process that holds client connections), so it does not use NumPy.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The operations that a shard runs for FT.AGGREGATE, FT.HYBRID and FT.CURSOR.
+"""Implements the operations that a shard runs for FT.AGGREGATE, FT.HYBRID and FT.CURSOR.
 
-The generators in aggregate/rounds request them by name.
+aggregate/rounds, which coordinates these commands across the shards, requests them by name.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Caches parsed pipelines, which are shared and must not be changed.
+"""Caches parsed FT.AGGREGATE pipelines. Queries share them, so callers must not modify them.
 
-Entries depend on no index, query string, user or parameter value.
+A cached pipeline does not depend on the index, query string, user or parameter values.
 """
 
 from __future__ import annotations

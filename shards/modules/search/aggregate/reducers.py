@@ -1,8 +1,9 @@
-"""The reducers of GROUPBY.
+"""Implements the REDUCE functions of FT.AGGREGATE's GROUPBY, such as COUNT and SUM.
 
-A reducer's state covers all groups: it is an array of group numbers, and some columns beside it.
-The states of chunks and shards are concatenated, and `condense` shortens one without changing the
-result. Sums are exact, so the split cannot affect them.
+A reducer's state is its partial result for all groups: an array of group numbers, with parallel
+columns of values. The states from different chunks of rows and from different shards are
+concatenated, and `condense` shortens a state without changing the result. Sums are exact, so they
+do not depend on how the rows were split.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Coordinates aggregations and cursors that take several rounds of requests to the shards.
+"""Coordinates aggregations and cursor reads that take several round trips to the shards.
 
-This module does no I/O. For each round, a generator yields the name of a function in
-aggregate/operations with its arguments, and is sent the shards' results.
+This module does no I/O. For each round trip, a generator yields the name and arguments of a
+function in aggregate/operations. The caller runs it on the shards, and sends the generator their
+results.
 """
 
 from __future__ import annotations

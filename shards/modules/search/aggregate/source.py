@@ -1,4 +1,4 @@
-"""A shard's part of a pipeline: runs the leading steps on its matches, a chunk at a time."""
+"""Runs the first steps of an FT.AGGREGATE on one shard's matching documents, a chunk at a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps of a pipeline. Shards and the merge run the same code."""
+"""Implements the steps of an FT.AGGREGATE pipeline, both for shards and for the final merge."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rows that flow through a pipeline, stored by column."""
+"""Stores the rows that flow through an FT.AGGREGATE pipeline, by column."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""Columns of values, and native loops over them. Workers use these too, so they avoid NumPy."""
+"""Provides columns of values for search queries, and Cython loops over them.
+
+They avoid NumPy, because workers (the processes that hold client connections) use them too.
+"""

@@ -1,1 +1,1 @@
-"""The expression language of APPLY and FILTER, for whole columns or for one document."""
+"""Evaluates APPLY and FILTER expressions, on whole columns of rows or on one document."""

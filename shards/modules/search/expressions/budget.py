@@ -1,4 +1,4 @@
-"""Bounds the time and memory that a query spends on its rows."""
+"""Limits the time and memory that a search query spends on processing its result rows."""
 
 from __future__ import annotations
 

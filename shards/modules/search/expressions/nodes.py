@@ -1,8 +1,8 @@
-"""The nodes of a compiled expression.
+"""Defines and evaluates the syntax tree nodes of an APPLY or FILTER expression.
 
-A node maps a Frame (a set of rows) to a column, or to one value for all rows. A frame is never
-empty, and a short-circuited operand is evaluated only for the rows that need it. An expression
-therefore fails only if it would fail for one of the rows alone.
+A node takes a Frame (a set of rows), and returns a column, or one value for all rows. A frame is
+never empty, and a short-circuited operand is evaluated only for the rows that need it. An
+expression therefore fails only if it would fail for one of the rows alone.
 """
 
 from __future__ import annotations

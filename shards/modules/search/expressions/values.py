@@ -1,4 +1,4 @@
-"""The values that flow through a pipeline: their conversions and order."""
+"""Converts and orders the values in FT.AGGREGATE rows and expressions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The base of NUMERIC and GEO indexes, in which each document has any number of doubles."""
+"""Provides the base class of NUMERIC and GEO indexes, which store any number of doubles per key."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The indexes of one shard, and how they follow its keyspace."""
+"""Holds one shard's search indexes, and updates them as its keys change."""

@@ -1,4 +1,7 @@
-"""Index access for commands. Any process may import this module."""
+"""Opens a search index for a command, as a view of the documents that its user may read.
+
+Any process may import this module, not only shards.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The keys that the user of the running command may reach through an index."""
+"""Determines which indexed keys the ACL rules let the user of the running command access."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The hashes that must be reindexed when one of their fields expires."""
+"""Tracks the hashes that must be reindexed when one of their fields expires."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The interface between an index and its fields, and the implementation of each field type."""
+"""Defines the interface for indexing one field, and picks the class for each field type."""
 
 from __future__ import annotations
 

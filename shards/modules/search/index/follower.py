@@ -1,8 +1,8 @@
-"""Keeps the contents of a shard's indexes equal to its keyspace.
+"""Keeps a shard's search indexes in sync with its keyspace.
 
-There is one operation, `_refresh`: read a key as it is now, and update the indexes. It is applied
-to changed keys, keys whose expiry is due, and keys found by a scan. Its result does not depend on
-what happened to the key, or on how often it is repeated.
+There is one operation, `_refresh`, which reads a key's current value and updates the indexes. It is
+applied to changed keys, keys whose expiry is due, and keys found by a scan. It is idempotent, and
+its result does not depend on which commands changed the key.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""How long a shard's TEMPORARY indexes have been unused. router/worker/idle_indexes drops them."""
+"""Tracks how long a shard's TEMPORARY search indexes have been unused.
+
+router/worker/idle_indexes drops the indexes that have been idle for too long.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Remembers the matches of recent cursors, so that a page tests only the changed documents."""
+"""Caches the matches of recent cursor queries, so the next page retests only changed documents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists the keys that some indexes must rescan: all keys, or the keys of some slots."""
+"""Scans the keyspace, or some of its slots, in steps for the keys that search indexes must read."""
 
 from __future__ import annotations
 

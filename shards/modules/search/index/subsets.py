@@ -1,6 +1,7 @@
-"""Caches which documents each set of ACL key patterns may read.
+"""Caches, for each set of ACL key patterns, the documents of an index that it allows reading.
 
-A write only logs its document's id, so its cost does not depend on the number of cached sets.
+A write only appends its document's id to a log, which the next lookup applies. So the cost of a
+write does not depend on the number of cached sets.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The query language, and how a shard evaluates and ranks a query."""
+"""Parses search queries, and finds and ranks their matches on a shard."""

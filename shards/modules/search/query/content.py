@@ -1,4 +1,4 @@
-"""Loads the values that a query returns."""
+"""Loads the document fields that a search query returns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""HIGHLIGHT and SUMMARIZE. Both tokenize the returned value again, so the index has no offsets."""
+"""Implements the HIGHLIGHT and SUMMARIZE options of FT.SEARCH.
+
+Both tokenize the returned value again, so the index need not store byte offsets.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Limits on the size and cost of a query, and the clock that stops one."""
+"""Defines the limits on a search query's size and cost, and enforces its timeout."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The syntax tree of a query. Escapes are removed, and all parameters but vectors substituted."""
+"""Defines the syntax tree of a search query.
+
+In the tree, escapes are already removed, and all parameters except vectors are substituted.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""A recursive-descent parser for the query language.
+"""Parses the FT.SEARCH query language by recursive descent.
 
-In dialect 2, `-`, `~` and `@field:` bind tightest, then intersection, then `|`. In dialect 1 a run
-of plain words is one operand, and `|` binds tighter than intersection. There, `-` covers all
-operands up to the next `-`, `~` or quote, and `~` all up to the next `~`.
+In dialect 2, `-`, `~` and `@field:` bind tightest, then intersection, then `|`.
+
+In dialect 1, a run of plain words is one operand, and `|` binds tighter than intersection. `-`
+applies to all operands up to the next `-`, `~` or quote, and `~` to all operands up to the next
+`~`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Describes a query's cost in the terms of FT.PROFILE.
+"""Measures a query's cost, and reports it in the format of FT.PROFILE.
 
-The engine has no iterators to instrument, so each clause is evaluated once more, by itself.
+Unlike Redis, this engine has no iterators to instrument, so it measures each clause by evaluating
+it once more, by itself.
 """
 
 from __future__ import annotations

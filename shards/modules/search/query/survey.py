@@ -1,7 +1,9 @@
-"""Decides in the worker whether an FT.SEARCH should take several round trips to the shards.
+"""Decides whether an FT.SEARCH is cheaper with several round trips to the shards than with one.
 
-Without the corpus statistics, a shard returns every match that could rank highest: tens for one
-term, but thousands for a union of ten. With a large offset, it would also load all earlier pages.
+The worker that holds the client's connection decides. An extra round trip can first collect term
+statistics from all shards. Without these, a shard must return every match that could rank highest:
+tens for one term, but thousands for a union of ten. With a large offset, a shard would also load
+the documents of all earlier pages.
 """
 
 from __future__ import annotations

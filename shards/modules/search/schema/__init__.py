@@ -1,1 +1,4 @@
-"""Index definitions and their parser. Any process may import these: they need no library."""
+"""Represents and parses search index definitions.
+
+These modules need none of the search engine's libraries, so any process may import them.
+"""

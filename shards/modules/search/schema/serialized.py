@@ -1,4 +1,4 @@
-"""Translates the binary definitions in Redis's snapshots and slot migrations into commands."""
+"""Translates Redis's binary index definitions (in snapshots and slot migrations) into commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The syntax and limits of FT.SYNUPDATE."""
+"""Parses and builds FT.SYNUPDATE commands, and defines the limit on synonyms."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The FLAT algorithm, and the selection of the nearest documents from measured rows."""
+"""Implements the FLAT (exact) vector index, and picks the nearest documents by distance."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The HNSW algorithm: deferred insertion into a graph, and its incremental replacement."""
+"""Implements the HNSW vector index, which inserts new vectors into its graph in the background.
+
+When half of the graph's vectors have been deleted, the rest gradually move to a new graph.
+"""
 
 from __future__ import annotations
 

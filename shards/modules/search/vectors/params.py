@@ -1,4 +1,4 @@
-"""The attributes of a VECTOR field and of a vector query. Imports no third-party library."""
+"""Parses the attributes of a VECTOR field and of a vector query, without third-party imports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Vector storage in fixed pages, with the exact scan over it."""
+"""Stores vectors as rows in fixed-size pages, and scans them for exact searches."""
 
 from __future__ import annotations
 
