@@ -1,1 +1,1 @@
-"""The sans-IO RESP session: the state of one connection, independent of its transport."""
+"""Implements client sessions: the RESP state of one connection, independent of its transport."""

@@ -1,1 +1,1 @@
-"""Access control as each process enforces it: users, permissions and the ACL log."""
+"""Enforces access control in each process: users, permissions and the ACL log."""

@@ -1,4 +1,4 @@
-"""One process's copy of the ACL users, for authentication and permission checks.
+"""Keeps one process's copy of the ACL users, for authentication and permission checks.
 
 The router owns the users (router/acl), and sends every change to every process.
 

@@ -1,1 +1,1 @@
-"""A connection's buffers: input, output, the ring of pending replies and the MULTI queue."""
+"""Implements a connection's buffers: input, output, pending replies and the MULTI queue."""

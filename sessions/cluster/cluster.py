@@ -1,8 +1,8 @@
-"""The cluster topology that clients see with shard ports: slot owners, addresses and states.
+"""Describes the cluster topology to clients when each shard is a node with its own port.
 
-Each process has its own `Cluster`: a worker for the main port, or a shard for its own port. The
-nodes are the shards, by index. Output uses Redis's formats, which the tests compare with a cluster
-of redis-servers.
+The topology consists of the slot owners, and the nodes' addresses and states. Each process has its
+own `Cluster`: a worker for the main port, or a shard for its own port. The nodes are the shards, by
+index. Output uses Redis's formats, which the tests compare with a cluster of redis-servers.
 
 All nodes are on one machine, so a node's address is `cluster-announce-ip`, or else the address that
 the client connected to. Announced ports follow the listening ones: a directive sets the main port,

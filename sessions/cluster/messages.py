@@ -1,4 +1,7 @@
-"""Limits on the control messages of a cluster node (actors/ipc/messages.py)."""
+"""Defines constants for a cluster node's internal messages, such as the pub/sub batch limit.
+
+The messages themselves are in actors/ipc/messages.py.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Redis Cluster's rules for serving or redirecting a request, given a snapshot of the topology."""
+"""Decides by Redis Cluster's rules whether to serve or redirect a request, given the topology."""
 
 from __future__ import annotations
 

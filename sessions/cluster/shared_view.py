@@ -1,15 +1,18 @@
-"""The current ClusterView of a node, in shared memory, so that a change need not wake anyone.
+"""Shares a cluster node's routing table (ClusterView) in memory, so that a change wakes no process.
 
 Contract
 1. Every publication is a whole view. A reader may skip any number of them, and a process that is
    restarted needs nothing else.
-2. There is one writer at a time: the router while it applies an assignment, otherwise the bus.
-   A writer that dies halfway leaves the previous view in force.
-3. A change of owner ends the subscriptions to a slot. Only a client that has sent ASKING can get
-   one to a foreign slot, so the workers are not woken for that until `asked_for_channel[0]` is set.
-   If the two coincide, the subscription counts as made after the change.
-4. While `deletions[0]` is not zero, every view goes through the router, which waits for the
-   workers. One of them may be about to send an UNLINK that an older view allowed.
+2. There is one writer at a time: the router while it applies an assignment (a change of role or
+   slots that the cluster bus has sent it), otherwise the bus process. A writer that dies halfway
+   leaves the previous view in force.
+3. When a slot changes owner, subscriptions to its channels end. A client can subscribe in another
+   node's slot only after ASKING, which sets `asked_for_channel[0]`. Until then, workers are not
+   woken when such a slot changes owner. A subscription that races with the change counts as made
+   after the change.
+4. While `deletions[0]` is not zero, keys are being deleted, and every view goes through the router,
+   which waits for the workers. One of them may be about to send an UNLINK that an older view
+   allowed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The client side of MIGRATE: connections to target servers, and the transfer of keys.
+"""Implements the sending side of MIGRATE: connects to target servers and transfers the keys.
 
 Contract
 1. `Migration.parse` rejects what redis-server rejects, in the same order and with the same errors.

@@ -1,4 +1,7 @@
-"""The routing state that the bus publishes to the processes of a `cluster-member server` node."""
+"""Defines `ClusterView`, the routing table that the cluster bus publishes to the other processes.
+
+It is used with `cluster-member server`, where the whole server is one node of a Redis Cluster.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands that need nothing but the connection; handlers are `(session, args, reply)`."""
+"""Implements the commands that need only the connection. Handlers take `(session, args, reply)`."""
 
 from types import ModuleType
 

@@ -1,4 +1,7 @@
-"""CLIENT subcommands about the current connection. Those about others run in the router."""
+"""Handles the CLIENT subcommands about the current connection.
+
+Subcommands about other connections run in the router.
+"""
 
 from __future__ import annotations
 

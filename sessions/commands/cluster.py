@@ -1,8 +1,9 @@
-"""The cluster commands that a process can answer from its own copy of the topology.
+"""Handles the cluster commands that a process can answer from its own copy of the topology.
 
-On a shard's port they answer for that node. On the main port they answer with the first node as
-"myself", so that cluster-aware clients can use it as a seed. READONLY and ASKING have an effect on
-the main port only with `cluster-member server`.
+When each shard is a cluster node, the commands answer for that node on the shard's own port. On the
+main port, which serves all keys, they answer with the first node as "myself", so that cluster-aware
+clients can use it as a seed. READONLY and ASKING have an effect on the main port only with
+`cluster-member server`.
 """
 
 from __future__ import annotations

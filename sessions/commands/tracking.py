@@ -1,7 +1,7 @@
 """CLIENT TRACKING and related commands, which configure client-side caching.
 
-See sessions/push/tracking.pxd. The session's host locates the REDIRECT client before the handler
-runs, and notifies the shards afterwards (sessions/host/barriers).
+See sessions/push/tracking.pxd. The process that serves the session (its host) locates the REDIRECT
+client before the handler runs, and notifies the shards afterwards (sessions/host/barriers).
 """
 
 from __future__ import annotations

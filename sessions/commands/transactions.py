@@ -1,7 +1,8 @@
-"""The parts of MULTI, EXEC, DISCARD and WATCH that a session handles by itself.
+"""Handles the parts of MULTI, EXEC, DISCARD and WATCH that need only the client's session.
 
-The queue is in sessions/buffers/queue. The session runs MULTI and EXEC natively where it can. Its
-host handles WATCH, and any EXEC that one shard cannot run alone.
+The queue is in sessions/buffers/queue. The session runs MULTI and EXEC in Cython where it can. The
+process that serves the session (its host) handles WATCH, and any EXEC that one shard cannot run
+alone.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The sans-IO RESP session, and the base of the dispatchers that run its commands."""
+"""Implements the RESP session without I/O, and the base class of its command dispatchers."""

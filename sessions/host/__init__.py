@@ -1,1 +1,1 @@
-"""Services of any process that has clients: deferred commands, client limits and draining."""
+"""Provides what every process with clients needs: deferred commands, client limits and draining."""

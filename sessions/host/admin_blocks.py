@@ -1,4 +1,7 @@
-"""The client's side of an EXEC with admin commands; see router/control/clients/admin_blocks."""
+"""Asks the router to pause other clients while an EXEC that contains admin commands runs.
+
+The router's side is router/control/clients/admin_blocks.
+"""
 
 from __future__ import annotations
 

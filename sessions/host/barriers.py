@@ -1,8 +1,8 @@
-"""The base class of session hosts: runs barrier commands, and flushes output between ticks.
+"""Runs the commands that a client must wait for (barriers), and flushes output between ticks.
 
 A barrier is a command that its process cannot answer immediately by itself, because it needs the
-router or several shards. Its session waits while `Barriers` runs it as a task. Hosts (see
-sessions/core/dispatcher) subclass it.
+router or several shards. Its session waits while `Barriers` runs it as a task. Each kind of process
+that serves sessions (a host; see sessions/core/dispatcher) subclasses `Barriers`.
 """
 
 from __future__ import annotations

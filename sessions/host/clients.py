@@ -1,4 +1,4 @@
-"""One process's part in the commands that apply to the clients of all processes.
+"""Applies server-wide CLIENT commands to the connections of one process.
 
 CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK run in the router, which sends control messages to
 every worker and shard that may hold connections. `ClientControl` handles them.

@@ -1,4 +1,4 @@
-"""Decides which commands a process refuses, from the router's orders and the server's health.
+"""Decides which commands a process refuses, based on the router's orders and the server's health.
 
 The health check works without the router. See actors/ipc/health.
 """

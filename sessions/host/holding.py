@@ -1,5 +1,6 @@
-"""A worker's part in min-sync-replicas: when replies are held, for how long, and what is refused.
+"""Decides when a worker holds replies until a replica confirms the writes (min-sync-replicas).
 
+It also decides how long the replies may be held, and which commands the worker refuses.
 sessions/net/held does the holding, and actors/ipc/confirmations describes the protocol.
 """
 

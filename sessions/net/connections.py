@@ -1,7 +1,8 @@
-"""Client connection handling shared by workers and by shards that have their own port.
+"""Manages client connections, both for workers and for shards that have their own port.
 
-They use different dispatchers and reactors. `Connections` adds the common parts: listening sockets,
-TLS, client directives, idle timeouts and stats.
+Workers and shards use different command dispatchers and reactors (socket event loops).
+`Connections` adds the common parts: listening sockets, TLS, client directives, idle timeouts and
+stats.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Runs the remaining commands of a client whose connection has been reset.
 
 Redis executes all that it has read before it writes a reply. Here a command may have to wait for
-the router or for another client's EXEC, while an earlier reply already finds the connection closed.
+the router or for another client's EXEC, and meanwhile the write of an earlier reply may find the
+connection closed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Connections beyond maxclients for replicas and sentinels, without which a group takes no writes.
+"""Reserves connections beyond maxclients for replicas and sentinels.
 
-They look like any client until they have introduced themselves. So anyone may enter through the
-main port, and is disconnected unless it does that soon. That is also long enough for a health
-check, the INFO of another member, or an operator's CONFIG SET.
+Without their connections, a group (a primary with its replicas and sentinels) takes no writes. They
+look like ordinary clients until they identify themselves. So any client of the main port may take a
+reserved connection, but is disconnected unless it soon identifies itself as a replica or sentinel.
+The time allowed is also enough for a health check, an INFO from another server of the group, or an
+operator's CONFIG SET.
 """
 
 from __future__ import annotations

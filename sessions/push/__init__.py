@@ -1,1 +1,1 @@
-"""Messages that the server pushes to clients: pub/sub, invalidations and MONITOR output."""
+"""Delivers what the server pushes to clients: pub/sub, invalidations and MONITOR output."""

@@ -1,7 +1,8 @@
-"""MONITOR within one process: records its clients' commands, and serves its monitor clients.
+"""Implements MONITOR in one process: records its clients' commands and serves its monitor clients.
 
-The router merges the streams of all processes (router/control/clients/monitor_stream). After a
-"feed-due", it fetches the new lines ("feed-take", "feed-rest") and sends all back ("feed-show").
+The router merges the streams of all processes (router/control/clients/monitor_stream). When a
+process reports new lines (the control message "feed-due"), the router fetches them ("feed-take",
+"feed-rest"), and sends back the merged lines of all processes ("feed-show").
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Carries the invalidations of CLIENT TRACKING REDIRECT to a client of another process.
 
-The target's process listens on a Unix socket, whose path the router finds out once
-(router/control/clients/redirections.py). Each process that redirects to it keeps one connection.
+The process that serves the REDIRECT target listens on a Unix socket, whose path the router looks up
+once (router/control/clients/redirections.py). Each process that redirects to it keeps one
+connection.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Per-process client records: command stats, slow log, MONITOR, CLIENT LIST."""
+"""Records client activity in each process: command stats, slow log, MONITOR and CLIENT LIST."""

@@ -1,4 +1,4 @@
-"""Protocols that describe a client to the ACL checks and the ACL log.
+"""Defines the typing Protocols through which the ACL checks and the ACL log see a client.
 
 Those modules cannot import Session, because Session imports them.
 """

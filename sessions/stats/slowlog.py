@@ -1,10 +1,10 @@
-"""One process's slow log and latency monitor. The router merges those of all processes.
+"""Keeps one process's slow log and latency monitor. The router merges the data of all processes.
 
 Contract
 1. A process calls `Monitor.note` for each command that took at least `Monitor.least_us`. That is
    all the hot path knows of slow logs. Other events call `latency.add`.
 2. IDs come from a counter shared by all processes, so a merged log sorts chronologically.
-3. Both are bounded: `slowlog-max-len` entries, and SAMPLES_MAX samples of each event.
+3. Both logs are bounded: `slowlog-max-len` entries, and SAMPLES_MAX samples of each event.
 """
 
 from __future__ import annotations
