@@ -1,1 +1,1 @@
-"""Replication with Redis's protocol; see docs/internals/replication.md."""
+"""Implements replication with Redis's protocol. See docs/internals/replication.md."""

@@ -1,4 +1,4 @@
-"""The replication ids, offset and backlog: which history the dataset belongs to, and how far.
+"""Tracks the replication IDs, offset and backlog, which together are called the history.
 
 A history is *resumable* while every change to the dataset is accounted for in the offset. Only then
 is there a backlog, and only then may the id and offset be offered to another server or saved.

@@ -1,4 +1,7 @@
-"""Orders from the router to the replicator. Each is answered with the resulting `Status`."""
+"""Defines the requests that the router sends to the replicator, the replication process.
+
+The replicator answers each with its resulting `Status`.
+"""
 
 from __future__ import annotations
 

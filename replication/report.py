@@ -1,4 +1,4 @@
-"""ROLE and the Replication section of INFO. Sentinel parses these, so the format is Redis's."""
+"""Formats ROLE and INFO's Replication section. Sentinel parses them, so the format is Redis's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The status that the replicator reports for INFO and ROLE. Times are time.monotonic()."""
+"""Defines the status that the replication process reports for INFO and ROLE.
+
+Times are time.monotonic().
+"""
 
 from __future__ import annotations
 

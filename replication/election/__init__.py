@@ -1,1 +1,4 @@
-"""The election rules of min-sync-replicas, shared by servers and sentinels. No I/O."""
+"""Defines how a new primary is elected under min-sync-replicas, so that no confirmed write is lost.
+
+Servers and sentinels share these rules. No I/O.
+"""

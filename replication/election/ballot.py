@@ -1,7 +1,10 @@
-"""What a member reports in an election, and which member wins.
+"""Picks the new primary in a min-sync-replicas failover, by comparing the members' ballots.
 
-A confirmed write is on two members. So any set of all members but one has it, provided that none of
-them has lost data, and the one with the highest position has every such write.
+The members are a primary and its replicas. A ballot is one member's report of its state, including
+its replication position.
+
+A confirmed write is on two members. So if all members but one report, and none of them has lost
+data, at least one of them has that write. The one with the highest position has all such writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A member's side of the elections: its promise, and the epoch of its data."""
+"""Tracks one server's state in the elections that choose a primary under min-sync-replicas.
+
+Each election has a number, its epoch. The server tracks the epoch that it has promised to take part
+in, which rules out earlier ones, and the epoch of the primary that its data came from.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The election rules by name, so that a test can remove one and show that its checker notices.
+"""Names the safety rules of primary elections, so that a test can disable one.
 
-SHARDIS_SKIP_RULES lists the names, separated by commas. Skipping any rule loses writes.
+Such a test shows that the consistency checker notices the missing rule. SHARDIS_SKIP_RULES lists
+the names, separated by commas. Skipping any rule loses writes.
 """
 
 from __future__ import annotations

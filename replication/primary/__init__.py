@@ -1,1 +1,1 @@
-"""Serving replicas, as a primary or as a link in a chain."""
+"""Serves replicas, whether this server is a primary or itself a replica (chained replication)."""

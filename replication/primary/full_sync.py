@@ -1,8 +1,8 @@
-"""One snapshot, sent to all the replicas that were waiting for it.
+"""Sends one snapshot to all the replicas that are waiting for a full sync.
 
-It goes at the pace of the slowest replica. One that stops reading holds the others up for
-STALL_SECONDS; after that its share is buffered, until it exceeds its output limit or times out.
-It does not count as online while its share is still buffered.
+The transfer goes at the pace of the slowest replica. A replica that stops reading holds up the
+others for STALL_SECONDS. After that its data is buffered, until the replica exceeds its output
+limit or times out. A replica does not count as online while its data is still buffered.
 """
 
 from __future__ import annotations

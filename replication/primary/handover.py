@@ -1,7 +1,8 @@
-"""Receives replicas from the workers (replication/primary/relay.py).
+"""Accepts the replica connections that workers hand to the replicator (the replication process).
 
-A worker connects and sends a `SyncRequest`. If the replica's socket comes with it, the connection
-only signals to each side when the other is done. Otherwise it carries the replica's bytes.
+A worker connects and sends a `SyncRequest`. If the worker passes the replica's socket along, the
+worker's connection only tells each side when the other is done. Otherwise that connection carries
+the replica's traffic. The worker's side is replication/primary/relay.py.
 """
 
 from __future__ import annotations

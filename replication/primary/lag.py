@@ -1,7 +1,7 @@
-"""Measures how long ago the oldest write that a replica lacks was acknowledged to a client.
+"""Measures replica lag: how long ago a client got the reply to the oldest write a replica lacks.
 
-A replica's acknowledgements alone do not show that: they also arrive while it applies nothing, and
-while a shard holds up the stream.
+A replica's acknowledgements alone do not show the lag: they also arrive while the replica applies
+nothing, and while a shard holds up the stream.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The worker's part: it hands a replica to the replicator, and keeps its session.
+"""Hands a replica's connection from a worker to the replicator (the replication process).
 
-ACLs, CLIENT LIST and CLIENT KILL therefore work as for any client. A plain socket is passed to the
-replicator. A TLS connection cannot be, so its bytes are relayed. The relay holds at most a window
-of output; the rest stays in the backlog, where the replicator enforces the output limit.
+The worker keeps the replica's session, so ACLs, CLIENT LIST and CLIENT KILL work as for any client.
+A plain socket is passed to the replicator. A TLS connection cannot be, so its bytes are relayed.
+The relay holds at most a window of output; the rest stays in the backlog, where the replicator
+enforces the output limit.
 
 The replicator shuts down its sending side to have the remaining output delivered, and closes the
 socket to drop the replica at once.

@@ -1,4 +1,4 @@
-"""The replicas of this server: partial or full resync, feeding, timeouts and output limits."""
+"""Serves this server's replicas: partial or full resync, streaming, timeouts and output limits."""
 
 from __future__ import annotations
 

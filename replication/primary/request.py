@@ -1,4 +1,7 @@
-"""The line with which a worker introduces a replica to the replicator."""
+"""Defines `SyncRequest`, the JSON line with which a worker hands a replica to the replicator.
+
+Also names the Unix sockets on which the replicator (the replication process) listens for workers.
+"""
 
 from __future__ import annotations
 

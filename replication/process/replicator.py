@@ -1,7 +1,9 @@
-"""The replicator: a worker without listeners that owns the history and both ends of replication.
+"""Runs the replicator, the process that handles replication as a primary and as a replica.
 
-On a primary the history grows by what `Stream` merges from the shards; on a replica, by what
-`PrimaryLink` has applied. Either way `Replicas` passes it on. The router decides the role.
+It is a worker without client listeners, and owns the history: the replication IDs, offset and
+backlog. On a primary, the history grows by the writes that `Stream` merges from the shards. On a
+replica, it grows by the commands that `PrimaryLink` has applied. In both cases `Replicas` sends
+them on to this server's replicas. The router decides the role.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Being a replica: the link to the primary, the full sync and applying the stream."""
+"""Implements the replica's side: the link to the primary, the full sync and applying the stream."""

@@ -1,4 +1,4 @@
-"""The cluster commands that Redis 8 and Valkey 9 primaries propagate.
+"""Handles the cluster commands that Redis 8 and Valkey 9 primaries send to their replicas.
 
 Those that delete slots become SHARDIS.TRIMSLOTS, which runs in every shard. The others are
 *notices*: they change no data, and go to the cluster bus (cluster/bus/commands/replicated.py).

@@ -1,4 +1,4 @@
-"""The socket to the primary, with backpressure and `repl-timeout`."""
+"""Manages a replica's socket to its primary, with backpressure and `repl-timeout`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The two ways in which the link to the primary fails. The text goes to the log and to INFO."""
+"""Defines the errors of a replica's link to its primary: temporary failures, and bad data.
+
+Their messages go to the log and to INFO.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands that structure the replication stream and change no data."""
+"""Lists the replicated commands that change no data, such as PING, MULTI and SELECT."""
 
 from __future__ import annotations
 

@@ -3,7 +3,8 @@
 No mode gives up any data before the whole file is known to be good:
 
     disabled      spool and validate the file, then flush, then load
-    swapdb        load from the socket beside the old data, which serves reads if its id matches
+    swapdb        load from the socket beside the old data. The old data keeps serving reads if
+                  its replication ID equals the one that the primary sent for this sync
     on-empty-db   load from the socket if there are no keys, otherwise as `disabled`
 """
 

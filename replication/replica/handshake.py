@@ -1,4 +1,4 @@
-"""The replica's side of the handshake, without I/O."""
+"""Runs the replica's side of the replication handshake, without I/O."""
 
 from __future__ import annotations
 

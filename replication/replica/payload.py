@@ -1,4 +1,4 @@
-"""The framing of the RDB file in a full sync, without I/O."""
+"""Extracts the RDB file from a full sync, which is framed by a length or an EOF mark. No I/O."""
 
 from __future__ import annotations
 

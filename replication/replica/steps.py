@@ -1,4 +1,7 @@
-"""Runs one replicated command by itself, in the middle of a batch that has locked all shards."""
+"""Runs a replicated command by itself, as a separate step in the middle of a batch.
+
+The batch has already locked all shards.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps a cancellation from leaving the dataset half changed."""
+"""Delays cancellation until a task has finished, so that the dataset is not left half changed."""
 
 from __future__ import annotations
 

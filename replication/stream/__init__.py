@@ -1,1 +1,1 @@
-"""The primary's output: the merged command stream, and the snapshot of a full sync."""
+"""Produces what a primary sends: one stream of all shards' writes, and full sync snapshots."""

@@ -1,7 +1,8 @@
-"""Where shards find the replicator.
+"""Sets up the Unix socket through which shards connect to the replicator (the replication process).
 
-The stream is on while the replicator listens at `stream_path`. Each shard connects and passes its
-ring. The connection then carries only wake-ups, and closes when either side stops or dies.
+The replication stream is on while the replicator listens at `stream_path`. Each shard connects and
+passes the shared ring buffer in which it records its writes. The connection then carries only
+wake-ups, and closes when either side stops or dies.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A shard's end of the replication stream: its ring and its connection to the replicator."""
+"""Records a shard's writes in a shared ring buffer, for the replication process to read.
+
+Also manages the shard's connection to that process.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The replicator's source of commands and snapshots."""
+"""Reads all shards' writes as one replication stream, and gets their snapshots for full syncs."""
 
 from __future__ import annotations
 
