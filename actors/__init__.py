@@ -1,1 +1,1 @@
-"""Process plumbing that knows nothing of Redis: IPC and operating system facilities."""
+"""Provides IPC and operating system helpers for the server's processes. Knows nothing of Redis."""

@@ -1,1 +1,1 @@
-"""Communication between processes: ZeroMQ links, control links and shared memory."""
+"""Connects the server's processes through ZeroMQ, control sockets and shared memory."""

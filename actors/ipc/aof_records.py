@@ -1,4 +1,4 @@
-"""What each shard's AOF must contain, in shared memory, where it outlives a crash of the shard.
+"""Records what each shard's AOF must contain, in shared memory that survives a shard crash.
 
 A shard updates its record before it acknowledges a write. The router reads it while the shard is
 not serving: see router/control/durability/aof/audit.

@@ -1,4 +1,4 @@
-"""The startup parameters of worker and shard processes."""
+"""Defines the parameters with which the router (the supervisor) starts workers and shards."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""A value that one process publishes in shared memory, for others to read without waking it.
+"""Publishes one process's value in shared memory, so that others can read it without asking.
 
 Contract
 1. A reader gets a whole value, never older than the last `publish` that has returned.
-2. Readers never wait: the writer fills the other of two slots, so it may stop at any point.
+2. Readers never wait: there are two buffers, and the writer fills the one that is not current. It
+   may therefore stop at any point.
 """
 
 from __future__ import annotations

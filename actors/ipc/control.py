@@ -1,4 +1,6 @@
-"""The control link: requests and replies as length-prefixed msgpack over a socket pair.
+"""Implements the control link, which carries requests between the router and a child process.
+
+Requests and replies are length-prefixed msgpack, sent over a socket pair:
 
     frame   = length (4 bytes, big endian, of what follows) message
     message = msgpack [kind, number, body]

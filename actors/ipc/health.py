@@ -1,14 +1,15 @@
-"""The health of the server as a whole, in shared memory.
+"""Decides whether the server as a whole is healthy, and keeps the result in shared memory.
 
 A replicated server has a *fault* while its router, its replicator or a shard has been inactive
 (actors/ipc/vitals) for longer than the grace period, or while a shard keeps failing to load, or
 while a stuck worker is not replaced. PING, write admission, a replica's acknowledgements and the
 cluster bus all follow this state.
 
-Without replication nothing can take over, so healthy shards keep serving and writes keep waiting.
-Only a hung disk is a fault then, and only PING and the health reports follow it.
+Without replication no other server can take over, so healthy shards keep serving and writes keep
+waiting. The only fault is then a hung disk, and it affects only PING and the health reports.
 
-Every process evaluates it on its own timer and publishes the result, so it depends on none of them.
+Every process checks the health on its own timer and publishes the result, so fault detection does
+not depend on any one process.
 """
 
 from __future__ import annotations

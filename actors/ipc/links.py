@@ -1,4 +1,7 @@
-"""Opens the main and bulk links between a worker and a shard, at either end."""
+"""Opens the two connections between a worker and a shard: main, and bulk for large values.
+
+Both ends use this module.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control messages between the router and its workers, shards and replicator.
+"""Defines the control messages between the router and its workers, shards and replicator.
 
 A message is a map with an "op", sent over a `ControlLink`. `ToChild` and `ToRouter` list all of
 them, grouped by the component that handles them. "->" marks the reply. Send a dict literal, and

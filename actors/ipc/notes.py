@@ -1,7 +1,8 @@
-"""Per-process status notes in shared memory, readable while the process cannot reply.
+"""Keeps a status note per process in shared memory, readable while the process cannot reply.
 
 A long script keeps its process from handling messages, so the process first writes here what
-FUNCTION STATS should show. A process that exits abruptly can also leave a note for its successor.
+FUNCTION STATS should show. A process that exits abruptly can also leave a note for its successor,
+the process that replaces it.
 
 Contract
 1. Only the process itself writes its note, and only the router and its successor read it.

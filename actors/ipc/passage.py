@@ -1,10 +1,10 @@
-"""A shared-memory transfer buffer for large data, which a control link would copy repeatedly.
+"""Passes large data between processes in shared memory, to avoid repeated copies over sockets.
 
 The buffer has two halves ("places"). The router tells one process which half to write, and then
 tells another to read it. No other process uses that half in between.
 
-Each shard also records here whether it has sealed slots (shards/migration/moving), so that the
-router can check while the shard is busy.
+Each shard also records here whether it has sealed slots, whose commands it refuses at the end of a
+slot migration (shards/migration/moving). The router can then check while the shard is busy.
 """
 
 from __future__ import annotations

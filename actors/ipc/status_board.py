@@ -1,4 +1,7 @@
-"""Shared state from which workers answer INFO, ROLE and CONFIG GET (router/worker/polls)."""
+"""Shares the server's status in memory, so that workers can answer INFO, ROLE and CONFIG GET.
+
+router/worker/polls builds those replies.
+"""
 
 from __future__ import annotations
 

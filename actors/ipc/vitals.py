@@ -1,4 +1,4 @@
-"""Process heartbeats in shared memory, so that any process can check any other's liveness.
+"""Keeps process heartbeats in shared memory, so that any process can check another's liveness.
 
 A process *beats* from its event loop. When its beat is overdue, an observer asks the kernel whether
 it is still *active*: running, waiting for a CPU, or having used one since the last sample. A long

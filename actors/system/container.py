@@ -1,4 +1,4 @@
-"""The CPU and memory available to this process, given its affinity and cgroup limits.
+"""Finds the CPUs and memory available to this process, given its affinity and cgroup limits.
 
 A container sees all of its host's CPUs and memory. Its real limits are in cgroup files, which
 differ between cgroup v1 and v2. An unreadable file counts as no limit.

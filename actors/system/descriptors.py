@@ -1,4 +1,4 @@
-"""The open file limit, which bounds the number of clients per process.
+"""Manages the open file limit, which bounds the number of clients per process.
 
 Any one worker may end up with every client, so the per-process limit follows `maxclients`. The
 router has no clients, but has sockets to every other process.

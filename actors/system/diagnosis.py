@@ -1,4 +1,4 @@
-"""Per-process log level and crash report settings.
+"""Applies the log level and the crash report settings to the current process.
 
 With `crash-log-enabled`, a process killed by a fatal signal writes its threads' tracebacks to the
 server log. As in Redis 7.4, SIGALRM writes a traceback without ending the process. Children inherit

@@ -1,4 +1,4 @@
-"""The free space of a file system, as far as this process can use it."""
+"""Measures how much free space this process can use on a file system."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Anonymous files in memory, on any build of Python."""
+"""Creates anonymous in-memory files, even if this build of Python lacks os.memfd_create."""
 
 from __future__ import annotations
 

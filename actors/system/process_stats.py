@@ -1,4 +1,4 @@
-"""Per-process memory and CPU statistics for INFO."""
+"""Collects a process's memory and CPU statistics for INFO."""
 
 from __future__ import annotations
 

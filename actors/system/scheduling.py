@@ -1,4 +1,7 @@
-"""Optional CPU scheduling settings, which a process must apply before it starts any thread."""
+"""Applies the optional CPU scheduling settings: SCHED_BATCH and CPU affinity.
+
+A process must apply them before it starts any thread.
+"""
 
 from __future__ import annotations
 

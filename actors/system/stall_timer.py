@@ -1,4 +1,4 @@
-"""A timeout for polling loops that ignores pauses of the whole server."""
+"""Times out a polling loop that makes no progress, discounting pauses of the whole server."""
 
 from __future__ import annotations
 
