@@ -1,7 +1,7 @@
 """Plans the slot moves that give each shard its share of the load.
 
-A slot's load is 1 or its key count. Used by `shardctl rebalance`, and by the router when shards are
-added or removed.
+A slot's load is either 1, to balance slot counts, or its number of keys, to balance keys. Used by
+`shardctl rebalance`, and by the router when shards are added or removed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The nodes file on disk: locked against other servers, and replaced atomically."""
+"""Locks the cluster's nodes file against other servers, and replaces its contents atomically."""
 
 from __future__ import annotations
 

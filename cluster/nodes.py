@@ -1,4 +1,4 @@
-"""The node IDs of the shards in cluster mode, and the file that persists them.
+"""Keeps the node IDs of the shards in a file, for the cluster mode in which each shard is a node.
 
 The file (`cluster-config-file` in `dir`) has the format of redis-server's nodes.conf. All nodes
 belong to one server, so it has one line per shard, in shard order:
@@ -14,7 +14,8 @@ Guarantees
 2. It is locked while the server runs, because two servers sharing it would have the same node IDs.
 3. Ports and slot owners are informational. Node IDs and shard IDs are read back by line order, as
    is `,port-offset=<n>`, which follows the shard ID if the offset differs from the line number.
-   Extra shards get new IDs. An extra line is dropped: the last node replaces the one marked [goes].
+   Extra shards get new IDs. If there is one line too many, the node marked [goes] is dropped, and
+   the last node takes its place.
 4. Migrating and importing slots are read back, because they explain keys in slots that a node does
    not own. While any exist, a server with an AOF cannot change its shard count or cluster mode.
 5. Dropped slots are read back, and stay dropped if the node still owns them.

@@ -1,1 +1,5 @@
-"""The Redis Cluster bus, for `cluster-member server`. See docs/internals/cluster-bus.md."""
+"""Implements the Redis Cluster bus, the protocol that cluster nodes speak to each other.
+
+It runs with `cluster-member server`, where the whole server is one node of a Redis Cluster. See
+docs/internals/cluster-bus.md.
+"""

@@ -1,1 +1,1 @@
-"""The policy behind `shards auto`, without I/O. See docs/internals/resharding.md."""
+"""Chooses the number of shards for `shards auto`, without I/O. See docs/internals/resharding.md."""

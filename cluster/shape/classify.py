@@ -1,4 +1,4 @@
-"""Classifies requests by the declarations of their commands."""
+"""Classifies a request by how it would run across shards, using its commands' declarations."""
 
 from __future__ import annotations
 

@@ -1,10 +1,12 @@
-"""Learns key groups from which keys are used together.
+"""Learns key groups by finding the keys that sampled requests use together.
 
-There are two kinds of candidate. If the keys of a request start alike, as `user:7:cart` and
-`user:7:name` do, a rule can hash them up to a separator. Otherwise their stems, such as `pending`
-and `working:`, can share a tag. Candidates are added greedily, best first.
+Key groups are rules that give keys an implied hash tag by prefix, so that they share a slot.
 
-A rule outlives the sample, so it is as narrow as the sample allows.
+There are two kinds of candidate rule. If the keys of a request start alike, as `user:7:cart` and
+`user:7:name` do, a rule can hash them up to a separator. Otherwise their stems (leading words),
+such as `pending` and `working:`, can share a tag. Candidates are added greedily, best first.
+
+A rule also applies to future keys, so it is made as narrow as the sample allows.
 """
 
 from __future__ import annotations

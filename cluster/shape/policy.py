@@ -1,9 +1,10 @@
 """Decides the shard count from the load, and from a sample of requests and keys.
 
-A split must be worth its coordination. Where CPUs are spare and the forecast is clean, it happens
-early, while the load is still low. Otherwise it waits until the shard is the limit, or until the
-data is large enough for saves and restarts to matter. The bounds for a split and for a merge are
-far apart. All functions are pure; advisor.py adds the history.
+Splitting one shard into several must gain more than cross-shard coordination costs. With spare CPUs
+and little predicted coordination, the split happens early, while the load is still low. Otherwise
+it waits until the shard is the bottleneck, or until the data is large enough for saves and restarts
+to matter. The thresholds for splitting and for merging back are far apart. All functions are pure;
+advisor.py adds the history.
 """
 
 from __future__ import annotations

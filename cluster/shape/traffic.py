@@ -1,4 +1,7 @@
-"""Sampled requests, classified by what they cost when their keys are on several shards."""
+"""Defines the samples of requests and keys from which `shards auto` chooses a shard count.
+
+Requests are classified by what they cost when their keys are on several shards.
+"""
 
 from __future__ import annotations
 

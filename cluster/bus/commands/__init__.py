@@ -1,4 +1,7 @@
-"""The CLUSTER and DEBUG subcommands that the bus answers. The router has checked their arity."""
+"""Handles the CLUSTER and DEBUG subcommands that run in the cluster bus process.
+
+The router forwards them, and has already checked their arity.
+"""
 
 from __future__ import annotations
 

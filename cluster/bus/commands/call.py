@@ -1,4 +1,4 @@
-"""The `Call` in which the router passes a command to the bus, and shared argument parsers."""
+"""Defines `Call`, a command that the router forwards to the cluster bus, and argument parsers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fault injection through DEBUG."""
+"""Handles the DEBUG subcommands that inject cluster bus faults: dropped packets, killed links."""
 
 from __future__ import annotations
 

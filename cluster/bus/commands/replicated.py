@@ -1,6 +1,6 @@
 """Tracks the slot migrations of a Redis 8 or Valkey 9 primary on its replica.
 
-The replica needs them if it is promoted. Notices of the migrations come from
+The replica needs to know about them if it is promoted. Notices of the migrations come from
 replication/replica/cluster_commands.py.
 """
 

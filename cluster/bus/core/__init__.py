@@ -1,11 +1,13 @@
-"""The cluster protocol as a state machine. All I/O goes through `Environment`.
+"""Implements the Redis Cluster protocol as a state machine. All I/O goes through `Environment`.
 
-The driver sets `State.now`, passes events to `machine`, and then calls `machine.commit`.
+The caller (the bus process or a simulation) sets `State.now`, passes events to `machine`, and then
+calls `machine.commit`.
 
 1. Packets leave only in `commit`, after the state that they reflect has been fsynced.
 2. A primary votes at most once per epoch, and a replica needs a majority of the slot owners.
 3. A slot belongs to the claimant with the highest config epoch.
-4. A node whose server cannot serve sends nothing, but keeps listening for its successor.
+4. A node whose server is unhealthy sends nothing, but keeps listening, so that it learns which node
+   has replaced it.
 
 Times are monotonic milliseconds.
 """

@@ -1,4 +1,7 @@
-"""The role, slots and pending actions that the bus assigns to this node's server."""
+"""Derives from the cluster state what the local server must apply: an `Assignment`.
+
+An assignment has the server's role, the slot owners, and pending actions such as key deletions.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sets of slots as integers: bit n stands for slot n, so set operations run in C."""
+"""Represents slot sets as integers, with bit n for slot n, so that set operations run in C."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The wire format of Redis 7.2's cluster bus: a 2,256-byte header and a body, big-endian.
+"""Encodes and decodes Redis 7.2 cluster bus packets: a 2,256-byte header and a body, big-endian.
 
 Unknown packet types and extensions are skipped, so later versions of Redis can be peers.
 """

@@ -1,4 +1,4 @@
-"""Elections: a replica asks the slot owners for the right to replace its primary."""
+"""Runs failover elections, in which a replica asks the slot-owning primaries for their votes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How nodes join, change their address and leave."""
+"""Adds cluster nodes, updates their addresses and removes them."""
 
 from __future__ import annotations
 

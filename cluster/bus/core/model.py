@@ -1,4 +1,4 @@
-"""Nodes, the links to them, and the table that the nodes file persists."""
+"""Defines cluster nodes, the bus connections to them, and the node table saved in nodes.conf."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The text format of CLUSTER NODES and of the nodes file, which redis-server can read too."""
+"""Formats and parses the lines of CLUSTER NODES and nodes.conf, in redis-server's format."""
 
 from __future__ import annotations
 

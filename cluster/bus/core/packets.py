@@ -1,4 +1,4 @@
-"""The messages of the bus. `codec` has their wire format."""
+"""Defines the packets of the cluster bus. `codec` has their wire format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One node's cluster state, and its interface to the outside world."""
+"""Defines one node's cluster state, and `Environment`, through which the node does all its I/O."""
 
 from __future__ import annotations
 

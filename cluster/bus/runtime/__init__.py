@@ -1,1 +1,1 @@
-"""The bus process: sockets, timers, the nodes file and the link to the router."""
+"""Runs the cluster bus process: its sockets, timers, nodes file and connection to the router."""

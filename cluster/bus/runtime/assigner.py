@@ -1,8 +1,8 @@
-"""Sends the server its assignments (role, slots and key deletions), one at a time.
+"""Sends the router one assignment at a time: the role, slots and key deletions to apply.
 
 A change that only affects the routing of future commands needs no assignment: the bus publishes the
-cluster view itself. It does so only while no assignment is in flight, so the view never has two
-writers.
+cluster view (the routing table in shared memory) itself. It does so only while no assignment is in
+flight, so the view never has two writers.
 """
 
 from __future__ import annotations

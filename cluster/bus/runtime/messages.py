@@ -1,4 +1,4 @@
-"""Control messages between the router and the bus process."""
+"""Defines the control messages between the router and the cluster bus process."""
 
 from __future__ import annotations
 

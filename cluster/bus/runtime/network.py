@@ -1,4 +1,4 @@
-"""The TCP and TLS connections of the bus."""
+"""Manages the TCP and TLS connections between this node and the other cluster nodes."""
 
 from __future__ import annotations
 
