@@ -1,1 +1,1 @@
-"""RESP, replies, envelopes, slots, key positions and error texts: bytes in, values out, no I/O."""
+"""Handles RESP, replies, worker-to-shard framing, slots, key positions and error texts. No I/O."""

@@ -1,6 +1,7 @@
-"""The older spellings of SHARDIS subcommands, as arguments of BGSAVE and SHUTDOWN.
+"""Maps the older spellings of SHARDIS subcommands, such as BGSAVE MOVE, to the current ones.
 
-The server still accepts them, and shardctl falls back to them for a server without SHARDIS.
+The older spellings are arguments of BGSAVE and SHUTDOWN. The server still accepts them, and
+shardctl falls back to them for a server without SHARDIS.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The two cluster modes that `cluster-member` selects."""
+"""Tells which cluster mode `cluster-member` selects: one node per server, or one per shard."""
 
 from __future__ import annotations
 

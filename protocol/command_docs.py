@@ -1,4 +1,4 @@
-"""COMMAND DOCS: command summaries and argument syntax.
+"""Parses the command summaries and argument syntax that COMMAND DOCS returns.
 
 The data is in protocol/docs, one file per Redis command group. It covers every command and
 subcommand of Redis 7.2, implemented or not. The files are split into entries on first use, and each

@@ -1,4 +1,4 @@
-"""The catalog of data types: metadata that any process can use without importing their code."""
+"""Lists the data types, with metadata that any process can use without importing their code."""
 
 from __future__ import annotations
 

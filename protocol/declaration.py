@@ -1,4 +1,7 @@
-"""The parts of a command's declaration. Other packages import them from protocol.commands."""
+"""Defines the parts of a command's declaration: its flags, its key specs and where it runs.
+
+Other packages import them from protocol.commands.
+"""
 
 from __future__ import annotations
 

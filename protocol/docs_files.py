@@ -1,4 +1,4 @@
-"""The text files behind COMMAND DOCS. A server reads them at startup, and parses them on demand."""
+"""Reads the text files behind COMMAND DOCS. A server reads them at startup and parses on demand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every error text a client can see, compared with redis-server's by the differential tests."""
+"""Defines the error texts that clients see. Differential tests compare them with redis-server's."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What TIME reports inside an EXEC or a script, and which commands start a TTL."""
+"""Computes TIME's reply inside an EXEC or a script, and lists the commands with relative TTLs."""
 
 from __future__ import annotations
 

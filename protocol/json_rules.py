@@ -1,6 +1,7 @@
-"""Compatibility flags for replaying JSON writes from other Redis or shardis versions.
+"""Defines compatibility flags for replaying JSON writes from other Redis or shardis versions.
 
-Each flag names one way in which a primary's write behaves differently from a client's here.
+Each flag names one way in which a write behaved differently on the server that first ran it than it
+does when a client sends it to this server.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Finds a command's keys and their flags from its key specs, for COMMAND GETKEYS.
 
-The native table does the same on the hot path, without flags. Both follow the key specs of COMMAND
-INFO. They differ as redis-server's two implementations do: stream keys whose IDs are missing are
-reported here, but not by the native table.
+The native (Cython) command table does the same on the hot path, without flags. Both follow the key
+specs of COMMAND INFO. They differ as redis-server's two implementations do: stream keys whose IDs
+are missing are reported here, but not by the native table.
 """
 
 from __future__ import annotations

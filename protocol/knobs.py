@@ -1,16 +1,16 @@
-"""Thresholds that select a code path, which tests can shrink so that small data takes both paths.
+"""Defines knobs: thresholds that select a code path, which tests can shrink to cover both paths.
 
     INLINE_BYTES_MAX: Final = knob("merge-inline-bytes", 1 << 20, lowest=0)
 
-Clients must not be able to tell any two values apart, except by speed. A limit that refuses or
-drops something is therefore not a knob. C code uses native_knobs.pxd.
+Clients must not be able to tell any two values of a knob apart, except by speed. A limit that
+refuses or drops something is therefore not a knob. C code uses native_knobs.pxd.
 
 SHARDIS_KNOBS is read once, at import, and has items separated by commas:
 
     seed=WORD       shrink about half the knobs, to values that depend on the seed and their names
     seed=lowest     shrink all knobs as far as they go
     NAME=NUMBER     set one knob
-    report=FOLDER   create NAME.below or NAME.above there when that side is first taken
+    report=FOLDER   create NAME.below or NAME.above there when that code path first runs
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The built-in modules, by the names and versions that clients look for."""
+"""Lists built-in equivalents of Redis modules, by the names and versions clients look for."""
 
 from __future__ import annotations
 

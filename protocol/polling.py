@@ -1,8 +1,8 @@
-"""The read-only commands with which the dashboard polls the server.
+"""Lists the read-only commands with which the dashboard polls the server.
 
 They are left out of the slow log, where they would displace real entries, and out of the
-dashboard's list of busiest commands. Any client can take the dashboard's name, so commands that
-access keys or change state must never be listed here.
+dashboard's list of busiest commands. Any client can use the dashboard's client name, so commands
+that access keys or change state must never be listed here.
 """
 
 from __future__ import annotations

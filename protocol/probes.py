@@ -1,4 +1,8 @@
-"""Constants that workers and shards share for speculative execution (router/worker/batching)."""
+"""Defines the flags and status codes that workers and shards exchange in speculative execution.
+
+There, one shard runs a batch of cross-shard requests on copies of the other shards' keys, and
+reports any keys that it still lacks. See router/worker/batching.
+"""
 
 from __future__ import annotations
 

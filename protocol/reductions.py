@@ -1,7 +1,7 @@
-"""How a shard combines its own sources of a command into one partial result.
+"""Splits commands such as SUNION into a partial result per shard and a final combining command.
 
-Each function here is the `reduce` of a Compute strategy. It returns None if the arguments are
-invalid, or if regrouping the sources could change the result.
+Each function here is the `reduce` of a Compute strategy (protocol/strategies). It returns None if
+the arguments are invalid, or if combining the source keys shard by shard could change the result.
 """
 
 from __future__ import annotations

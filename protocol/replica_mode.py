@@ -1,4 +1,7 @@
-"""Settings whose effect depends on whether the server is a replica."""
+"""Evaluates settings that depend on replication: the enforced maxmemory, and write fencing.
+
+Fencing means that a primary pauses the writes that a failover could discard.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Cross-shard strategies: how a command runs when its keys are on different shards.
+"""Defines cross-shard strategies: how a command runs when its keys are on different shards.
 
-A command declares one beside its handler, as `@command(..., cross=...)`. Batches, stepwise plans,
-wake-ups and replicas implement the strategies, and know no command names. A strategy's functions
-take the whole command as a list of arguments, and may run in any process.
-strategy_rules.py checks that a command fits its strategy.
+A command declares one beside its handler, as `@command(..., cross=...)`. The code that runs
+cross-shard commands (in batches, step by step, for unblocked clients or on a replica) follows the
+strategy, and knows no command names. A strategy's functions take the whole command as a list of
+arguments, and may run in any process. strategy_rules.py checks that a command fits its strategy.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""What each cross-shard strategy assumes about a command, checked when the command is declared.
+"""Checks that a command meets the assumptions of its cross-shard strategy, when it is declared.
 
-A command that breaks one of these rules works on one shard, but fails or loses writes on several.
+The strategy (strategies.py) says how the command runs when its keys are on different shards. A
+command that breaks one of these rules works on one shard, but fails or loses writes on several.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The syntax of ts-compaction-policy, which the router checks and the shards apply."""
+"""Parses ts-compaction-policy, both for the router to validate and for the shards to apply."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The budget for memory in transit: copies between shards, which maxmemory does not count."""
+"""Computes the memory limit for values copied between shards, which maxmemory does not count."""
 
 from __future__ import annotations
 

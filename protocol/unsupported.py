@@ -1,6 +1,7 @@
-"""Commands and ACL categories of Redis 8 and Valkey 9 that this server lacks, in lower case.
+"""Lists the commands and ACL categories of Redis 8 and Valkey 9 that this server lacks.
 
-ACL rules and rename-command may name them, and error messages say what data they stand for.
+The names are in lower case. ACL rules and rename-command may use them, and error messages say which
+data type such a command works on.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Which keys a command uses without reading their values, so that a batch need not copy them.
+"""Finds the keys whose values a command does not read, such as the keys of DEL or EXISTS.
 
-The command may still depend on whether such a key exists, and on its TTL.
+A batch of cross-shard commands need not copy those values between shards. The command may still
+depend on whether such a key exists, and on its TTL.
 """
 
 from __future__ import annotations

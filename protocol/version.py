@@ -1,4 +1,4 @@
-"""Which Redis this server is compatible with, and which version of itself it is."""
+"""Defines the version of shardis, and the Redis version that it is compatible with."""
 
 import re
 from dataclasses import dataclass
