@@ -1,4 +1,4 @@
-"""The commands of a sentinel: its own, and those it shares with the server."""
+"""Builds a sentinel's command table from its own commands and those it shares with the server."""
 
 from collections.abc import Callable
 from dataclasses import replace

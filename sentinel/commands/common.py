@@ -1,4 +1,4 @@
-"""Helpers for the SENTINEL subcommands."""
+"""Provides helpers for SENTINEL subcommands: declaring them, parsing arguments and replying."""
 
 from __future__ import annotations
 

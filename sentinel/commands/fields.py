@@ -1,4 +1,4 @@
-"""The description of a node in SENTINEL MASTERS, REPLICAS and SENTINELS, in Redis's order."""
+"""Lists a node's fields for SENTINEL MASTERS, REPLICAS and SENTINELS, in Redis's order."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""sentinel.conf, which holds both the settings and the persistent state."""
+"""Reads and rewrites sentinel.conf, which holds both the settings and the persistent state."""

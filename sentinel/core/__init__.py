@@ -1,6 +1,7 @@
-"""The Sentinel protocol as a state machine. All I/O goes through `Environment`.
+"""Implements the Sentinel protocol as a state machine. All I/O goes through `Environment`.
 
-Replies record facts in the model; `machine.tick` draws the conclusions.
+Reply handlers record facts in the model, and `machine.tick` acts on them. A group is a monitored
+primary with its replicas and sentinels.
 
 1. A sentinel casts at most one vote per group and epoch, and saves it before anyone learns of it.
 2. An automatic failover needs the votes of both the quorum and a majority of the known sentinels.

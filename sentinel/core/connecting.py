@@ -1,4 +1,4 @@
-"""Keeping links up: reconnection, handshakes, and dropping half-open connections."""
+"""Keeps a sentinel's connections up: reconnects, sends handshakes and drops half-open ones."""
 
 from __future__ import annotations
 

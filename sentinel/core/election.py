@@ -1,4 +1,4 @@
-"""Agreement among sentinels: that a primary is down (ODOWN), and on who fails it over."""
+"""Agrees with other sentinels that a primary is down (ODOWN), and elects the failover's leader."""
 
 from __future__ import annotations
 

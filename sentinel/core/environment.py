@@ -1,4 +1,4 @@
-"""The core's interface to the outside world, implemented by the runtime and by the simulation."""
+"""Defines the I/O interface of the sentinel state machine, for the runtime and the simulation."""
 
 from __future__ import annotations
 

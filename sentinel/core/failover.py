@@ -1,4 +1,4 @@
-"""The leader's side of a failover.
+"""Runs a failover on the sentinel that was elected to lead it.
 
     ELECTION -> SELECTION -> PROMOTION -> RECONFIGURATION -> switch
 
@@ -6,7 +6,7 @@ The commit point is the chosen replica reporting the primary role. Before it, a 
 attempt. After it, the new configuration is saved and advertised, and any sentinel can finish the
 work through `roles.repair`.
 
-With min-sync-replicas, SELECTION and PROMOTION are those of fencing.py.
+With min-sync-replicas, fencing.py runs the SELECTION and PROMOTION steps.
 """
 
 from __future__ import annotations

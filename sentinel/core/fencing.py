@@ -1,8 +1,9 @@
-"""Fails over a group with min-sync-replicas: stops (fences) its servers, then picks a primary.
+"""Fails over under min-sync-replicas: stops (fences) a primary and its replicas, then picks one.
 
-The leading sentinel asks each server to promise the leader's epoch. Once a server has stopped
-writing and acknowledging, it replies with a ballot, which describes its replication state. The
-leader compares the ballots. See replication/election for the rules.
+The leading sentinel asks each server to promise the leader's epoch, that is, to take part in this
+election and in no earlier one. Once a server has stopped writing and acknowledging, it replies with
+a ballot, which describes its replication state. The leader compares the ballots. See
+replication/election for the rules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The promotion step of a coordinated failover: the primary swaps roles with FAILOVER.
+"""Promotes a replica in a coordinated failover, by sending FAILOVER to the current primary.
 
 The primary pauses writes until the chosen replica has them all, so none is lost.
 """

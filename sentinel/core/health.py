@@ -1,4 +1,4 @@
-"""Failure detection: PINGs, and this sentinel's own verdict on a node (SDOWN)."""
+"""Pings nodes, and decides whether this sentinel by itself considers one down (SDOWN)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Adding and removing groups, replicas and peers."""
+"""Adds and removes monitored primaries (groups), their replicas and the other sentinels (peers)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The two text formats that a sentinel reads: INFO replies and hello messages."""
+"""Parses the two text formats that a sentinel reads: INFO replies and hello messages."""
 
 from __future__ import annotations
 

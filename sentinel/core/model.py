@@ -1,4 +1,4 @@
-"""What a sentinel knows about a group: a primary, its replicas and the other sentinels."""
+"""Defines what a sentinel knows about a group: a primary, its replicas and the other sentinels."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Settings and their defaults. A field is named after its directive; periods are milliseconds."""
+"""Defines a sentinel's settings and their defaults.
+
+Each field is named after its directive. Periods are in milliseconds.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The root of a sentinel's state."""
+"""Defines `State`, the top-level object that holds everything that a sentinel knows."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The I/O around the core: sockets, DNS, scripts and client sessions."""
+"""Does the I/O for the sentinel state machine: sockets, DNS, scripts and client sessions."""

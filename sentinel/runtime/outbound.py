@@ -1,4 +1,4 @@
-"""Outgoing connections to servers and other sentinels."""
+"""Opens a sentinel's connections to the monitored servers and to other sentinels."""
 
 from __future__ import annotations
 
