@@ -1,4 +1,4 @@
-"""The dashboard's HTTP routes.
+"""Defines the dashboard's HTTP routes.
 
     /                   the page; /login if the server requires a password
     /events             the page's stats, as server-sent events

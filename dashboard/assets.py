@@ -1,4 +1,4 @@
-"""The dashboard's static files, kept in memory so that an upgrade on disk cannot change them."""
+"""Keeps the dashboard's static files in memory, so that an upgrade on disk cannot change them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Cross-shard tab."""
+"""Builds the data for the dashboard's Cross-shard tab, about commands that use several shards."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The last hour of history: totals at 10-second resolution, and slot stats per minute."""
+"""Keeps an hour of stats for the charts: totals per 10 seconds, and slot stats per minute."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Indexes tab."""
+"""Builds the data for the dashboard's Indexes tab: each search index's size and build progress."""
 
 from __future__ import annotations
 

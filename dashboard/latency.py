@@ -1,8 +1,11 @@
-"""The headline latency: the recent p99 of the slowest command, or the queueing time if longer.
+"""Computes the dashboard's main latency figure.
+
+The figure is the recent p99 of the slowest command, or the queueing time if that is longer.
 
 A percentile over all calls would hide a slow command behind a frequent fast one. The shards' own
-histograms would also miss the time that a cross-shard command waits for locks and other shards.
-No histogram has the time that a single-shard command queues, so the workers probe that.
+histograms would also miss the time that a cross-shard command waits for locks and other shards. No
+histogram includes the time that a single-shard command spends queued, so the I/O workers measure it
+with probes.
 """
 
 from __future__ import annotations

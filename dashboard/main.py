@@ -1,7 +1,8 @@
-"""The dashboard process, started by router/control/process/dashboard.py as `main.py FD...`.
+"""Runs the dashboard process. router/control/process/dashboard.py starts it as `main.py FD...`.
 
-The arguments are inherited listening sockets. Each line on stdin is a JSON object with the relevant
-directives, and the first is sent at startup. The process exits with the router.
+The arguments are inherited listening sockets. Each line on stdin is a JSON object with the
+dashboard's config directives, and the first line is sent at startup. The process exits when the
+router, the server's main process, does.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""/metrics: the server's stats, under redis_exporter's metric names.
+"""Builds the /metrics response: the server's stats, under redis_exporter's metric names.
 
 These metrics cover the whole server and keep redis_exporter's labels, so existing alerts and
 aggregations still work. Metrics with no Redis equivalent, mainly per shard and per worker, start

@@ -1,4 +1,4 @@
-"""The dashboard's panel of cluster nodes."""
+"""Builds the data for the dashboard's cluster panel: each node's role and health."""
 
 from __future__ import annotations
 

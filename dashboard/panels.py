@@ -1,4 +1,4 @@
-"""Data and actions for the page's panels. All commands run as the signed-in user."""
+"""Fetches the data and runs the actions of the dashboard's panels, as the signed-in user."""
 
 from __future__ import annotations
 

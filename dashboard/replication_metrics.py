@@ -1,4 +1,4 @@
-"""The replication metrics of /metrics. Those named redis_* have redis_exporter's labels."""
+"""Builds the replication metrics for /metrics. The redis_* ones use redis_exporter's labels."""
 
 from __future__ import annotations
 

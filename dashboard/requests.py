@@ -1,4 +1,4 @@
-"""Request validation: origin, host name, credentials and JSON body."""
+"""Validates an HTTP request's origin, host name, credentials and JSON body."""
 
 from __future__ import annotations
 

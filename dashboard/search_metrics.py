@@ -1,4 +1,4 @@
-"""The search metrics of /metrics. Those named redis_* follow redis_exporter."""
+"""Builds the search metrics for /metrics. Metrics named redis_* match redis_exporter's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Prometheus metrics for the shard count, `shards auto` and cross-shard requests."""
+"""Builds Prometheus metrics for the shard count, automatic resizing and cross-shard requests."""
 
 from __future__ import annotations
 

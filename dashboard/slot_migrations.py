@@ -1,7 +1,7 @@
-"""Slot migrations between shards: their progress, and the plan of `shardctl rebalance`.
+"""Lists, plans, starts and cancels slot migrations between shards for the dashboard.
 
-The plan comes from shardctl's own code. That code blocks, so it runs in a thread and sends its
-commands through the session's connection.
+The plan comes from the code of `shardctl rebalance`. That code blocks, so it runs in a thread and
+sends its commands through the dashboard session's connection.
 """
 
 from __future__ import annotations
