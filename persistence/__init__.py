@@ -1,1 +1,1 @@
-"""Data that outlives a process: RDB, snapshots, the AOF and commit records."""
+"""Stores data that outlives a process: RDB snapshots, the AOF and cross-shard commit records."""

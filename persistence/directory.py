@@ -1,7 +1,8 @@
-"""Validates a data directory for a start, a shard's respawn, restore, import and doctor.
+"""Validates a data directory at startup, on a shard's respawn, and for shardctl.
 
-`validate` only reads manifests and file headers. It establishes that the files are all there and
-belong together; loading checks their contents, and AOF recovery the order of their records.
+shardctl uses it for restore, import and doctor. `validate` reads only manifests and file headers,
+to check that the files are all there and belong together. Loading checks their contents, and AOF
+recovery checks the order of their records.
 """
 
 from __future__ import annotations

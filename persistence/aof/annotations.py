@@ -1,7 +1,8 @@
 """Builds and decodes the infrequent comment lines of AOF format 4 (docs/formats.md).
 
-These are generation headers, and debts: transaction parts that a shard may have to redo. The
-frequent ones are written by persistence/aof/log and read by persistence/aof/scanner.
+There are two kinds. A generation header starts a new period of writes in every shard's AOF. A debt
+records one shard's part of a cross-shard transaction, which that shard may have to redo. The
+frequent comment lines are written by persistence/aof/log and read by persistence/aof/scanner.
 """
 
 from __future__ import annotations

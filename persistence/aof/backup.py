@@ -1,10 +1,11 @@
-"""Point-in-time backups of a server's AOFs.
+"""Verifies a backup of a server's AOFs, and truncates it for a point-in-time restore.
 
     check(directory)            verify that every file is present and complete
     cut_at(directory, second)   discard everything logged after that second
 
 A backup has the same layout as `dir` (persistence/aof/log_layout), so a server can start from a
-copy of it. Its files never change, because the server switched to new ones when it was taken.
+copy of it. Its files never change, because the server switched to new AOF files when the backup was
+taken.
 """
 
 from __future__ import annotations

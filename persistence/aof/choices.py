@@ -1,4 +1,7 @@
-"""Repair options for AOFs that startup refuses: `shardctl recover` and `restore --at`."""
+"""Plans and applies the repairs that an operator can choose when startup rejects the AOFs.
+
+`shardctl recover` and `shardctl restore --at` use them.
+"""
 
 from __future__ import annotations
 

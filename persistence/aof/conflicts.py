@@ -1,7 +1,8 @@
-"""Detects AOFs or a slot map that were copied at different times, which no crash explains.
+"""Detects that the shards' AOFs, or the slot map, were copied at different times.
 
-The amount of missing data is not used as evidence. Only checkpoints and recorded fsyncs are, since
-they promise that something was on disk.
+Only mismatches that a crash cannot cause count. The evidence is the fsyncs and checkpoints (the
+durable positions of all shards) recorded in the AOFs, since they prove that a write was on disk.
+The amount of missing data is not used as evidence.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""The location of a server's AOFs, and how they are replaced when the shard count changes.
+"""Locates a server's AOFs, and replaces them atomically when the shard count changes.
 
     one shard   dir/appendonlydir/              the same files and paths as redis-server
-    more        dir/shard-N/appendonlydir/      each is a valid AOF; its manifest names its owner
+    more        dir/shard-N/appendonlydir/      each is a valid AOF; its manifest names its shard
 
-The owner in a manifest includes the key groups, if any: "shard 1 of 2 key-groups bull:=2". Versions
-without key groups reject that owner; they would delete the keys that look foreign to them.
+A manifest's owner line names the shard and any key groups (rules that give keys an implied hash tag
+by prefix): "shard 1 of 2 key-groups bull:=2". Versions without key groups reject that line;
+otherwise they would delete the keys that seem to belong to another shard.
 
 AOFs for a new shard count or new key groups are built beside the old ones
 (shards/durability/resharding), and committed atomically. Each step is a single rename, and `settle`
@@ -16,22 +17,22 @@ resumes after a crash at any of them:
     dir/before-resharding   keeps the old AOFs until the shard count changes again
 
 When shards are added or removed at run time, the other shards' AOFs keep their paths and names, and
-the slot map determines the shard count (persistence/files/slot_files). The next start renames them
-to match (`rename_to_shard_count`), before any AOF is read.
+the slot map determines the shard count (persistence/files/slot_files). The next start renames the
+AOFs to match that count (`rename_to_shard_count`), before any AOF is read.
 
 When the AOF is enabled, dir/log-begins exists until every shard has its first base file. Until
 then, any AOF files may be left over from long ago, while the data is in a snapshot, so the next
-start loads whichever is newer (recency.py). Once all bases are complete, the marker is renamed to
-dir/log-begun. That commits the new AOFs of all shards, and AOFs from an earlier shard count move to
-dir/before-resharding. A rewrite with `appendonly no` also commits through dir/log-begun, together
-with its slot map (`commit_detached`).
+start loads whichever is newer (recency.py). Once all base files are complete, the marker is renamed
+to dir/log-begun. That commits the new AOFs of all shards, and AOFs from an earlier shard count move
+to dir/before-resharding. A rewrite with `appendonly no` also commits through dir/log-begun,
+together with its slot map (`commit_detached`).
 
 CONFIG SET dir leaves the AOFs in place, and the next rewrite moves them
-(router/control/durability/aof/location). In a directory without them, dir/log-elsewhere points to
-their location (`place_of`).
+(router/control/durability/aof/location). If the AOFs are not in the current `dir`,
+dir/log-elsewhere points to them (`place_of`).
 
-With `shards auto`, all of the above is under dir/appendonlydir/shards instead of `dir` once the
-server has split (nesting.py).
+With `shards auto`, once a server has grown from one shard to several, all of the above is under
+dir/appendonlydir/shards instead of `dir` (nesting.py).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The manifest of a multi-part AOF, which lists its files in order.
+"""Reads and writes the manifest of a multi-part AOF, which lists the AOF's files in order.
 
     file appendonly.aof.1.base.rdb seq 1 type b
     file appendonly.aof.1.incr.aof seq 1 type i

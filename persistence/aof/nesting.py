@@ -1,12 +1,13 @@
-"""Keeps the whole AOF inside dir/appendonlydir when a server that began with one shard splits.
+"""Keeps all AOF files inside dir/appendonlydir when a server grows from one shard to several.
 
-A backup job that copies that directory cannot know that the server has split. So before the first
-shard is added, the root of the AOF layout moves from `dir` to dir/appendonlydir/shards, with its
-slot map. A start with one shard moves it back, so that Redis can load it again.
+A backup job that copies that directory cannot know about the new shards. So before the first shard
+is added, the root of the AOF layout moves from `dir` to dir/appendonlydir/shards, with the slot
+map. A start with one shard moves the AOF back, so that Redis can load it again.
 
-Both moves hard-link the files, which leaves an open incr file in use, and commit by replacing the
-manifest in dir/appendonlydir: with a signpost, or with the real one. `log_layout.root_in` decides
-by that alone, so a copy of appendonlydir means the same as the original.
+Both moves hard-link the files, so an open incr file stays in use. Each commits by replacing the
+manifest in dir/appendonlydir: the first with a placeholder (signpost.py), the move back with the
+real manifest. `log_layout.root_in` finds the root from that manifest alone, so a copy of
+appendonlydir loads like the original.
 """
 
 from __future__ import annotations

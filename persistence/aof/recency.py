@@ -1,11 +1,11 @@
-"""Decides from their contents whether the AOF or the snapshot has the later data.
+"""Decides whether the AOF or the RDB snapshot has the newer data, from the files' contents.
 
-Each snapshot records where the directory's AOFs ended, whether they were in use or not: a word
-`INDEX:BASE:BYTES` per AOF, with a fingerprint of its base file and the size of its incr files.
-The AOF is newer if it has commands past that point, or has been rewritten since.
+Each snapshot records where the directory's AOFs ended, even if they were not in use. The record is
+`INDEX:BASE:BYTES` per AOF: its index, a fingerprint of its base file and the size of its incr
+files. The AOF is newer if it has commands past that point, or has been rewritten since.
 
-Snapshots from Redis and from earlier releases have no such record. If one is present when the AOF
-is switched off, dir/log-ended holds its fingerprint, which shows that the AOF outlasted it.
+Snapshots from Redis and from earlier releases have no such record. If such a snapshot exists when
+the AOF is switched off, its fingerprint is saved in dir/log-ended, to show that the AOF is newer.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""Decides what the AOFs of all shards load: a prefix of the acknowledged history.
+"""Decides how much of each shard's AOF to load, so that the shards restart in a consistent state.
 
-1. Only the newest generation is in question. Its checkpoint vouches for everything before it.
-2. Each log is cut after its last write whose dependencies the other logs still have.
-3. A transaction that lacks a part within the cut is redone if that part was logged as a debt.
-   Otherwise its parts are blanked. No client has seen it: locks outlast a commit, so a write that
-   followed from it depends on all its parts. Truncating there would lose acknowledged writes.
+The result is a prefix of the acknowledged history:
+
+1. Only the newest generation (the writes since the last header common to all AOFs) is examined.
+   That header's checkpoint guarantees that all earlier writes are durable.
+2. Each AOF is cut after its last write whose dependencies are still in the other AOFs.
+3. If a cross-shard transaction lacks one shard's part before the cut, that part is redone if it
+   was logged for redo (a "debt"). Otherwise the other parts are blanked out. No client has seen
+   such a transaction: locks outlast a commit, so a write that followed from it depends on all its
+   parts. Truncating at the transaction instead would lose acknowledged writes.
 
 Nothing here changes a file; persistence/aof/repair does. See docs/internals/recovery.md.
 """

@@ -1,8 +1,9 @@
-"""Applies a recovery's decision to the AOF files without destroying anything.
+"""Edits the AOF files as crash recovery has planned, and keeps a copy of all that it discards.
 
 The bytes to be discarded and the list of edits go to dir/aof-recovery-TIME/ first. The list is
-named plan.pending until all edits are durable, and an interrupted repair resumes from it: half of
-one could look like corruption, or like files that were copied at different times.
+named plan.pending until all edits are durable, and an interrupted repair resumes from that list. A
+half-done repair could otherwise look like corruption, or like files that were copied at different
+times.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Scans a shard's incr files once, for their headers, pending outcomes and valid length."""
+"""Scans a shard's incr AOF files once, for headers, unresolved transactions and valid length."""
 
 from __future__ import annotations
 

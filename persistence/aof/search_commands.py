@@ -1,4 +1,4 @@
-"""The commands that RediSearch logs and replicates, and this server has no handler for."""
+"""Translates or skips the RediSearch commands in an AOF or replication stream that we lack."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Stops Redis from starting empty in a directory whose AOF has moved to the shards.
+"""Stops Redis from starting empty in a directory whose AOF has been replaced by per-shard AOFs.
 
-Without a manifest, Redis starts with no keys, and its next save replaces dump.rdb. So the old place
-keeps a manifest that is one long comment. We read that as "no AOF here", in every release. Redis
-and Valkey read 1,024 bytes at a time, take the rest for an invalid line, print it and exit.
+Without a manifest, Redis starts with no keys, and its next save replaces dump.rdb. So the old AOF
+directory keeps a "signpost": a manifest that is one long comment. Every shardis release reads that
+as "no AOF here". Redis and Valkey read 1,024 bytes at a time, so they take the rest of the comment
+for an invalid line, print it and exit.
 """
 
 from __future__ import annotations

@@ -50,10 +50,11 @@ def _is_temporary(manifest: Path) -> bool:
 def choose_name(
     directory: Path, default: AofName, folder: str | None = None, file: str | None = None
 ) -> AofName:
-    """Return the name of the AOF in `directory` that matches `folder` and `file`, if given.
+    """Return the appenddirname and appendfilename of the AOF in the data directory `directory`.
 
-    If none matches, return `folder` and `file`, filling in from `default`. Raises LayoutError if
-    several match.
+    If given, `folder` (an appenddirname) and `file` (an appendfilename) restrict the search. If no
+    AOF matches, return those two names, taking any that is missing from `default`. Raises
+    LayoutError if several AOFs match.
     """
     with contextlib.suppress(LayoutError):  # a restore replaces a pointer that leads nowhere
         directory = log_layout.place_of(directory)

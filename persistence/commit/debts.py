@@ -1,9 +1,10 @@
-"""The pending transaction outcomes of dead shards, in memory that outlives the worker.
+"""Records in shared memory how a dead shard must resolve its unfinished cross-shard transactions.
 
-A shard can die with its part of a cross-shard transaction unanswered, after other shards have
-executed theirs. The worker records that here before it releases the other shards' locks. The
-shard's replacement fetches the records before it serves (router/control/durability/aof/recovery),
-and by then the worker may have died too.
+A shard can die before answering its part of a transaction, after other shards have executed theirs.
+The worker (the I/O process that coordinates the transaction) records the outcome here before it
+releases the other shards' locks. The shard's replacement fetches the records before it serves
+clients (router/control/durability/aof/recovery). The memory outlives the worker, which may have
+died too by then.
 
     debts.owe(shard, number, time_ms, database, raw)    redo: this part must be applied
     debts.disown(shard, number)                         abort: this part must be discarded

@@ -1,4 +1,4 @@
-"""Independent copies of data files: a write to one must never reach the other."""
+"""Copies data files and breaks hard links, so that a write to one copy never changes another."""
 
 from __future__ import annotations
 

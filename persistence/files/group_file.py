@@ -1,9 +1,10 @@
-"""dir/shards.groups: the key groups for a start without the `key-group` directive.
+"""Reads and writes dir/shards.groups: the key groups to use if no `key-group` directive is given.
 
-This file is only a preference. Snapshots and AOFs of several shards record the rules that they were
-written with in their own manifests, so a stale or missing file can cause a conversion but never a
-misread. It exists because the files of one shard stay in Redis's format, and because rules can be
-chosen before any data is written with them.
+Key groups are rules that give keys an implied hash tag by prefix. This file is only a preference.
+Multi-shard snapshots and AOFs record their rules in their own manifests, so a stale or missing file
+can cause the data to be converted, but never misread. The file exists because a single shard's
+files stay in Redis's format, which has no place for rules, and because rules can be chosen before
+any data is written with them.
 
 A second line, such as `learned q:=2`, lists the rules that the server chose itself.
 """

@@ -1,11 +1,12 @@
-"""The dataset ID, which ties together the files of one data directory.
+"""Manages the dataset ID, which shows that the files in a data directory belong together.
 
 Manifests and slot maps carry it in a line that earlier releases ignore:
 
     format 4 dataset 5f0c...
 
-The router chooses the ID before it forks. A file gets the line only when it is written anyway, so
-a start converts nothing, and a file without the line is compatible with any dataset.
+The router (the main process) chooses the ID before it forks. A file gets the line only when it is
+written for another reason, so startup converts nothing. A file without the line is compatible with
+any dataset.
 """
 
 from __future__ import annotations

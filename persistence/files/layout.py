@@ -1,18 +1,20 @@
-"""The layout of a server's snapshot files, and the manifest that says which are current.
+"""Defines where a server's snapshot files are, and the manifest that says which are current.
 
     one shard   dir/dump.rdb            as with redis-server, so either server can load it
     more        dir/shard-N/dump.rdb    one directory per shard, each with a valid RDB file
                 dir/shards.manifest     the shards' slots, and the committed snapshot's number
 
-The manifest is text, with one fact per line. Unknown lines are preserved:
+The manifest is text, with one fact per line, and unknown lines are preserved. This one describes
+snapshot number 12:
 
     saving 12
     shard 0 0-5460
     shard 1 5461-10921
     shard key-groups bull:=2
 
-The last line is present if the files were written with key groups. It starts with "shard" so that
-versions without key groups reject it; they would skip the keys that look foreign to them.
+The last line is present if the files were written with key groups (rules that give keys an implied
+hash tag by prefix). It starts with "shard" so that versions without key groups reject it; otherwise
+they would skip the keys that seem to belong to another shard.
 """
 
 from __future__ import annotations

@@ -1,18 +1,20 @@
-"""Tells our merged copy of a multi-shard snapshot from a file that an operator put in its place.
+"""Decides whether dir/dbfilename is the server's merge of the shards' RDB files, or an operator's.
 
-Both are dir/dbfilename. shards.manifest has a line for each recent dbfilename, with the number of
-the snapshot that it was written for and the fingerprints of the files that we know:
+shards.manifest has a line for each recent dbfilename. It holds the number of the snapshot that the
+line was written for, and the fingerprints of the files that the server knows under that name:
 
     copy dump.rdb 12 current=9f... older=03...
 
-A file is recorded before it is renamed into place, and a snapshot's commit records the file that it
-makes obsolete. An unknown file is therefore an operator's, wherever a crash happens. Older versions
-keep the line but advance the snapshot number, which shows that the record is incomplete.
+The server records a file before renaming it into place, and a snapshot's commit records the file
+that it makes obsolete. So even after a crash, a file with an unknown fingerprint is an operator's.
+Older versions keep the line but advance the snapshot number, which shows that the line is
+incomplete.
 
-The manifest's slots describe the shards' files of the last snapshot. A save under another name adds
-`layout=`, a fingerprint of those slots, to their line. They load only while it matches.
+The manifest's slot ranges describe only the last snapshot's shard files. A save under another
+dbfilename therefore adds `layout=`, a fingerprint of those ranges, to the previous name's line.
+Shard files with the previous name load only while that fingerprint matches the manifest.
 
-Fingerprints depend on content only, so that a copied directory means the same as the original.
+Fingerprints depend only on content, so a copied directory loads like the original.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
-"""dir/shards.mode: who chooses the shard count, for a start without an explicit one.
+"""Reads and writes dir/shards.mode, which says whether the server chooses its own shard count.
+
+The file applies to a start without an explicit count. `target` is the count of an unfinished
+automatic resize, and `reason` explains the last such resize:
 
     mode auto
     target 4
     reason the shard was saturated
 
-Like the key groups, this is only a preference: the count itself comes from the data. Data that
-records a count but has no such file keeps that count, as it did before there was a policy.
+The file is only a preference: the count itself comes from the data. Data that records a count but
+has no such file keeps that count, as it did before `shards auto` existed.
 """
 
 from __future__ import annotations

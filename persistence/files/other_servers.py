@@ -1,7 +1,8 @@
 """Finds a server that uses a data directory without locking it: Redis, Valkey, or shardis 0.3.0.
 
-Such a server has `dir` as its working directory, and keeps its AOF open for writing. /proc shows
-the former only within this PID namespace. A file lease shows the latter in any container.
+Such a server has `dir` as its working directory, and keeps its AOF open for writing. /proc reveals
+the working directory, but only within this PID namespace. A file lease reveals the open AOF from
+any container.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Gives files that root creates in a data directory to the user who runs the server."""
+"""Changes the owner of files that root creates in a data directory to the server's user."""
 
 from __future__ import annotations
 

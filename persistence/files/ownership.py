@@ -1,8 +1,8 @@
-"""Gives a data directory to one server or tool at a time.
+"""Locks a data directory, so that only one server or tool uses it at a time.
 
 The lock is a flock(2) on the directory itself, so it needs no file, holds across users and
-containers, and ends with its process. Only servers without persistence share it. Servers that take
-no lock are found by other means (persistence/files/other_servers).
+containers, and ends with its process. Only servers without persistence take a shared lock. Servers
+that take no lock are found by other means (persistence/files/other_servers).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The aux fields that tie a snapshot file to its dataset and its save. Redis ignores them.
+"""Defines the RDB aux fields that identify a snapshot file's dataset and save. Redis ignores them.
 
 shardis-dataset   the dataset ID
 shardis-save      the save ID, the shard's index and the shard count

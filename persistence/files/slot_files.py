@@ -1,10 +1,11 @@
-"""The slot map on disk, and its history.
+"""Reads and writes the files that record which shard owns each slot, now and in the past.
 
-dir/shards.slots has the format of shards.manifest, and records which shard owns each slot once any
-slot has moved (router/control/topology/slot_migration). It is authoritative, whatever the AOFs
-contain. If the shard count changed at run time, it has a line such as `began 2`: the AOFs are still
-named for that many shards until the next start (persistence/aof/log_layout). That start relabels
-the AOF manifests, so until then the file also records their key groups.
+dir/shards.slots holds the current slot map once any slot has moved
+(router/control/topology/slot_migration), in the format of shards.manifest. It is authoritative,
+whatever the AOFs contain. If the shard count changed at run time, it has a line such as `began 2`:
+the AOFs are still named for that many shards until the next start (persistence/aof/log_layout).
+That start relabels the AOF manifests, so until then the file also records the AOFs' key groups
+(rules that give keys an implied hash tag by prefix).
 
 dir/shards.moved supports point-in-time restores. It has one line per change of the map, with the
 Unix time, the previous owner and the slots:

@@ -1,4 +1,4 @@
-"""The RDB files of one snapshot: committing them together, and choosing which ones to load.
+"""Commits the shards' RDB files together as one snapshot, and chooses which files to load.
 
 A sharded snapshot is committed atomically. Each shard writes a temporary file, named after the
 snapshot's number, beside its current one. When all are on disk, that number is written to the
@@ -7,11 +7,12 @@ renames (`settle`).
 
 Without a manifest there is a plain dump.rdb, possibly from redis-server, and each shard loads the
 keys of its own slots from it. Shards read each other's files in the same way if the shard count or
-the slots have changed, and all files if the key groups have. A slot that was migrating key by key
-(router/control/topology/shard_ports/open_slots) has keys in two files, and its owner loads them
-from both.
+the slots have changed. Each reads all files if the key groups (rules that give keys an implied hash
+tag by prefix) have changed. A slot that was migrating key by key
+(router/control/topology/shard_ports/open_slots) has keys in two files, and its owner loads both.
 
-Beside a manifest, the plain file is our merged copy or an operator's backup; see merged_copy.py.
+If there is a manifest too, dump.rdb is either the server's merge of the shards' files or an
+operator's backup; see merged_copy.py.
 """
 
 from __future__ import annotations
@@ -292,9 +293,10 @@ def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
 
 
 def _open_counting(directory: Path, name: str, manifest: Manifest | None) -> Iterator[BinaryIO]:
-    """Yield the current snapshot's open files: one per shard, or only dir/`name`.
+    """Open and yield the RDB files that startup would load, normally one per shard.
 
-    The latter applies without a manifest, or if that file was restored. Raises OSError.
+    Yield only `directory`/`name` if there is no manifest, or if that file overrides the shards'
+    files, for example because an operator put a backup there. Raises OSError.
     """
     if manifest is None or is_restored(directory, name):
         yield (directory / name).open("rb")

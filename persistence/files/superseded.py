@@ -1,4 +1,4 @@
-"""Moves aside dir/dbfilename or the shards' RDB files when the two disagree.
+"""Moves aside either dir/dbfilename or the shards' RDB files, when they hold different snapshots.
 
 Nothing here deletes data.
 """

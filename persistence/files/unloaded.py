@@ -1,8 +1,8 @@
-"""Tracks data on disk that the server has not loaded because of `appendonly`.
+"""Tracks an RDB snapshot or AOF on disk that startup skipped because of the `appendonly` setting.
 
-shardctl import and restore leave dir/unloaded-data, since file times cannot show that an old
-backup is the wanted data. It holds "rdb" or "aof" and a fingerprint of those files, and applies
-until they are loaded, overwritten or deleted.
+shardctl import and restore write the marker dir/unloaded-data, since file times cannot show that an
+old backup is the wanted data. The marker holds "rdb" or "aof" and a fingerprint of the data files,
+and applies until those files are loaded, overwritten or deleted.
 """
 
 from __future__ import annotations

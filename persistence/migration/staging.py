@@ -1,7 +1,8 @@
-"""Writes a large value to the AOF while it arrives, so that its commit only has to log a RENAME.
+"""Logs a large value to the AOF piece by piece, while it arrives from another shard.
 
-The pieces build a *staging key*, which exists only in one incr file. A rollback or the end of the
-transaction logs a DEL for it. After a crash, replay deletes it at the end of that file.
+The pieces build a temporary *staging key*, which exists only in one incr file, so the commit only
+has to log a RENAME. A rollback or the end of the transaction logs a DEL for that key. After a
+crash, replay deletes the key at the end of that file.
 """
 
 from __future__ import annotations

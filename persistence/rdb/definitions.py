@@ -1,7 +1,8 @@
-"""The definitions that every shard stores beside its keys: function libraries and search indexes.
+"""Packs and unpacks "definitions": the function libraries and search indexes that every shard has.
 
-They travel together as a list of texts. A library is its source. All indexes are one more text: a
-marker and the commands that recreate them, which an RDB file holds in an aux field.
+Definitions are passed around as one list. Each library is an item that holds its source code. All
+indexes share one more item: a marker, then the commands that recreate them. An RDB file stores
+those commands in an aux field.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Merges the shards' RDB files into one while the shards are still writing them.
 
-The files take turns. Each turn copies whole records and selects their database first, so little is
-left to do when the last shard finishes. Each file's checksum is verified on the way.
-The records are read through a mapping, so each byte is copied once and checksummed once.
+The merge copies from each file in turn, so little is left to do when the last shard finishes. Each
+turn selects the right database and then copies whole records. Each file's checksum is verified on
+the way. The files are memory-mapped, so each byte is copied once and checksummed once.
 """
 
 from __future__ import annotations
