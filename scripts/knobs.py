@@ -1,8 +1,9 @@
-"""List the knobs (protocol/knobs.py), and the sides of each that tests have taken.
+"""List the knobs: thresholds that select one of two code paths (protocol/knobs.py).
 
 python -m scripts.knobs [REPORT_FOLDER]
 
-With a folder, the exit code is 1 unless both sides of every knob were taken.
+Given the report folder of a test run, also show which paths the tests took. The exit code is then 1
+unless they took both paths of every knob.
 """
 
 from __future__ import annotations

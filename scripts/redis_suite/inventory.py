@@ -1,4 +1,4 @@
-"""List the tests in a unit's Tcl source, and decide which of them to skip.
+"""List the tests in a unit (a Tcl file of the Redis test suite), and decide which to skip.
 
 The suite prints nothing for tests inside a skipped or aborted block, so only the source can tell
 how many there are.

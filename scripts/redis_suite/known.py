@@ -1,4 +1,4 @@
-"""Which Redis tests are skipped, and why others fail.
+"""List the Redis tests that are skipped or known to fail, with the reasons.
 
 The keys of these tables are regexes, except in the table of tags.
 """

@@ -1,4 +1,4 @@
-"""Turn a unit's log into passed, failed, skipped and unreached tests."""
+"""Parse the log of one Redis test file into passed, failed, skipped and unreached tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Run units in parallel, each in a private copy of the suite, and save their output."""
+"""Run Redis test files in parallel, each in a private copy of the suite, and save their output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The references of the commands and directives, from their declarations.
+"""Generate the reference pages for commands and config directives from their declarations.
 
 The directives' descriptions and their order are written by hand in directives.md, and are kept.
 """

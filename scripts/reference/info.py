@@ -1,4 +1,4 @@
-"""The reference of INFO: the fields of a running server, with the descriptions in fields.py."""
+"""Generate the INFO reference page from a running server and the descriptions in fields.py."""
 
 import re
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The Markdown that the reference pages share."""
+"""Format Markdown titles, tables and lists of names for the reference pages."""
 
 from collections.abc import Iterable, Iterator
 

@@ -1,4 +1,4 @@
-"""The reference of /metrics and the dashboard's alerts, from the dashboard's own collectors."""
+"""Generate the reference for /metrics and the dashboard's alerts from the dashboard's own code."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""The text of each reference page."""
+"""Generate the text of every page in docs/reference/."""
 
 from pathlib import Path
 

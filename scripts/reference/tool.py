@@ -1,4 +1,4 @@
-"""The reference of shardctl, from its parser."""
+"""Generate the shardctl reference page from its argument parser."""
 
 from collections.abc import Iterable, Iterator
 
