@@ -1,1 +1,1 @@
-"""The operator's command line: a client of the server's public ports."""
+"""shardctl, the command-line tool that administers a server through its public ports."""

@@ -1,4 +1,4 @@
-"""`python -m shardctl` in the source tree; installed, the command is `shardctl`."""
+"""Runs shardctl as `python -m shardctl`, the source tree's equivalent of the installed command."""
 
 from shardctl.main import main
 

@@ -1,6 +1,6 @@
-"""Decides which servers may be backed up to a destination.
+"""Decides which servers may be backed up to a destination (a backup directory or S3 prefix).
 
-If two datasets shared a destination, the retention of each would delete the other's objects.
+If two datasets shared a destination, expiring the old backups of one would delete the other's.
 """
 
 from __future__ import annotations

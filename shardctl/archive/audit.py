@@ -1,4 +1,4 @@
-"""Compares what a follower believes it has stored with what the store really holds."""
+"""Checks that the objects that a continuous backup has uploaded are still stored and intact."""
 
 from __future__ import annotations
 

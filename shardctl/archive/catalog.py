@@ -1,8 +1,9 @@
 """Works out which replication offsets can be restored from a set of backup objects. No I/O.
 
 A history is the stream of one replication ID. Histories form a tree: after a promotion, the new
-replication ID shares its parent's bytes up to the branch offset. Adjacent segments are merged, so a
-catalog's size depends on the number of gaps and not on the length of the stream.
+replication ID shares its parent's bytes up to the branch offset. The ranges of adjacent segments
+(stored pieces of the stream) are merged, so a catalog's size depends on the number of gaps in the
+stream and not on the length of the stream.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ class Catalog:
             self.add(entry)
 
     def add(self, entry: Entry) -> None:
-        """Add an entry. O(log gaps), amortized"""
+        """Record a snapshot, a range of the stream, or the branch point or end of a history.
+
+        Amortized O(log n), where n is the number of gaps in the cataloged stream.
+        """
         self._latest = None
         if isinstance(entry, Snapshot):
             self.snapshots.add(entry)

@@ -1,7 +1,8 @@
-"""Merges segments into packs, and the small packs of each hour into larger ones.
+"""Merges a backup's small pieces of replication stream (segments) into larger objects (packs).
 
-An object is deleted only after a newer one with all its bytes and marks has been read back and
-indexed. That makes it safe for two followers to compact at once.
+The small packs of each hour are merged again. An object is deleted only after a newer one with all
+its bytes and marks (pairs of time and offset) has been read back and indexed. That makes it safe
+for two backup processes to compact at once.
 """
 
 from __future__ import annotations

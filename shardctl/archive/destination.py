@@ -1,4 +1,7 @@
-"""A follower's destination: what it has spooled and stored, and the uploads, audits and pruning."""
+"""Manages a continuous backup's store: uploads objects, audits them and deletes expired ones.
+
+It tracks which objects are already stored, and which wait in the spool, a queue on local disk.
+"""
 
 from __future__ import annotations
 

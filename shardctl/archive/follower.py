@@ -1,7 +1,8 @@
-"""The backup follower: copies a server's snapshots and replication stream to a store.
+"""Runs the backup follower, which copies a server's snapshots and replication stream to a store.
 
-Each job has a thread, and retries on its own: the audit, the stream, time marks, later snapshots,
-two upload queues, and compaction with retention. All durable state is in the store and the spool.
+Each job has a thread and retries on its own: auditing the store, receiving the stream, recording
+the server's offset over time, taking later snapshots, uploading (two queues), and compacting and
+expiring objects. All durable state is in the store and in the spool, the upload queue on disk.
 """
 
 from __future__ import annotations

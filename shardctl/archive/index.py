@@ -1,8 +1,10 @@
-"""The index: a copy of the listing of packs/, so that a reader or a new follower need not list it.
+"""Maintains a backup's index: an object that lists packs/, so that readers need not list it.
 
-An index is immutable. Its writer lists the indexes, then the packs, stores a new index, and only
-then deletes the listed ones and what the packs replace. Two writers may leave two indexes, so a
-reader takes their union. It must list the other objects first, or a segment could slip past it.
+A pack is an object merged from segments, which are pieces of the replication stream. An index is
+immutable. A writer lists the indexes, then the packs, and stores a new index. Only then does it
+delete the old indexes and the objects that the packs replace. Two writers may leave two indexes, so
+a reader takes their union. A reader must list the other objects before it reads the indexes, or it
+could miss a segment that is being merged.
 """
 
 from __future__ import annotations

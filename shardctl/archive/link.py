@@ -1,4 +1,4 @@
-"""A backup follower's connections to a server: the replication link, and time marks."""
+"""Connects a continuous backup to a server, to replicate it and to read its time and offset."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The immutable objects of an archive. docs/formats.md describes their names and contents.
+"""Names, writes and reads the immutable objects of a continuous backup (see docs/formats.md).
 
-A name holds all that a catalog needs. Times are the server's, in Unix milliseconds.
+The names alone are enough to work out what can be restored (catalog.py). Times come from the
+server's clock, in Unix milliseconds.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads an archive: the times that it covers, and the stream up to one of them."""
+"""Reads a continuous backup: the times it can restore, and the replication stream up to a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Turns an archive into the base and incr files of an AOF. Replaying that AOF expires no keys."""
+"""Converts a continuous backup into the base and incr files of an AOF.
+
+No keys expire while that AOF is replayed.
+"""
 
 from __future__ import annotations
 

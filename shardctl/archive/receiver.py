@@ -1,4 +1,4 @@
-"""Receives a server's replication stream and snapshots into the follower's spool."""
+"""Receives a server's replication stream and snapshots, and queues them on disk for upload."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Deletes the objects that no retained state needs.
+"""Deletes the backup objects that are not needed to restore any time in the retention period.
 
-The window is measured in covered time, back along the stream. So neither an outage nor a clock
-step expires anything. The last state of every history that has ended is kept as well.
+The period counts only time that the backup covers, going back along the replication stream. So
+neither an outage nor a clock jump expires anything. The last state of every replication ID that has
+ended is kept as well.
 """
 
 from __future__ import annotations

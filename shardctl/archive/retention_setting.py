@@ -1,4 +1,4 @@
-"""A destination's retention, stored there so that a restart without the option keeps it."""
+"""Stores a backup's retention period in the backup, so a restart without --retention keeps it."""
 
 from __future__ import annotations
 

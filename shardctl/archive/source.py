@@ -1,4 +1,4 @@
-"""The server that a follower copies: finding and admitting it, and reading its time marks."""
+"""Finds the server to back up, checks that it belongs to this backup, and samples its offset."""
 
 from __future__ import annotations
 

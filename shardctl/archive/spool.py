@@ -1,4 +1,4 @@
-"""Bounded disk space for objects that await upload, so that a slow store never stalls a sync."""
+"""Queues backup objects for upload in bounded disk space, so a slow store never stalls a sync."""
 
 from __future__ import annotations
 

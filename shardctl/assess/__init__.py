@@ -1,1 +1,1 @@
-"""shardctl assess: judges a Redis workload before a migration."""
+"""shardctl assess: estimates how a Redis workload would perform on shardis, before a migration."""

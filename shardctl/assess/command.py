@@ -1,4 +1,4 @@
-"""shardctl assess: the command line and the report."""
+"""Defines the options of `shardctl assess`, runs the assessment and prints its report."""
 
 from __future__ import annotations
 

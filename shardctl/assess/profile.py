@@ -1,7 +1,9 @@
-"""Turns MONITOR lines into totals, and into a sample of requests for the policy of `shards auto`.
+"""Turns MONITOR lines into workload totals and a sample of requests.
+
+The sample is input for the policy of `shards auto`, which chooses the shard count.
 
 A request is a command, a script with its "lua" lines, or a client's block from MULTI to EXEC.
-MONITOR shows no durations, so costs are rounded measurements.
+MONITOR shows no durations, so costs are estimated from constants, which are rounded measurements.
 """
 
 from __future__ import annotations

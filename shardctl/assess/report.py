@@ -1,6 +1,7 @@
-"""The result of shardctl assess.
+"""Builds the report of `shardctl assess`.
 
-It holds no values and no key names, except for the prefixes of the suggested key groups.
+The report holds no values and no key names, except for the prefixes in suggested key groups (rules
+that give keys an implied hash tag by prefix).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decides whether shardis would be faster, from the `shards auto` policy and estimated costs."""
+"""Decides whether shardis would run a sampled workload faster than Redis.
+
+It uses estimated request costs, and the policy by which `shards auto` chooses a shard count.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calling SHARDIS subcommands, also on a server that predates the command."""
+"""Calls SHARDIS admin subcommands, even on an older server that predates the SHARDIS command."""
 
 from __future__ import annotations
 

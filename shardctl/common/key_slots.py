@@ -1,4 +1,4 @@
-"""Hash slots in pure Python, so that shardctl runs without the compiled extensions.
+"""Computes hash slots in pure Python, so that shardctl runs without the compiled extensions.
 
 Tests compare this with the server's implementation in `protocol.slots`.
 """

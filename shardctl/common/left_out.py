@@ -1,4 +1,4 @@
-"""The keys that --skip-unsupported leaves out, for the reports of import and migrate."""
+"""Records the keys that --skip-unsupported skips, for the reports of `import` and `migrate`."""
 
 from __future__ import annotations
 

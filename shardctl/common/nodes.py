@@ -1,4 +1,4 @@
-"""The nodes of a Redis Cluster, as one of them reports them."""
+"""Lists the nodes of a Redis Cluster, as one of the nodes reports them."""
 
 from __future__ import annotations
 

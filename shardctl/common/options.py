@@ -1,4 +1,6 @@
-"""Shared by all subcommands: connection options, JSON output and exit codes.
+"""Defines the connection options, JSON output and exit codes that all subcommands share.
+
+The exit codes are:
 
 0  success, and everything is up
 1  a negative result: a process is down, no directive matches, or a slot is unassigned

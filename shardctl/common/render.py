@@ -1,4 +1,4 @@
-"""Terminal output: tables of processes, commands and slots. rich is imported lazily."""
+"""Prints tables of processes, commands and slots. The `rich` library is imported lazily."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server's replication state, parsed from INFO. It works for Redis and Valkey too."""
+"""Parses the replication state from the INFO of a shardis, Redis or Valkey server."""
 
 from __future__ import annotations
 

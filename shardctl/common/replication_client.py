@@ -1,4 +1,4 @@
-"""The replica's end of a replication link, for the backup follower and the migration relay."""
+"""Implements the replica's side of the replication protocol, for shardctl backup and migrate."""
 
 from __future__ import annotations
 

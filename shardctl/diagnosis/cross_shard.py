@@ -1,4 +1,4 @@
-"""How much of a server's work spans shards, for `shardctl doctor` and the dashboard."""
+"""Reports how much of a server's work spans shards, for `shardctl doctor` and the dashboard."""
 
 from __future__ import annotations
 

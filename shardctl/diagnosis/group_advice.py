@@ -1,4 +1,7 @@
-"""The key groups that `shardctl doctor` suggests, and how much data each would hold."""
+"""Suggests key groups for `shardctl doctor`, and estimates how much data each would hold.
+
+Key groups are rules that give keys an implied hash tag by prefix, so related keys share a shard.
+"""
 
 from __future__ import annotations
 

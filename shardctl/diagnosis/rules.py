@@ -1,7 +1,7 @@
-"""Recommends key group rules to an operator.
+"""Recommends key groups to an operator: rules that give keys an implied hash tag by prefix.
 
-They are the rules that `shards auto` would learn, generalized so that none contains an ID from a
-key name.
+These are the rules that a server with `shards auto` would learn from its traffic, generalized so
+that none contains an ID from a key name.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whether connections are spread unevenly over the workers, for `doctor` and the dashboard."""
+"""Detects connections spread unevenly over the I/O workers, for `doctor` and the dashboard."""
 
 from __future__ import annotations
 

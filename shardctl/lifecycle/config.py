@@ -1,4 +1,4 @@
-"""shardctl config: the configuration of a running server."""
+"""shardctl config: shows and changes the configuration of a running server."""
 
 from __future__ import annotations
 

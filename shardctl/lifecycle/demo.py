@@ -1,4 +1,4 @@
-"""shardctl demo: a throwaway deployment of each topology on this machine."""
+"""shardctl demo: runs a throwaway deployment of a chosen topology on this machine."""
 
 from __future__ import annotations
 

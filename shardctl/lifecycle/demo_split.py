@@ -1,4 +1,4 @@
-"""The script of `shardctl demo split`: a server splits and merges while a client keeps writing."""
+"""Runs `shardctl demo split`: a server adds and removes shards while a client keeps writing."""
 
 from __future__ import annotations
 

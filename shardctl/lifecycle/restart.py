@@ -1,4 +1,4 @@
-"""shardctl restart: a rolling restart of processes, while the others keep serving."""
+"""shardctl restart: restarts a server's processes one at a time, while the others keep serving."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A scan migration's progress, stored in a key on the target so that it is lost with the data."""
+"""Saves the progress of `shardctl migrate --mode scan` in a key on the target server.
+
+If the target loses the copied data, it therefore loses the recorded progress too.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compatibility checks before a migration. They change neither server."""
+"""Checks that the source and target of a migration are compatible, without changing either."""
 
 from __future__ import annotations
 

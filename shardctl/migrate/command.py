@@ -1,4 +1,4 @@
-"""shardctl migrate: the command line, the checks, and the choice of a mode."""
+"""Defines the options of `shardctl migrate`, runs its checks, and chooses the migration mode."""
 
 from __future__ import annotations
 

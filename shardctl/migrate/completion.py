@@ -1,4 +1,4 @@
-"""Final checks before "Done": the target is complete, searchable and persisted as configured."""
+"""Checks at the end of a migration that the target is complete, indexed and saved as configured."""
 
 from __future__ import annotations
 

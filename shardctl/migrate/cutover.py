@@ -3,8 +3,9 @@
     pause writes -> finish verifying -> fence the source -> catch up -> promote -> unpause
 
 The pause only keeps the data still for the comparison, and may time out. Safety comes from the
-fence: the source rejects every write before the offset that the target must reach is read.
-In a cluster the replicas are fenced too, so that a failover does not reopen it for writes.
+fence, which makes the source reject every write. The offset that the target must reach is read only
+after that. In a cluster the replicas are fenced too, so that a failover does not make the source
+writable again.
 """
 
 from __future__ import annotations

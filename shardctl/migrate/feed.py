@@ -1,4 +1,4 @@
-"""Replicates one primary of the source: its snapshot into a file, and its stream into the buffer.
+"""Replicates one primary of a migration's source: the snapshot to a file, the stream to a queue.
 
 This module needs the compiled extensions.
 """

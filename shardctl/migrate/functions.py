@@ -1,4 +1,4 @@
-"""The function libraries of a source, which each node of a cluster stores for itself."""
+"""Collects the function libraries of a migration's source. Each cluster node stores its own."""
 
 from __future__ import annotations
 

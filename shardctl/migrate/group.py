@@ -1,4 +1,4 @@
-"""Checks for a migration target that Sentinel monitors.
+"""Runs the extra checks that a migration needs when Sentinel monitors its target.
 
 Such a target must stay the primary, so it can be filled only with --mode scan.
 """

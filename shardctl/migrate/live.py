@@ -1,4 +1,4 @@
-"""The steps of a migration by replication: sync, verify and cut over."""
+"""Runs a migration by replication: syncs the target, verifies its data, and cuts over to it."""
 
 from __future__ import annotations
 

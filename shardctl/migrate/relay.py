@@ -1,6 +1,6 @@
-"""Merges the primaries of a source into one replication stream, which the target replicates.
+"""Merges the data of a migration's source primaries into one replication stream for the target.
 
-    primaries --PSYNC--> feeds --> merged snapshot, buffer <--PSYNC-- target
+    primaries --PSYNC--> feed.py --> merged snapshot, stream_buffer.py <--PSYNC-- target
 
 The target is a real replica, not a server that is sent commands. It therefore never expires a key
 whose TTL is extended by a write still in flight, and rejects other writers.

@@ -1,4 +1,4 @@
-"""Changes the target's role so that no restart can make it replicate the source again."""
+"""Makes a migration's target a replica, and ensures that once promoted it restarts as a primary."""
 
 from __future__ import annotations
 

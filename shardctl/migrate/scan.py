@@ -1,8 +1,8 @@
-"""The steps of a migration by SCAN, DUMP and RESTORE, for sources that forbid replication.
+"""Runs a migration by SCAN, DUMP and RESTORE, for sources that forbid replication.
 
-The first pass copies while the source takes writes, so it misses some. Once the operator has
-stopped the writers, a second pass compares every key in both directions and repairs differences.
-That pass counts only if the source's write counters stood still throughout.
+The first pass copies while the source takes writes, so it misses some of those writes. Once the
+operator has stopped the writers, a second pass compares every key in both directions and repairs
+differences. That pass counts only if the source's write counters stood still throughout.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks the source's search indexes, and recreates those that a sync has not brought."""
+"""Checks the source's search indexes, and recreates on the target any that the sync missed."""
 
 from __future__ import annotations
 

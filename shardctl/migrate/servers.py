@@ -1,4 +1,4 @@
-"""Connections to both ends of a migration."""
+"""Provides the clients for a migration's source and target servers, and its error types."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Settings that change how the data behaves, and that replication does not carry over."""
+"""Compares and copies the settings that affect how data behaves, as they are not replicated."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A byte queue on disk, so that a slow target never fills the source's replica buffers."""
+"""Queues the replication stream on disk, so a slow target cannot fill the source's buffers."""
 
 from __future__ import annotations
 

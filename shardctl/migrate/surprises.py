@@ -1,4 +1,7 @@
-"""Warns of what the source has and the target lacks, before clients notice it at the cutover."""
+"""Warns of differences between a migration's source and target that clients would notice.
+
+Examples are lower limits, commands that are no longer disabled, and an empty script cache.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a migration needs to know about time series: DUMP leaves out their compaction rules."""
+"""Compares time series in a migration, and recreates their compaction rules, which DUMP omits."""
 
 from __future__ import annotations
 

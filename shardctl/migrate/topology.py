@@ -1,4 +1,4 @@
-"""The servers that make up a migration's source: one primary, or the nodes of a cluster."""
+"""Finds the servers that make up a migration's source: one primary, or the nodes of a cluster."""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Compares keys on both servers, with bounded commands, while the source takes writes.
+"""Compares keys on a migration's source and target while the source takes writes.
+
+Each command does a bounded amount of work.
 
 A key that differs may simply have been written between the two reads. It is compared again after
-the target has caught up. The few that keep changing are left for the write pause of the cutover.
+the target has caught up. The few that keep changing are compared at the cutover, while writes are
+paused.
 """
 
 from __future__ import annotations

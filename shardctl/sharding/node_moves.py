@@ -1,4 +1,4 @@
-"""Moving slots between cluster nodes with SETSLOT and MIGRATE, which Redis nodes understand too."""
+"""Moves slots between cluster nodes with SETSLOT and MIGRATE, which Redis nodes understand too."""
 
 from __future__ import annotations
 

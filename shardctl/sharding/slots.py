@@ -1,4 +1,4 @@
-"""shardctl slots: which shard owns which hash slots, and where a key lives."""
+"""shardctl slots: shows which shard owns which hash slots, and where a key lives."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Recovers the dataset from before the last flush in a server's own AOF. The input is only read.
+"""Recovers the dataset as it was before the last flush command in a shardis server's AOF.
 
-Each shard is replayed up to its part of the flush. That needs no timestamps. Slots may have moved
-before or since, so each shard keeps only the keys that it owned at the time.
+Each shard's AOF is replayed up to that shard's part of the flush, so no timestamps are needed.
+Slots may have moved before or since, so each shard keeps only the keys that it owned at the time.
+The AOF files are only read.
 """
 
 from __future__ import annotations

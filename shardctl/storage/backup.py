@@ -1,4 +1,4 @@
-"""shardctl backup and restore: copies of a server's AOF, and continuous backups."""
+"""shardctl backup and restore: make and restore copies of a server's AOF, or continuous backups."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""shardctl backup --follow, --list and --verify."""
+"""Runs, lists and verifies continuous backups: shardctl backup --follow, --list and --verify."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The RDB formats of the servers that shardctl export can write for."""
+"""Describes the RDB format of each server version that `shardctl export` can target."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Copies the input of import without its unsupported types. Needs the compiled extensions."""
+"""Copies the input of `shardctl import`, leaving out keys of unsupported types.
+
+This module needs the compiled extensions.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""shardctl recover: shows why a server refuses its AOF files, and applies the operator's choice."""
+"""shardctl recover: shows why a server rejects its AOF files, and applies the chosen repair."""
 
 from __future__ import annotations
 

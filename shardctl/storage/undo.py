@@ -1,4 +1,4 @@
-"""shardctl undo: writes the keys of an earlier time back through a running primary."""
+"""shardctl undo: restores keys as they were at an earlier time, by writing to a running primary."""
 
 from __future__ import annotations
 

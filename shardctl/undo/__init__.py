@@ -1,1 +1,4 @@
-"""The parts of shardctl undo. They need the compiled extensions."""
+"""Implements `shardctl undo`, which restores keys from a backup into a running server.
+
+These modules need the compiled extensions.
+"""

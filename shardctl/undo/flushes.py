@@ -1,4 +1,4 @@
-"""Finds the flushes in a continuous backup."""
+"""Finds the FLUSHALL and FLUSHDB commands in a continuous backup."""
 
 from __future__ import annotations
 

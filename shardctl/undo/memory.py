@@ -1,4 +1,4 @@
-"""Checks that restored keys fit, so that the server evicts nothing for them."""
+"""Checks that the keys to be restored fit in the server's memory, so that it evicts nothing."""
 
 from __future__ import annotations
 

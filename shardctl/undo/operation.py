@@ -1,4 +1,4 @@
-"""Runs one undo: plans it, describes the plan to the operator, and carries it out."""
+"""Runs one `shardctl undo`: plans which keys to restore, shows the plan, and carries it out."""
 
 from __future__ import annotations
 

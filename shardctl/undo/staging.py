@@ -1,14 +1,16 @@
-"""Loads an undo's keys into unused databases, from which one script makes them visible.
+"""Stages the keys that `shardctl undo` restores in unused databases, then commits them by script.
 
-Each such database holds a marker, a hash with these fields:
+The commit moves the keys into their real databases. Each staging database holds a marker key, a
+hash with these fields:
 
-    owner   the client name of the undo. Once it has disconnected, another may clear the database.
-    token   the same, for as long as the keys may be committed
-    done    after the commit: which request it served
+    owner   the undo's client name. Once it disconnects, another undo may clear the database.
+    token   the same name, present for as long as the keys may be committed
+    done    after the commit: which undo request was committed
     left    after the commit: how many keys of the backup were not restored
-    keys:N  until the commit: fingerprints of the staged names, in chunks numbered from 0
+    keys:N  until the commit: fingerprints of the staged key names, in chunks numbered from 0
 
-An application may start to use the database at any time, so no other key is moved or deleted.
+An application may start to use a staging database at any time, so only staged keys are moved or
+deleted.
 """
 
 from __future__ import annotations

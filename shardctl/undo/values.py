@@ -1,4 +1,4 @@
-"""Turns the keys of a loaded backup into commands, and compares them with a server's."""
+"""Builds the commands that recreate a loaded backup's keys, and compares values with a server's."""
 
 from __future__ import annotations
 

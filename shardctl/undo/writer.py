@@ -1,4 +1,4 @@
-"""Sends the keys of an undo in batches, no faster than the replicas apply them."""
+"""Writes the keys that `shardctl undo` restores in batches, no faster than replicas apply them."""
 
 from __future__ import annotations
 
