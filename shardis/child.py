@@ -1,4 +1,4 @@
-"""The server process behind `shardis.Server`. It exits when the program that started it does.
+"""Runs the server process for `shardis.Server`, and exits when the program that started it does.
 
 Stdin is a pipe whose write end only that program holds, so it closes when the program exits, even
 on kill -9. The kernel then sends SIGTERM to this process, so no thread or timer has to watch it.

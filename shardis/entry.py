@@ -4,9 +4,9 @@ Package names such as `router` and `protocol` could clash with other projects, s
 in a subfolder of this package. Only our processes put that folder on their path, at the front, and
 their children inherit it. In the source tree, the packages are siblings of this one.
 
-Nesting the packages in the repository would lengthen every import. Remapping them with
-`package_dir` breaks Cython's cimport lookup, and compiled modules embed their names, so the wheel
-cannot rewrite imports either.
+The alternatives are worse. Nesting the packages in the repository would lengthen every import.
+Remapping them with `package_dir` breaks Cython's cimport lookup. Compiled modules embed their
+names, so the wheel cannot rewrite imports either.
 """
 
 from __future__ import annotations

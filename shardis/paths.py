@@ -1,4 +1,4 @@
-"""File paths and the module search path for a server that runs in a temporary directory."""
+"""Makes config paths absolute and builds PYTHONPATH for a server run in a temporary directory."""
 
 from __future__ import annotations
 
