@@ -1,4 +1,4 @@
-"""The server's entry point and its two kinds of front-end process: control/ and worker/.
+"""Contains the server's entry point, its control process (control/) and I/O workers (worker/).
 
-Only main.py and table.py import both.
+Only main.py and table.py import both subpackages.
 """

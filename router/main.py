@@ -1,6 +1,7 @@
 """The entry point of shardis-server: the router process.
 
-    arguments and file -> log -> listening sockets -> page, directory -> shards, workers -> serve
+    read arguments and config file -> open the log -> bind the listening sockets -> create shared
+    memory and the IPC directory -> start shards and workers -> serve
 
 The router imports everything up front, so that the processes it forks are ready in milliseconds. It
 keeps no threads and never uses ZeroMQ, so it can safely fork a replacement whenever one dies.

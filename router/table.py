@@ -1,4 +1,4 @@
-"""The server's full command table: all families, wherever they execute."""
+"""Builds the table of all commands, whether they run in a worker, a shard or the router."""
 
 from __future__ import annotations
 

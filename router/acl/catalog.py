@@ -1,4 +1,4 @@
-"""The commands that ACL rules can name: our own, plus those that only Redis has."""
+"""Lists the commands that ACL rules can name: ours, plus those that only Redis has."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ACL LOG: the denials of all processes, collected on demand."""
+"""Implements ACL LOG by collecting the denied requests from all processes on demand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The server's ACL users, as set by ACL commands, the configuration and the ACL file."""
+"""Manages the server's ACL users, as set by ACL commands, the configuration and the ACL file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `daemonize` and `pidfile` directives."""
+"""Implements the `daemonize` and `pidfile` directives."""
 
 from __future__ import annotations
 

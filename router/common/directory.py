@@ -1,4 +1,4 @@
-"""The private directory that holds a running server's IPC endpoints.
+"""Manages the private directory that holds a running server's IPC endpoints.
 
 The owning process holds a lock in it. The next server to start removes any directory that a killed
 server left behind.

@@ -1,4 +1,4 @@
-"""INFO's section names, and the sections that the router renders for workers."""
+"""Selects and formats INFO sections, and defines how the router passes them to workers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The server's listening sockets, bound exclusively by the router and shared by all workers.
+"""Binds the server's listening sockets exclusively in the router, for all workers to share.
 
 Because the router holds them, a worker's death loses no connection in the accept queue, and a
 second server on the same port fails at once.

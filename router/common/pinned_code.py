@@ -1,9 +1,9 @@
 """Keeps a running server on the code that it started with, when the installed files change.
 
 Importing search, JSON and their libraries at startup would multiply the idle memory, so they are
-imported on first use, possibly after `pip install`. `pin` therefore holds on to the modules that
-are not imported yet. Later imports, also in forked processes, read the installed file if it is
-unchanged, and the pinned one otherwise.
+imported on first use, possibly after `pip install`. `pin` therefore preserves ("pins") the files of
+modules that are not imported yet. Later imports, also in forked processes, read the installed file
+if it is unchanged, and the pinned one otherwise.
 
 Our own sources are copied, and other files are mapped, which keeps a deleted file alive at no cost
 in memory. A mapping does not survive an overwrite in place, as by `cp`. Add any library that is

@@ -1,4 +1,4 @@
-"""Files that stay readable after an installer deletes or replaces them."""
+"""Keeps files readable after an installer deletes or replaces them."""
 
 from __future__ import annotations
 

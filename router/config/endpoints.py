@@ -1,4 +1,4 @@
-"""Directives whose value is a list of HOST:PORT, and the checks of the availability directives."""
+"""Parses HOST:PORT lists, and checks `primary-port` and the sentinel directives for conflicts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The value of the `key-group` directive: "" if unset ("auto"), "none", or PREFIX N pairs."""
+"""Parses the `key-group` directive, whose rules give keys an implied hash tag by prefix.
+
+The value is "" if unset ("auto"), "none", or PREFIX N pairs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The directives of Redis's modules, and their older names in `loadmodule` and FT.CONFIG."""
+"""Defines the directives of Redis's modules, and their older `loadmodule` and FT.CONFIG names."""
 
 from __future__ import annotations
 

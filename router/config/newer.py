@@ -1,8 +1,9 @@
-"""Directives of Redis 7.4, Redis 8 and Valkey, so that their config files start this server.
+"""Lists directives of Redis 7.4, Redis 8 and Valkey, so that their config files load here.
 
-ALIASES work wherever a directive's name does. WITHOUT_EFFECT are valid in files and on the command
-line only; CONFIG REWRITE keeps their lines. A directive that restricts access or changes what
-clients see must be `refuses`, never `harmless`.
+A name in ALIASES works wherever the directive's own name does. Directives in WITHOUT_EFFECT are
+valid only in files and on the command line; CONFIG REWRITE keeps their lines. A directive that
+restricts access or changes what clients see must be marked `refuses` (only its default is
+accepted), never `harmless` (any value is ignored).
 """
 
 from __future__ import annotations

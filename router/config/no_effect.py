@@ -1,4 +1,4 @@
-"""Directives that are recognized, but have no effect.
+"""Lists the directives that are recognized but have no effect.
 
 After implementing one, delete its entry here and run `make reference`. Nothing else has to change
 for it to be accepted.

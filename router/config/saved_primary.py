@@ -1,7 +1,7 @@
 """Removes `replicaof` from the configuration that the next start will load.
 
-After a migration's cutover, a restart that replicated the source again would erase every write
-made since.
+This is needed after a migration from another server has completed. A restart that replicated that
+server again would erase every write made since the cutover.
 """
 
 from __future__ import annotations

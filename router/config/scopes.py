@@ -1,6 +1,6 @@
-"""Which directives the members of a group share, and which are local to each.
+"""Lists which directives the servers of a sentinel group share, and which are local to each.
 
-A directive that CONFIG SET cannot change is local. Every other one must be listed here.
+A directive that CONFIG SET cannot change is local. Every other directive must be listed here.
 """
 
 from __future__ import annotations

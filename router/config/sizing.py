@@ -1,4 +1,4 @@
-"""Default process counts: what `shards`, `io-workers 0` and `sched-batch auto` resolve to."""
+"""Computes the automatic values of `shards`, `io-workers 0` and `sched-batch auto`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The current configuration: loading, CONFIG GET, CONFIG SET and CONFIG REWRITE."""
+"""Holds the current configuration, loads it, and implements CONFIG GET, SET and REWRITE."""
 
 from __future__ import annotations
 

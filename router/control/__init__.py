@@ -1,4 +1,4 @@
-"""The control process: it supervises workers and shards and runs the admin commands.
+"""The control process (the "router") supervises workers and shards, and runs admin commands.
 
 It is never on the hot path, and never imports router/worker.
 """

@@ -1,7 +1,8 @@
 """Builds the components of the control process, each from those built before it.
 
-Events travel the other way, from the supervisor to the components above it. They go through the
-methods at the end of `Assembly`, which are only called once everything is built.
+Events flow in the opposite direction: from the supervisor to components that are built after it.
+They go through the methods at the end of `Assembly`, which are only called once everything is
+built.
 """
 
 from __future__ import annotations

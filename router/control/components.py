@@ -1,7 +1,7 @@
-"""The parts of the control process that admin commands and INFO sections can ask for.
+"""Lists the parts of the control process that admin commands and INFO sections can use.
 
-Such a function has one parameter for each component that it uses, named as here, and ignores the
-rest with `**_`. mypy checks the names and types against `Components`:
+A command handler or INFO section function has one parameter for each component that it uses, named
+as here, and ignores the rest with `**_`. mypy checks the names and types against `Components`:
 
     async def last_save(call: Call, saver: Saver, **_: object) -> None: ...
 """

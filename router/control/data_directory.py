@@ -1,7 +1,8 @@
 """Follows the data directory when it, or one of its parents, is renamed.
 
-As in Redis, `dir` is the working directory, whatever its name. Our processes exchange absolute
-paths, so the router checks the name before it uses the files, and translates the stored paths.
+As in Redis, `dir` is the working directory, even after a rename. But our processes exchange
+absolute paths. So before the router uses the files, it checks the directory's current path, and
+translates the paths that it has stored.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The code that the control process runs in its children."""
+"""Defines `Program`, which holds the entry points of the child processes and the command table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Keeps the router's part of the status board current (actors/ipc/status_board)."""
+"""Publishes the router's state to shared memory (actors/ipc/status_board).
+
+Workers answer INFO, ROLE and CONFIG GET from that state.
+"""
 
 from __future__ import annotations
 

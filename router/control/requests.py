@@ -1,4 +1,4 @@
-"""Requests that workers and shards send to the control process."""
+"""Routes requests from workers and shards to the control process component that answers them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Applying CONFIG SET to the control process itself."""
+"""Applies CONFIG SET to the control process itself."""
 
 from __future__ import annotations
 

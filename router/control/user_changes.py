@@ -1,4 +1,4 @@
-"""Applies a change of ACL users or shared settings to all processes, and to the whole group."""
+"""Applies changed ACL users or shared settings to all processes, and across the sentinel group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The worker's logic beyond parsing and routing, independent of sockets; see `Host`.
+"""Implements a worker's logic, other than parsing and routing, without sockets; see `Host`.
 
 A worker process (router/worker/worker.py) adds listeners, ZeroMQ links and the control link. The
 simulation (tests/sim) adds in-memory links and a loop with simulated time. Both run this code.

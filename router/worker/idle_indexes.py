@@ -1,6 +1,6 @@
 """Drops the TEMPORARY search indexes that have been idle on all shards for their timeout.
 
-The first shard keeps reporting that it has candidates, so a failed attempt needs no retry here.
+A failed attempt needs no retry here, because the first shard keeps reporting its idle indexes.
 """
 
 from __future__ import annotations

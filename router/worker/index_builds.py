@@ -1,7 +1,7 @@
 """Delays a search query while a shard is building its index.
 
 A shard that received the query would finish the build first, and block all its clients meanwhile. A
-delayed query is not yet admitted, so pauses, saves and slot migrations do not wait for it.
+delayed query does not count as in flight, so pauses, saves and slot migrations do not wait for it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A worker's duties under `cluster-member server`.
+"""Follows changes of the cluster's state, and deletes the keys of slots that this node has lost.
 
-It follows changes of the cluster view, and deletes the keys of slots that this node has lost.
+A worker does this with `cluster-member server`, which makes the whole server one cluster node.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The I/O worker process: connections, sessions and the slow paths, on one uvloop."""
+"""Runs an I/O worker process, which serves client connections on one uvloop event loop.
+
+This module handles connections, sessions and the work outside the hot path.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""The router's side of the cluster bus, imported only with `cluster-member server`."""
+"""Connects the router to the process that speaks the Redis Cluster bus protocol.
+
+Imported only with `cluster-member server`, which makes the whole server one cluster node.
+"""

@@ -1,4 +1,4 @@
-"""The router's interface to the cluster bus: its lifecycle, its configuration and its commands."""
+"""Starts, stops and configures the cluster bus process, and forwards commands to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The operations on workers and shards that the bus of a `cluster-member server` node needs."""
+"""Acts on workers and shards for the cluster bus, when the whole server is one cluster node.
+
+It publishes the cluster's state, counts and deletes keys, and relays pub/sub messages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Starts the bus process, and restarts it when it dies."""
+"""Starts the cluster bus process, and restarts it when it dies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Applies the role and view that the cluster bus assigns, and reports replication state to it."""
+"""Applies the primary or replica role and the cluster state that the cluster bus assigns.
+
+It also reports this server's replication state to the bus.
+"""
 
 from __future__ import annotations
 

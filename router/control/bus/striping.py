@@ -1,4 +1,4 @@
-"""The initial slot-to-shard map of a `cluster-member server` node."""
+"""Interleaves a new cluster node's slots across its shards (`cluster-member server`)."""
 
 from __future__ import annotations
 

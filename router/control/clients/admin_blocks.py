@@ -1,12 +1,13 @@
 """Runs an EXEC that contains admin commands while nothing else runs in the server.
 
-Admin commands change or read state that locks on keys do not cover. So before such a block takes
-its locks, the router suspends all other clients, expiry and the primary's stream, and waits for the
-commands in flight. Suspended commands are admitted afresh afterwards, so they meet only the pause,
-role, ACLs and configuration that the block has left. sessions/host/admin_blocks is the other end.
+Admin commands change or read state that key locks do not cover. So before such a MULTI/EXEC block
+takes its locks, the router suspends all other clients, expiry and the primary's replication stream,
+and waits for the commands in flight. Suspended commands are checked again afterwards, against the
+pause, role, ACLs and configuration that the block has left. The side that serves the clients is in
+sessions/host/admin_blocks.
 
-A block that only observes, as monitoring clients send, must not cost the others much. Such blocks
-are spaced out, and give up their isolation when a process is slow.
+A block that only reads state, such as one from a monitoring client, must not delay other clients
+much. Such blocks are spaced out, and give up their isolation when a process is slow.
 """
 
 from __future__ import annotations

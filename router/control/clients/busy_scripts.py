@@ -1,4 +1,4 @@
-"""The scripts that are past busy-reply-threshold, as the shared page shows them."""
+"""Finds scripts that have run past busy-reply-threshold, by reading shared memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The router's CLIENT PAUSE state, which applies to the whole server."""
+"""Tracks the CLIENT PAUSE state in the router. A pause applies to the whole server."""
 
 from __future__ import annotations
 

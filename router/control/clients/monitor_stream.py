@@ -1,7 +1,7 @@
 """MONITOR: merges the commands of all processes into one chronological stream.
 
-Each process buffers its own lines (sessions/stats/feed). While a MONITOR client is connected, the
-router runs rounds for as long as there are lines:
+Each process buffers its own MONITOR lines (sessions/stats/feed). While a MONITOR client is
+connected and there are lines, the router repeats these steps, called a round:
 
 1. All processes send their lines, which include everything that ran before the round began.
 2. The lines are merged by time. Those from after the start of the round wait for the next one.

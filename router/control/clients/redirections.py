@@ -1,4 +1,4 @@
-"""Finds the process of a CLIENT TRACKING REDIRECT target; see sessions/push/redirects.py."""
+"""Finds the process that serves a CLIENT TRACKING REDIRECT target (sessions/push/redirects)."""
 
 from __future__ import annotations
 

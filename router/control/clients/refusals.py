@@ -1,9 +1,10 @@
-"""The commands that all processes currently refuse.
+"""Decides which commands all processes must currently refuse.
 
-All commands are refused while data loads, writes after a disk error, and whatever the replication
-state rules out.
+All commands are refused while data loads, and writes are refused after a disk error. The
+replication state can rule out further commands.
 
-When a single shard restarts, the topology causes only its own keys to be refused.
+When a single shard restarts, only commands on its keys are refused. The published topology takes
+care of that.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The CLUSTER subcommands that change slot ownership, and CLUSTER SLOT-STATS.
+"""Implements the CLUSTER subcommands that change slot ownership, and CLUSTER SLOT-STATS.
 
-See router/control/topology/shard_ports. On the main port they act for the first
-node, as all CLUSTER subcommands do.
+Each shard appears as a cluster node with its own port (router/control/topology/shard_ports). On the
+server's main port, these subcommands act for the first node, as all CLUSTER subcommands do.
 """
 
 from __future__ import annotations

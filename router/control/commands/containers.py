@@ -1,4 +1,4 @@
-"""The admin commands that have only subcommands."""
+"""Declares the admin commands that only group subcommands and do nothing themselves."""
 
 from protocol.errors import unknown_subcommand
 from router.control.admin import Call, admin_command

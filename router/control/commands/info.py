@@ -1,4 +1,4 @@
-"""INFO. Its sections are in router/control/info."""
+"""Implements the INFO command. Its sections are built in router/control/info."""
 
 from __future__ import annotations
 

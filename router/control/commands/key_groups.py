@@ -1,4 +1,7 @@
-"""SHARDIS KEY-GROUPS, SET-KEY-GROUPS and REGROUP: the server's side of `shardctl key-groups`."""
+"""Implements SHARDIS KEY-GROUPS, SET-KEY-GROUPS and REGROUP, for `shardctl key-groups`.
+
+Key groups are rules that give keys an implied hash tag by prefix.
+"""
 
 from __future__ import annotations
 

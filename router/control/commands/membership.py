@@ -1,4 +1,7 @@
-"""CLUSTER subcommands that need `cluster-member server`, where the bus process answers them."""
+"""Forwards CLUSTER subcommands to the cluster bus process.
+
+They need `cluster-member server`, which makes the whole server one node of a Redis Cluster.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Valkey 9's CLUSTER MIGRATESLOTS commands, which move whole slots with their keys.
 
-On a shard's port they apply to that node's slots, and on the main port to those of all nodes.
+On a shard's own port, where the shard acts as a cluster node, they apply to that shard's slots. On
+the server's main port, they apply to the slots of all shards.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""MODULE: the built-in modules are listed, and no others can be loaded."""
+"""Implements MODULE, which lists the built-in modules and refuses to load others."""
 
 from __future__ import annotations
 

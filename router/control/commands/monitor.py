@@ -1,4 +1,4 @@
-"""MONITOR: see router/control/clients/monitor_stream.py."""
+"""Implements the MONITOR command. router/control/clients/monitor_stream.py builds its output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE."""
+"""Implements SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """SCRIPT KILL, FUNCTION KILL and FUNCTION STATS, which act on running scripts.
 
-A process with a busy script handles no messages. It publishes its state in the shared page, and
-polls that page for a kill request.
+A process with a busy script handles no messages. It therefore publishes its state in shared memory,
+and polls that memory for a kill request.
 """
 
 from __future__ import annotations

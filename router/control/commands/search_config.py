@@ -1,4 +1,4 @@
-"""FT.CONFIG: the search-* directives under their older names."""
+"""Implements FT.CONFIG, which exposes the search-* directives under their older names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""SHARDIS SHARE, and the SCRIPT subcommands that the router runs in a group."""
+"""Implements the commands that keep the servers of a sentinel group in sync.
+
+SHARDIS SHARE exchanges ACL users, settings and scripts. SCRIPT LOAD and SCRIPT FLUSH run in the
+router, so that they reach all servers.
+"""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""Holds all shards at one point in time, with no transaction half done.
+"""Pauses all shards at one point in time, with no transaction half done.
 
-The point is a position in the global order (actors/ipc/rounds). Each shard requests its whole-shard
-lock there, like a transaction that needs all shards. The barrier thus waits only for earlier
-requests, which never wait for it, so traffic can neither deadlock with it nor starve it.
+Workers number each batch of requests from a shared counter, and shards admit the batches in that
+order (actors/ipc/rounds). The barrier takes one position in this order. Each shard requests its
+whole-shard lock there, like a transaction that needs all shards. The barrier thus waits only for
+earlier requests, which never wait for it, so traffic can neither deadlock with it nor starve it.
 
-The router sends no rounds. It announces a position far ahead of the counter instead, and advances
-the counter to it once every shard knows.
+The router sends no batches itself. It announces a position far ahead of the counter instead, and
+advances the counter to that position once every shard knows it.
 """
 
 from __future__ import annotations

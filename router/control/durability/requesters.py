@@ -1,6 +1,7 @@
-"""Lets the nodes of a cluster share one BGSAVE or BGREWRITEAOF.
+"""Lets one BGSAVE or BGREWRITEAOF answer the requests sent to several shards' ports.
 
-Cluster clients send these commands to every node, but the first one already covers all shards.
+Cluster clients see each shard as a node, and send these commands to every node. The first request
+already covers all shards.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The ACL users, settings and scripts that the members of a group share.
+"""Keeps ACL users, settings and scripts the same on all servers of a sentinel group.
 
 See "Shared configuration" in docs/internals/replication.md.
 """

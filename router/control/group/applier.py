@@ -1,4 +1,4 @@
-"""Puts the group's changes into effect in this server's processes."""
+"""Applies the changes shared within a sentinel group to this server's processes."""
 
 from __future__ import annotations
 

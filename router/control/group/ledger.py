@@ -1,4 +1,7 @@
-"""A last-writer-wins map. Copies converge in whatever order they merge. No I/O.
+"""Implements the ledger: a map of the users, settings and scripts that a sentinel group shares.
+
+Each server (member) has a copy. The last writer wins, so copies converge in whatever order they
+merge. No I/O. The keys and their values are:
 
 set NAME          a directive's value
 user NAME FACET   one part of an ACL user; see users.py
@@ -6,7 +9,7 @@ login HASH        a masteruser and masterauth that members have used
 script SHA1       a script's text
 flush             the last SCRIPT FLUSH, which removes all earlier scripts
 edit KEY          a fingerprint of the value that the last edit to a file gave KEY
-settled           all members have stored the changes up to this entry's stamp
+settled           all members have stored the changes up to this entry's timestamp
 """
 
 from __future__ import annotations

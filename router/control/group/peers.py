@@ -1,8 +1,11 @@
-"""Exchanges the ledger with the other members, through SHARDIS SHARE.
+"""Syncs the ledger with the other servers of a sentinel group, through SHARDIS SHARE.
+
+The ledger is the replicated map of shared ACL users, settings and scripts. Its index has hashes in
+place of the values. A server's view has a hash of each user and setting that is in effect.
 
 Requests and replies are JSON objects. The first request of an exchange has only the digests of the
-ledger and of the view. Where they differ, the reply has the index or the view, and a second request
-then sends `entries` and lists the keys that it `wants`.
+ledger and of the view. Where they differ, the reply has the index or the view. A second request
+then sends `entries`, and lists the keys that it needs in `wants`.
 """
 
 from __future__ import annotations

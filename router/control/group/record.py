@@ -1,4 +1,7 @@
-"""A member's stored copy of the ledger, and what it last saw in its own config and ACL files."""
+"""Stores this server's copy of the users, settings and scripts that its sentinel group shares.
+
+It also records what the server last saw in its own config and ACL files, to detect edits.
+"""
 
 from __future__ import annotations
 

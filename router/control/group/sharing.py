@@ -1,4 +1,4 @@
-"""Keeps ACL users, settings and scripts the same on all members of a group.
+"""Keeps ACL users, settings and scripts the same on all servers (members) of a sentinel group.
 
 Commands write their changes to the ledger, a replicated map that every member stores and applies.
 """

@@ -1,4 +1,7 @@
-"""Connects a member's ledger with its ACL users and its configuration. No I/O."""
+"""Reconciles this server's ACL users and configuration with the ledger. No I/O.
+
+The ledger is the replicated map of the users, settings and scripts that a sentinel group shares.
+"""
 
 from __future__ import annotations
 

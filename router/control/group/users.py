@@ -1,4 +1,4 @@
-"""ACL users in the ledger. No I/O.
+"""Converts ACL users to and from entries of the ledger, a sentinel group's shared map. No I/O.
 
 A user is stored as *facets*: its existence, its on/off flag, its permissions and each password. A
 change writes only the facets that it alters, so one made on a stale copy cannot undo a revocation.

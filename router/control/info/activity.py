@@ -1,4 +1,4 @@
-"""INFO stats, and the other sections that count commands, errors and latencies."""
+"""Builds INFO's stats section, and the sections that count commands, errors and latencies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The input of INFO's sections, and how it is collected from all processes."""
+"""Collects from all processes the stats that INFO's sections are built from."""
 
 from __future__ import annotations
 

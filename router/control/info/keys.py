@@ -1,4 +1,4 @@
-"""INFO keyspace, and the other sections about keys and slots."""
+"""Builds INFO's keyspace section, and the other sections about keys and slots."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""INFO memory."""
+"""Builds INFO's memory section."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""INFO persistence."""
+"""Builds INFO's persistence section."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""INFO cpu, shards, workers and router."""
+"""Builds INFO's cpu, shards, workers and router sections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""INFO server, clients, replication, cluster and modules."""
+"""Builds INFO's server, clients, replication, cluster and modules sections."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Applies CONFIG SET to the listening sockets and certificates of the main port and shard ports.
+"""Applies CONFIG SET to the listening sockets and TLS certificates, including the shards' own.
 
-stage (bind and load; may fail) -> config updated -> commit (processes switch over) -> +OK
+First `stage` binds the sockets and loads the certificates, which may fail. Then the configuration
+is updated, the commit switches all processes over, and the client gets +OK.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Recovering the runtime state of an older server that does not hand it over.
+"""Reads runtime config and ACL changes during an upgrade, if the old server cannot send them.
 
 The new process connects to the old one as the default user, with the configured password if there
-is one, and reads CONFIG GET and ACL LIST. The old server does not know what it loaded, so a
-difference counts as a runtime change unless the file that sets it was modified after it started.
+is one, and reads CONFIG GET and ACL LIST. The old server does not remember what it loaded. So a
+value that differs from the file counts as a runtime change, unless that file was modified after the
+old server started.
 
 If the old server denies access that the new configuration would grant, it was locked down at run
 time. The upgrade is then refused, because it would lift that protection.

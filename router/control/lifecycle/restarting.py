@@ -1,4 +1,4 @@
-"""Planned restarts of single processes, without losing data or commands.
+"""Restarts single workers or shards on request, without losing data or commands.
 
     worker  stops accepting, and closes each client between two commands (sessions/host/draining).
             A client that reconnects gets another worker, or waits for the replacement

@@ -1,12 +1,12 @@
-"""Directives and ACL users changed at run time, carried across an upgrade.
+"""Carries the directives and ACL users that were changed at run time across an upgrade.
 
 The new process reads the configuration files again, then does a three-way merge of each directive
 and user that was changed at run time:
 
 - If the file still says what the old process loaded or last wrote, the runtime value is kept.
 - If the entry was edited too, the file wins and the conflict is logged.
-- A conflict never leaves a user without a password who had one, or was disabled or deleted.
-- With sentinel-group, the role is always kept.
+- If a user had a password, or was disabled or deleted, a conflict never makes it passwordless.
+- With sentinel-group, the current primary or replica role is always kept.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The new server's side of a live upgrade. The old side is router/control/lifecycle/upgrade_old.
+"""Runs the new server's side of a live upgrade. upgrade_old.py runs the old server's side.
 
 The two exchange JSON messages, one per packet, over a socket pair that the new process inherits:
 

@@ -1,4 +1,4 @@
-"""The old server's side of a live upgrade, during which new connections wait.
+"""Runs the old server's side of a live upgrade, during which new connections wait.
 
     prepare     start the program again with the same command line. It receives the listening
                 sockets, and reports when its configuration is valid and its imports are done

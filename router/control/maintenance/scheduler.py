@@ -5,7 +5,8 @@ of a slot migration, starves no other. The scheduler only makes operations wait.
 refuse or postpone instead, such as BGSAVE, asks `in_use` first.
 
 An operation may run others as its steps: a restart reloads a shard, and pauses it to do so. To rule
-out deadlocks, a step may only need resources that are declared after all those already held.
+out deadlocks, a step may only request resources that come later in `Resource` than all the
+resources already held.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Startup log output: version, warnings, logo and endpoints."""
+"""Logs the startup banner: version, warnings, logo and listening addresses."""
 
 from __future__ import annotations
 

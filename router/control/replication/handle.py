@@ -1,4 +1,7 @@
-"""Starts the replicator process on first use, sends it orders, and keeps its last status."""
+"""Controls the replicator, the child process that handles replication connections.
+
+It starts that process on first use, sends it requests, and keeps its last reported status.
+"""
 
 from __future__ import annotations
 

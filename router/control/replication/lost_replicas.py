@@ -1,4 +1,4 @@
-"""The replicas that were online and have neither returned nor been replaced."""
+"""Tracks the replicas that went offline and have neither returned nor been replaced."""
 
 from __future__ import annotations
 

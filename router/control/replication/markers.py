@@ -1,4 +1,4 @@
-"""Small files in the data directory that carry replication state across restarts."""
+"""Reads and writes the marker files that carry replication state across restarts."""
 
 from __future__ import annotations
 

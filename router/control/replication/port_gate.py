@@ -1,6 +1,7 @@
-"""Keeps a group member's primary-port closed while it is not the primary and cannot relay to it.
+"""Closes `primary-port` while this server is not the primary and cannot relay clients to it.
 
-A refused connection sends a client on to another server, whereas an accepted one would time out.
+On any server of a sentinel group, that port leads to the current primary. A refused connection
+makes a client try another server, whereas an accepted one would time out.
 """
 
 from __future__ import annotations

@@ -4,7 +4,8 @@
 latest role in force, with writes paused:
 
     demotion   finish commands in flight, unblock clients, stop expiry, drain the stream, connect
-    promotion  finish the current round, switch ids, start the stream, resume expiry
+    promotion  finish applying the primary's current batch, switch replication IDs, start the
+               replication stream, resume expiry
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hands a group's primary role to a replica before an operation that would stall the server."""
+"""Fails over to a replica before an operation that would stall a sentinel group's primary."""
 
 from __future__ import annotations
 

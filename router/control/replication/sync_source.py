@@ -1,4 +1,4 @@
-"""The router's part on a primary: turns the replication stream on, and takes sync snapshots.
+"""On a primary, turns the replication stream on or off, and takes snapshots for full syncs.
 
 A sync's snapshot counts as a background save until the shards have sent it. Slots cannot move
 meanwhile, and whatever aborts a background save aborts it too.

@@ -1,7 +1,8 @@
-"""The router's part in a replica's full sync. The replicator sends the keys to the shards.
+"""Coordinates a replica's full sync, while the replicator process sends the keys to the shards.
 
-From "begin" until "commit" or "abort" the sync holds DATASET, so nothing is saved and no slot
-moves. The old AOF stays valid until the end: a crash during the load brings back the old dataset.
+From the "begin" request until "commit" or "abort", the sync holds the maintenance lock
+Resource.DATASET, so nothing is saved and no slot moves. The old AOF stays valid until the end: a
+crash during the load brings back the old dataset.
 """
 
 from __future__ import annotations

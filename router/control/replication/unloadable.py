@@ -1,7 +1,8 @@
 """Lets a replica recover from an AOF or a snapshot that one of its shards cannot load.
 
-A primary keeps retrying until SHARDIS ACCEPT-LOSS, since an operator may repair the only copy.
-A replica can get the data from its primary, but not while a shard is down.
+A primary keeps retrying the load until SHARDIS ACCEPT-LOSS, since its files may be the only copy
+and an operator may repair them. A replica can get the data from its primary instead, but cannot
+sync while a shard is down.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Handles the sentinels' election requests under min-sync-replicas, doing the I/O for `Elector`."""
+"""Handles the sentinels' requests to elect a new primary when min-sync-replicas is set.
+
+Elections keep a failover from losing acknowledged writes. `Elector` has the logic, and this module
+does its I/O.
+"""
 
 from __future__ import annotations
 

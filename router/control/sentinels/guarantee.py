@@ -1,7 +1,8 @@
-"""Explains why the no-loss guarantee of min-sync-replicas does not hold for a group. No I/O.
+"""Checks whether a sentinel group can fail over without losing acknowledged writes. No I/O.
 
-Only a reply from a server or sentinel can switch elections off. A missing reply never does, or a
-network partition would disable the guarantee.
+That guarantee of min-sync-replicas depends on electing each new primary. If it is not in force,
+this module gives the reason. Only a reply from a server or sentinel can switch elections off. A
+missing reply never does, or a network partition would disable the guarantee.
 """
 
 from __future__ import annotations

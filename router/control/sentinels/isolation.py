@@ -1,7 +1,8 @@
-"""Detects that a server is cut off from its group, so that it can close its primary-port.
+"""Detects that this server is cut off from its sentinel group, so it can close `primary-port`.
 
-A refused connection is the one signal that every load balancer and client acts on. An ordinary
-failover must not cause it: clients are meant to wait that out on any server.
+That port leads clients to the current primary. A refused connection is the one signal that every
+load balancer and client acts on. An ordinary failover must not close the port: clients are meant to
+wait for the new primary on whichever server they have reached.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Implements `sentinel-group`: takes the role that the sentinels assign, and hands it over."""
+"""Implements `sentinel-group`, which makes this server follow the sentinels' decisions.
+
+The server becomes primary or replica as they assign, and can hand the primary role to a replica.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""How recent a member's data is, and how that is stored and shown in INFO. No I/O.
+"""Defines the replication position, which says how recent a server's data is. No I/O.
 
-An epoch is one replication history of one primary. Positions compare by epoch, then by offset.
+A position is an epoch and an offset, compared in that order. An epoch numbers one replication
+history of one primary. This module also encodes positions for storage and for INFO.
 """
 
 from __future__ import annotations

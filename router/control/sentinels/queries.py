@@ -1,4 +1,4 @@
-"""Short-lived connections from the router to the sentinels and the other servers."""
+"""Queries the sentinels and the other servers they monitor, over short-lived connections."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Pauses all writes of a primary while a part of it is stalled.
+"""Pauses all writes on a primary while one of its processes is stalled.
 
-Sentinels judge the whole server by one connection, which a single shard can hold up. Whatever the
-other shards acknowledged during the resulting failover would be lost. A failover also outlasts its
-cause, so a member of a group resumes only once the sentinels have confirmed its role.
+Sentinels judge the whole server by one connection, which a single shard can hold up. Writes that
+the other shards acknowledged during the resulting failover would be lost. The failover may continue
+after the stall ends, so a server in a sentinel group resumes writes only once the sentinels have
+confirmed that it is still the primary.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Queries the sentinels' view of a server that believes itself to be the primary."""
+"""Asks the sentinels whether they still consider this server the primary."""
 
 from __future__ import annotations
 

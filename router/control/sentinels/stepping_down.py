@@ -1,4 +1,4 @@
-"""After a shard crashes, the primary of a group lets a replica take over.
+"""Makes a sentinel group's primary let a replica take over after one of its shards crashes.
 
 The crash ends the primary's replication history, so the group would otherwise take no writes until
 a replica had finished a full sync. The replicas still share that history, and need no full sync if

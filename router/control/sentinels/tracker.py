@@ -1,4 +1,7 @@
-"""Keeps a member's ID and the position of its data on disk, and shows them in INFO."""
+"""Stores this server's sentinel group member ID and replication position, and reports both.
+
+They are kept on disk and shown in INFO. The position says how recent the data is (position.py).
+"""
 
 from __future__ import annotations
 

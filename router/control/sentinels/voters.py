@@ -1,7 +1,8 @@
 """Identifies the replicas whose acknowledgements may confirm a write for min-sync-replicas.
 
-An election asks only the servers in sentinel-servers, so a write that any other replica has
-confirmed could be lost. A member may announce another address than the listed one.
+The election of a new primary consults only the servers in sentinel-servers, so a write confirmed by
+any other replica could be lost. A listed server may announce an address that differs from its
+listed one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Runs `shards auto`: measures the load, asks the policy, changes key groups, and resizes."""
+"""Runs `shards auto`: measures the load, and applies the scaling policy's decisions.
+
+A decision can change the shard count or the key groups (implied hash tags by key prefix).
+"""
 
 from __future__ import annotations
 

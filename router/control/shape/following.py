@@ -1,7 +1,8 @@
 """Makes a replica with `shards auto` copy its primary's shard count and key groups.
 
-After a failover, the replica gets that primary's load. It asks over a separate connection, so that
-the replication stream, which Redis replicas also read, is unchanged.
+After a failover, the replica will have to carry that primary's load. Key groups are rules that give
+keys an implied hash tag by prefix. The replica asks for both settings over a separate connection,
+so that the replication stream, which Redis replicas also read, is unchanged.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The reasons why `shards auto` must not change the shard count now."""
+"""Checks for conditions under which `shards auto` must not change the shard count."""
 
 from __future__ import annotations
 

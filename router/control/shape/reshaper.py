@@ -1,4 +1,4 @@
-"""Carries out the decisions of `shards auto`, and gives way to the operator.
+"""Carries out the resizes that `shards auto` decides on. An operator's actions take priority.
 
 A resize is recorded before it starts. If a crash, a failover or a full disk interrupts it, every
 slot still has one owner (router/control/topology/resizing/resizer), and `run` finishes it later.

@@ -1,8 +1,8 @@
 """Accumulates each process's counters across restarts, so that INFO's totals never fall.
 
-Counters die with their process, so a `Ledger` adds those of its last answer to its successor's. If
-a live process does not answer, its last answer is used. Whatever a process counts between its last
-answer and its exit is lost.
+Counters are lost when their process exits, so a `Ledger` adds the last ones that a process reported
+to those of its replacement. If a live process does not answer, its last report is used. Whatever a
+process counts between its last report and its exit is lost.
 """
 
 from __future__ import annotations

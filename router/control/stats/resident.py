@@ -1,4 +1,4 @@
-"""The resident memory of several processes, with the pages that they share counted once.
+"""Measures the total resident memory of several processes, counting shared pages once.
 
 RSS is cheap to read but includes all shared pages. PSS divides them up, but the kernel walks the
 page tables to compute it. The difference is code and interpreter state, never keys, so it changes

@@ -1,4 +1,4 @@
-"""The router's own statistics, and those that it keeps about the other processes."""
+"""Keeps the router's own statistics, and the statistics it records about the other processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The answers of workers and shards to {"op": "stats"}, and functions that sum them.
+"""Defines and sums the replies of workers and shards to the {"op": "stats"} request.
 
     shard  -> ShardStats      worker -> WorkerStats
 

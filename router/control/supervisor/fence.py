@@ -1,10 +1,11 @@
 """Resolves the in-doubt transactions of a worker that has died; see `end_transactions`.
 
-First, every participant (shard) is fenced: it closes its links to the dead worker, so nothing more
-from that worker can execute. It then reports the transactions that it holds locks for, and whether
-it has executed its part. If any part has executed, all must; by then every participant has its part
-(router/worker/transactions/async_transaction.py). If none has, no client has seen any effect, and
-the transaction is aborted.
+A transaction has one *part*, its commands, for each participating shard. First, every participant
+is fenced: it closes its connections to the dead worker, so nothing more from that worker can
+execute. It then reports the transactions that it holds locks for, and whether it has executed its
+part. If any part has executed, all must; by then every participant has received its part
+(router/worker/transactions/async_transaction.py). If none has executed, no client has seen any
+effect, and the transaction is aborted.
 
 Parts that were sent without PREPARE are in the worker's intent log (its journal), and are included
 in the fence request. Participants execute any that they had not received.

@@ -1,4 +1,4 @@
-"""The processes to run, and the state and callbacks they start with."""
+"""Defines `Plan`: how many child processes to run, and the state and callbacks they start with."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Repairs the links between running workers and shards, and the directory of their sockets."""
+"""Repairs the IPC connections between workers and shards, and the directory of their sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps `sched-batch auto` in line with the number of processes."""
+"""Re-evaluates `sched-batch auto` when the number of processes changes, and applies the result."""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
 """Starts the workers and shards of a server, monitors them, and restarts any that die.
 
+A child's *epoch* counts the exits of its process. Below, "topology" means sending all processes the
+current list of workers and shards with their epochs.
+
     start():        fork all shards -> each reports ready -> fork all workers -> each reports ready
-    a death:        sentinel -> stats cleared, epoch + 1, topology -> fork -> ready -> topology
+    a death:        exit seen -> stats cleared, epoch + 1, topology -> fork -> ready -> topology
     add worker:     topology -> commands in flight finish -> fork -> ready
     remove worker:  it stops accepting, and exits with its last client -> topology
     add shard:      fork -> ready -> topology

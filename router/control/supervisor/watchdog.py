@@ -1,4 +1,4 @@
-"""Classifies the children by their signs of life (actors/ipc/vitals), and kills stuck ones.
+"""Checks the heartbeats of child processes (actors/ipc/vitals), and kills stuck ones.
 
 A process whose event loop has not run for SILENT_MS is *busy* if it is still active, as with one
 long command, and *stuck* if it is not: it is stopped, say, or waits for a disk.

@@ -1,4 +1,4 @@
-"""The slot map of a running server, and how a change to it is committed.
+"""Tracks which shard owns each slot in a running server, and commits changes to that map.
 
 `Ownership.assign` changes a slot's owner after redis-cli has migrated its keys one by one
 (router/control/topology/shard_ports/open_slots).

@@ -1,4 +1,4 @@
-"""Errors of a topology change, and how its steps are retried."""
+"""Defines the errors of a slot migration or resize, and retries its failed steps."""
 
 from __future__ import annotations
 

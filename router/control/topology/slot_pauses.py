@@ -1,4 +1,4 @@
-"""Pausing the commands that use some slots, in every process that has clients."""
+"""Pauses the commands that use given slots, in every process that serves clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Hints that a worker has learned from earlier batches. A wrong hint only costs time."""
+"""Remembers how earlier cross-shard requests fared, to decide how to batch similar ones.
+
+A wrong hint only costs time.
+"""
 
 from __future__ import annotations
 

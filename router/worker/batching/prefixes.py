@@ -1,7 +1,8 @@
 """Samples the keys of cross-shard requests for `shardctl doctor`, and counts their prefixes.
 
-A request whose keys agree up to their Nth colon would stay on one shard under a key group with that
-N. The counts are only advice: a rule can also put most of the data into one slot.
+A key group is a rule that hashes the keys with a given prefix only up to their Nth colon. A request
+whose keys agree up to that colon would stay on one shard under such a rule. The counts are only
+advice: a rule can also put most of the data into one slot.
 """
 
 from __future__ import annotations

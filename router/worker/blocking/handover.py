@@ -1,15 +1,18 @@
-"""A worker's steps in a slot move, which keep it invisible to blocked and watching clients.
+"""Runs a worker's steps of a slot migration, so that blocked and WATCHing clients see no effect.
 
-    idle      returns once the waits that an earlier attempt displaced are back in line
-    count     -> how many clients are blocked on these slots or watch them, and their keys
-    awaited   -> all slots of the clients that are blocked on the moving ones
-    watch     with the slots paused: watch their keys in the target too (transactions/watches.py)
-    requeue   after the cutover: put displaced waits back in line, by the time at which they began
-              to wait. They are paused there. -> whether there are any
-    resume    once all workers have requeued, and before the paused commands continue
-    leave     before a shard is removed: forget the watches that it has kept since the cutover
+A blocked client is *displaced* from its wait queues while one of its slots is paused for the move.
+The router requests these steps:
 
-If the slots are released without the last two steps, the worker takes them by itself.
+    idle      return once the clients that an earlier attempt displaced are queued again
+    count     return how many clients block on or watch these slots, and how many keys they use
+    awaited   return all slots used by the clients that are blocked on the moving slots
+    watch     with the slots paused, watch their keys in the target too (transactions/watches.py)
+    requeue   after the cutover, queue displaced clients again, in the order in which they blocked.
+              They stay paused. Return whether there are any
+    resume    unpause them, once all workers have requeued and before paused commands continue
+    leave     before a shard is removed, forget the watches that it has kept since the cutover
+
+If the slots are unpaused without `requeue` and `resume`, the worker runs both steps by itself.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The timeouts of a worker's blocked clients, on one timer.
+"""Times out all of a worker's blocked clients with a single timer.
 
-Cancelling a timer of the event loop costs a turn of that loop, and most waits end before they
-time out.
+A timer per client would be costly: cancelling one takes an event loop iteration, and most clients
+are unblocked before they time out.
 """
 
 from __future__ import annotations

@@ -1,1 +1,4 @@
-"""Sends the commands of a script or EXEC to the shards in bulk, if it cannot join a batch."""
+"""Sends the commands of a script or EXEC to the shards in bulk.
+
+This is used when it cannot share a transaction with other requests (router/worker/batching).
+"""

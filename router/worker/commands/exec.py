@@ -1,7 +1,8 @@
-"""Runs an EXEC that fits no batch, as one transaction over all of its keys and watched keys.
+"""Runs a cross-shard EXEC as its own transaction, over all of its keys and watched keys.
 
-Its commands go to the shards in bulk (router/worker/calls), in undo mode. What CONFIG SET and the
-like have changed is not rolled back.
+This is used when the EXEC cannot be batched with other requests. Its commands go to the shards in
+bulk (router/worker/calls), and the shards keep an undo log for rollback. Changes made by CONFIG SET
+and similar commands are not rolled back.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Key-by-key migration between shards: MIGRATE within one server, and migrating slots.
+"""Moves keys between shards, for MIGRATE within one server and key-by-key slot migration.
 
 Each move is a transaction over both shards, so a key is always in exactly one of them, even if a
 process dies. MIGRATE's usual RESTORE followed by DEL could leave it in both.
 
-Shards have no links to each other, so the router delegates to a worker
+Shards are not connected to each other, so the router delegates its moves to a worker
 (router/control/topology/shard_ports/open_slots.py).
 """
 

@@ -1,4 +1,4 @@
-"""Runs concurrent appends to linked keys as one transaction, so that they share its cost.
+"""Runs concurrent appends to linked time series as one transaction, so that they share its cost.
 
 A linked key is a time series with compaction rules, or a rule's destination (protocol/links.pxd).
 """

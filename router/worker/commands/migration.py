@@ -1,4 +1,4 @@
-"""MIGRATE on the main port: sends keys from any shards to another server, which may be slow.
+"""Implements MIGRATE on the main port: sends keys from any shards to a possibly slow server.
 
 The keys stay locked from when they are read until the transferred ones are deleted. Apart from
 commands on those keys, that blocks only commands that need all keys, and whatever queues behind

@@ -1,4 +1,4 @@
-"""Runs a cross-shard command outside a batch, by itself or inside an EXEC or a script."""
+"""Runs one cross-shard command that is not batched: by itself, or inside an EXEC or a script."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""The stepwise implementation of the Compute strategy: one result from several keys.
+"""Runs a cross-shard command that computes one result from several keys, such as SUNIONSTORE.
 
-The ordinary handler runs on one shard, *home*, with copies of the other shards' keys. Home has the
-destination, unless the command may read only part of a large source, as SINTER does. Copying that
-would cost more than the command does in Redis, so its shard is home. The result is then sent to
-the destination. Sources are reduced before they are copied (reduction.py).
+This is the unbatched form of the Compute strategy (protocol/strategies.py). The ordinary handler
+runs on one shard, called *home*, with copies of the other shards' keys. Home is normally the
+destination key's shard. But some commands, such as SINTER, may read only part of a large source,
+and copying it would cost more than the command does in Redis. Then that source's shard is home, and
+the result is sent to the destination. Sources are shrunk before they are copied (reduction.py).
 """
 
 from __future__ import annotations

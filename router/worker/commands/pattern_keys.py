@@ -1,4 +1,4 @@
-"""Copies the keys that the patterns of a SORT refer to, a page at a time, to its shard."""
+"""Copies the keys that SORT's BY and GET patterns name to the shard that sorts, page by page."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The stepwise implementation of each cross-shard strategy (protocol/strategies.py).
+"""Runs a cross-shard command as a series of shard requests, called a plan.
 
-A batch copies values to one shard instead. These plans serve what it cannot: large values, and
-scripts or EXECs that run in the worker.
+Each strategy in protocol/strategies.py has a plan. Batched commands copy their values to one shard
+instead. Plans handle what batches cannot: large values, and scripts or EXECs that run in the
+worker.
 """
 
 from __future__ import annotations

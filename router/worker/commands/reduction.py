@@ -1,4 +1,4 @@
-"""Brings the sources of a Compute command to one shard, *home*, after shrinking them in place.
+"""Shrinks the source keys of a command like SINTER, and copies them to the shard that runs it.
 
 Each other shard replaces some of its sources with partial results, in one round trip:
 

@@ -1,5 +1,6 @@
-"""INFO, ROLE and CONFIG GET, answered in the client's worker (docs/internals/clients.md).
+"""Answers INFO, ROLE and CONFIG GET in the client's worker (docs/internals/clients.md).
 
-The router runs them inside MULTI and scripts, at shard ports, and for the INFO sections that `all`
-leaves out. It collects statistics only when a worker asks, and a request says how old they may be.
+The router still runs these commands inside MULTI and scripts, on a shard's own port, and for the
+sections that INFO ALL leaves out. The router collects statistics only when a worker asks, and each
+request says how old the statistics may be.
 """

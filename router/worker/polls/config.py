@@ -1,4 +1,4 @@
-"""CONFIG GET, from the values that the router publishes."""
+"""Answers CONFIG GET from the values that the router publishes in shared memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The server's role as the router publishes it, and the offsets as the replicator reports them."""
+"""Builds the ROLE reply and INFO's replication section in a worker.
+
+The router publishes the role, and the replicator process reports the replication offsets.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An INFO reply template, with gaps for the values that are read for each reply."""
+"""Builds INFO replies from a cached template, filling in the live values for each reply."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""The `primary-port` listener: a primary serves its clients, and a replica relays them there."""
+"""Implements `primary-port`, which always leads clients to the current primary.
+
+A primary serves these connections itself, and a replica relays them to its primary.
+"""

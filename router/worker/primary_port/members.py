@@ -1,7 +1,8 @@
 """Detects the loss of a replica that relays clients to this server.
 
-A lost machine does not close its connections. Its blocked clients would keep popping list elements
-that no one receives. The replication link reveals the loss within seconds.
+A machine that fails does not close its connections. Blocked clients that were relayed through it
+would keep popping list elements that no one receives. Its replication link reveals the failure
+within seconds.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""One worker's connections on `primary-port`.
+"""Handles one worker's connections on `primary-port`, which always leads to the primary.
 
-A new connection waits, unread, until it can become a session here or a relay to the primary. It
-counts towards maxclients throughout. Only sessions are visible to CLIENT KILL.
+A new connection waits, unread, until this server can serve it or relay it to the primary. It counts
+towards maxclients throughout. CLIENT KILL sees only the connections that are served here.
 """
 
 from __future__ import annotations

@@ -1,10 +1,13 @@
-"""The handshake between a relay and the next server, outside TLS and before any client data.
+"""Implements the handshake with which a replica (the relay) forwards a client to another server.
+
+The handshake comes before any client data, and outside TLS:
 
     relay:   NUL "RELAY" hops client-address [relay-id] CRLF
     server:  +OK once the primary has taken the connection, or an error
 
-Until then the relay has read nothing from the client, so it can try elsewhere without a replay.
-It sends its ID only to a server that has accepted it by REPLCONF, which 0.3.0 does not.
+Until +OK, the relay has read nothing from the client, so it can try another server without
+replaying data. It sends relay-id only to a server that has accepted that ID through REPLCONF, which
+version 0.3.0 does not.
 """
 
 from __future__ import annotations

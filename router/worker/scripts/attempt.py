@@ -1,6 +1,6 @@
 """Runs a script in one transaction, guessing its calls' replies to save round trips.
 
-The script is rerun until every reply that it has seen matches the real one.
+The script is rerun until every guessed reply that it has seen matches the real reply.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Finds out what the scripts of a MULTI block declare, so that the block is refused as a whole.
+"""Looks up the flags of the scripts queued in a MULTI, so that EXEC can be refused as a whole.
 
-Only shards know functions and digests. Their answers are not cached, since any client or the
-primary may replace a library.
+Only shards can resolve function names and script SHA1s. Their answers are not cached, since any
+client or the primary may replace a function library.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Runs the scripts that neither one shard nor a batch can, in the worker.
+"""Runs a Lua script in the worker, if it cannot run on one shard or be batched with others.
 
-A script runs in a fiber, and its calls go to the shards in bulk (router/worker/calls). It locks the
-keys that it uses, or the whole server if they are many or it calls a command such as KEYS.
+A script runs in a greenlet, and its calls go to the shards in bulk (router/worker/calls). It locks
+the keys that it uses, or the whole server if they are many or it calls a command such as KEYS.
 
 Pipelined calls of one short script form a *group*, which shares a transaction and its round trips.
 """

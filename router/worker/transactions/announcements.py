@@ -1,6 +1,7 @@
-"""Announces to all workers which time series a transaction may relink or move to a new bucket.
+"""Tells all workers which time series a transaction may change the compaction state of.
 
-Appends to an announced key then run as transactions too. See protocol/link_windows.pxd.
+Such a transaction changes compaction rules, or moves a series to a new bucket. Appends to an
+announced key then run as transactions too. See protocol/link_windows.pxd.
 """
 
 from __future__ import annotations

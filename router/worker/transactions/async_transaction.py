@@ -1,4 +1,4 @@
-"""The awaitable form of a cross-shard transaction (transaction.pxd), for tasks.
+"""Wraps a cross-shard transaction (transaction.pxd), so that asyncio tasks can await its steps.
 
     with Transaction(context, {shard: {key: exclusive}}) as transaction:
         replies = await transaction.look([(shard, command), ...])

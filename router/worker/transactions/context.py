@@ -1,4 +1,7 @@
-"""State shared by a worker's cross-shard transactions: admission, ordering, commits in flight."""
+"""Holds the state shared by a worker's cross-shard transactions, such as commits in flight.
+
+That state also controls when transactions may start, and in which order.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The plan for commands on keys that are linked to others (protocol/links.pxd).
+"""Runs commands on time series that compaction rules link to other keys (protocol/links.pxd).
 
-Each command runs on its key's shard, in undo mode. That shard may first ask for the links of other
-keys, and may return *outputs*: writes to other keys. Both need locks, for which the transaction is
-retried. The shards' side is shards/modules/timeseries/peers.py.
+Each command runs on its key's shard, which keeps an undo log for rollback. That shard may first ask
+for the links of other keys, and may return *outputs*: writes to other keys. Both need more locks,
+so the transaction is retried with them. The shards' side is shards/modules/timeseries/peers.py.
 """
 
 from __future__ import annotations

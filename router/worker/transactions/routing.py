@@ -1,7 +1,8 @@
-"""Cluster redirections for requests that a worker coordinates.
+"""Checks whether the commands of a cross-shard transaction need a cluster redirection.
 
 Shards do not check slot ownership for a transaction's commands, so the worker does once it holds
-the locks. Its view is recent enough: keys leave only after SETSLOT MIGRATING has been published.
+the locks. Its copy of the cluster state is recent enough, because keys leave a node only after
+SETSLOT MIGRATING has been published.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The scope of one cross-shard request: its session, and access to the shards on its behalf."""
+"""Defines `Shards`, through which one client's cross-shard request locks keys and runs commands."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Keeps WATCH working across a slot move.
 
-Before the cutover, clients watch the moving keys in the target too. The source reports changes up
-to the cutover and the target those after it, and EXEC asks both.
+Before the slot changes owner, clients watch the moving keys in the target shard too. The source
+shard reports changes up to that switch, the target reports later ones, and EXEC asks both.
 """
 
 from __future__ import annotations

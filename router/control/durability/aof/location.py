@@ -7,8 +7,8 @@ with the old `dir` after it: a pointer file leads from one directory to the othe
 (persistence/files/ownership).
 
 `find` also decides whether startup loads the AOF. If the AOF had no base file yet when the server
-stopped, it loads the last snapshot or the previous AOF, whichever is newer, and starts a new AOF.
-The previous AOF comes with the slot map that it was written under.
+stopped, the server loads the last snapshot or the previous AOF, whichever is newer, and starts a
+new AOF. The previous AOF is loaded with the slot-to-shard map that it was written under.
 """
 
 from __future__ import annotations

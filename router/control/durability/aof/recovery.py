@@ -1,7 +1,9 @@
 """Coordinates AOF recovery, which the shards carry out (shards/durability/log_recovery).
 
-    {"op": "recover"}           -> the outcome. If all shards are starting, shard 0 is instead
-                                   told to recover all AOFs, once every shard has asked
+Shards send these requests to the router, whose replies follow the arrows:
+
+    {"op": "recover"}           -> the recovery's outcome. If all shards are starting, shard 0 is
+                                   instead told to recover all AOFs, once every shard has asked
     {"op": "recovered", ...}    shard 0's result -> the outcome
     {"op": "together", "step"}  -> returns once all shards have finished the step
                                    (shards/durability/resharding)

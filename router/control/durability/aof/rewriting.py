@@ -1,4 +1,6 @@
-"""AOF rewrites: by BGREWRITEAOF, automatically on growth, and when `appendonly` is enabled.
+"""Runs AOF rewrites: for BGREWRITEAOF, when the AOF has grown, and on enabling `appendonly`.
+
+Each shard has its own AOF. A rewrite has these steps:
 
     prepare     each shard creates its next incr file, and adds it to its manifest
     cut         with all shards paused: every AOF is fsynced, and each shard switches to its new

@@ -1,8 +1,8 @@
-"""One merge of the shards' RDB files into a temporary file; large ones use a child process.
+"""Merges the shards' RDB files into one temporary file, in a child process if they are large.
 
-The child reports on a pipe, and after a success waits to be killed. Until then it keeps the files
-that the save replaces open. The router's renames therefore return at once, and the child's exit
-frees the blocks, which can take half as long as writing them.
+The child reports its result on a pipe. After a success, it keeps the old snapshot files open until
+it is killed. The router's renames over those files therefore return at once. Their disk blocks are
+freed when the child exits, which can take half as long as writing them did.
 """
 
 from __future__ import annotations

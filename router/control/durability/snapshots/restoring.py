@@ -1,6 +1,7 @@
-"""Decides between dir/dbfilename and the shards' files when a snapshot is loaded.
+"""Decides whether to load a snapshot from dir/dbfilename or from the per-shard RDB files.
 
-The shards' files give way only after an operator's file has loaded, so a bad file changes nothing.
+If an operator has replaced dir/dbfilename, the shards' files are moved aside only after that file
+has loaded, so a bad file changes nothing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Snapshots of all shards: on request, after FLUSHALL and at shutdown.
+"""Saves a snapshot of all shards: on request, after FLUSHALL and at shutdown.
 
     pause all shards -> each takes its snapshot point (the "cut") -> resume -> all files on disk
     -> commit them together (persistence/files/snapshot_set) -> the merged copy (copy_keeper.py)

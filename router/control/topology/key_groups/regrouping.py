@@ -1,11 +1,13 @@
 """Changes the key groups of a running server that has one shard, without pausing anything.
 
+Key groups are rules that give keys an implied hash tag by prefix. A change has these steps:
+
     store the rules -> the shard switches -> the router switches, and so do its later forks ->
     the workers and the replicator switch -> the shard relinks its entries in steps
 
-The shard finds a key under either set of rules (protocol/regrouping), so the others may lag. The
-files of one shard hold all keys under any rules, so a crash at any step needs no repair. No shard
-is added until every key is in its new slot.
+The shard finds a key under either set of rules (protocol/regrouping), so other processes may lag.
+The files of one shard hold all keys under any rules, so a crash at any step needs no repair. No
+shard is added until every key is in its new slot.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Chooses the key groups at startup, before any process is forked.
 
-The `key-group` directive wins, then the rules stored in the data directory, then the built-in
-rules. The choice cannot lose data: the shards compare it with the rules in each manifest, and
-redistribute the keys if they differ.
+Key groups are rules that give keys an implied hash tag by prefix. The `key-group` directive takes
+priority, then the rules stored in the data directory, then the built-in rules. The choice cannot
+lose data: the shards compare it with the rules in each manifest, and redistribute the keys if they
+differ.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Open slots: slots whose keys `redis-cli --cluster` migrates one by one between nodes.
+"""Tracks open slots: slots whose keys `redis-cli --cluster` is migrating one by one.
+
+Here each node is a shard of this server, with its own port. redis-cli sends:
 
     CLUSTER SETSLOT <slot> IMPORTING <source>       on the target's port
     CLUSTER SETSLOT <slot> MIGRATING <target>       on the source's port

@@ -1,4 +1,4 @@
-"""The node identities and listening sockets of the shards, in cluster mode with shard ports.
+"""Manages the node IDs and listening sockets that let each shard act as a cluster node.
 
 Each shard listens on every `bind` address, at `port` plus its offset. The offset starts as i+1 for
 shard i, and stays with the node when others are removed. The router binds these sockets, as it does

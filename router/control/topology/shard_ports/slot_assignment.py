@@ -1,4 +1,4 @@
-"""CLUSTER ADDSLOTS, DELSLOTS and related commands, for nodes that are shards of one server.
+"""Implements CLUSTER ADDSLOTS, DELSLOTS and related commands for shards that act as nodes.
 
 The server has one slot map (router/control/topology/slot_migration), through which the main port
 finds every key. A node that *drops* a slot only stops serving it on its own port, and lists it as

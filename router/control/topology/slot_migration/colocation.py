@@ -1,8 +1,9 @@
-"""The auto-unite directive: co-locates hot slots whose keys are used together.
+"""Implements `auto-unite`, which moves hot slots whose keys are used together to one shard.
 
-The groups are found in the workers' samples (hot_slots.py), and migrate like any other slots.
-A group stays pinned for a while and attracts groups that overlap with it, so slots do not bounce.
-Nothing moves in cluster mode, where the operator and the clients care who owns a slot.
+Such groups of slots are found in the workers' traffic samples (hot_slots.py), and migrate like any
+other slots. A group then stays on its shard for a while, and groups that overlap with it move there
+too, so slots do not bounce. Nothing moves in cluster mode, where the operator and the clients care
+which node owns a slot.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Copying the keys of migrating slots from the source shard to the target."""
+"""Copies the keys of migrating slots from the source shard to the target shard."""
 
 from __future__ import annotations
 

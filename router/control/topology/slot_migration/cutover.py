@@ -1,4 +1,4 @@
-"""The last step of a slot migration: pause, copy the rest, switch the owner."""
+"""Finishes a slot migration: pauses the slots, copies the remaining keys, switches the owner."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
 """Finds hot keys that cross-shard commands keep using together, such as the lists of a job queue.
 
-On one shard they would need no transaction; colocation.py decides whether to co-locate their slots.
-The samples of all workers count together (router/worker/batching/sampling). Keys that are used
-once, or with different partners each time, never qualify. A cooler key does if it is mostly used
-with one hot key, such as a consumer's own list with the queue that all consumers share.
+On one shard, these keys would need no cross-shard transaction; colocation.py decides whether to
+co-locate their slots. The samples of all workers count together (router/worker/batching/sampling).
+Keys that are used once, or with different keys each time, never qualify. A less frequently used key
+qualifies if it is mostly used with one hot key, such as a consumer's own list with the queue that
+all consumers share.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Tracks CLUSTER MIGRATESLOTS migrations, for reporting in Valkey 9's format.
 
-Each is a job of router/control/topology/slot_migration. This module keeps the extra details of
-recent ones.
+Each migration runs as an ordinary slot move job (move_job.py). This module keeps the extra details
+that Valkey reports about recent migrations.
 """
 
 from __future__ import annotations

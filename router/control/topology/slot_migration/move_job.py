@@ -1,4 +1,4 @@
-"""One request to move slots to a shard, and its progress."""
+"""Defines `Job`, which records one request to move slots to a shard, and its progress."""
 
 from __future__ import annotations
 

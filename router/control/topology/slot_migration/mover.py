@@ -10,9 +10,10 @@
 
 After a crash before the commit, the source owns the slots and the target's copies are deleted.
 After the commit, the target owns them. If a command in flight takes too long, commands resume and
-the cutover is retried later. A shard ignores a request that it reaches after its deadline, and the
-passage shows whether it acted, so the router never waits for a busy shard to undo nothing. No save
-or AOF rewrite runs during a move, because it would have the keys twice or not at all.
+the cutover is retried later. A shard ignores a request whose deadline has passed, and records in
+shared memory (actors/ipc/passage) whether it acted. So the router need not wait for a busy shard
+that has nothing to roll back. No save or AOF rewrite runs during a move, because it would contain
+the keys twice or not at all.
 
 This module queues the jobs and splits them into batches. The steps are in `copier`, `slot_pauses`,
 `cutover` and `ownership`; the shards' side is shards/migration/moving.

@@ -1,4 +1,4 @@
-"""The auto-rebalance directive: moves slots when a shard has much more than its share.
+"""Implements `auto-rebalance`, which moves slots off a shard that has far more than its share.
 
 The load is checked periodically. Once the fullest shard has been above the threshold for the whole
 delay, slots move in small steps of the plan that `shardctl rebalance` would follow, until that
