@@ -101,9 +101,10 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
 
 
 def prepare_for_start(directory: Path) -> None:
-    """Restore the AOFs' slot map and rename them for its shard count, as startup does.
+    """Prepare the AOFs in `directory` for loading, as server startup does.
 
-    Raises LayoutError, OSError.
+    Restore the slot-to-shard map that the AOFs were written with, then rename their folders if the
+    number of shards has changed. Raises LayoutError, OSError.
     """
     name = choose_name(directory, AofName())
     restore_logged_map(directory)

@@ -24,9 +24,10 @@ POLL_SECONDS: Final = 0.002
 
 
 def is_building(mask: int, needs: list[int]) -> bool:
-    """Whether any index or field in `needs` may be under construction.
+    """Whether an index or field that a query needs may still be being built.
 
-    `mask` is the Bloom filter of the running builds, and each item of `needs` is one entry's bits.
+    `mask` is a Bloom filter of those being built. `needs` has the filter bits of each index or
+    field that the query uses.
     """
     return any(mask & bits == bits for bits in needs)
 

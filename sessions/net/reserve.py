@@ -60,10 +60,10 @@ class Reserve:
         self._unproven.pop(client, None)
 
     def intruders(self, sessions: Iterable[Session | None], *, has_room: bool) -> list[Session]:
-        """Return the sessions to close: all in reserved places except replicas and sentinels.
+        """Return the sessions to close among those admitted beyond maxclients.
 
-        `has_room` means that the server is back within maxclients. All such sessions then become
-        ordinary clients instead.
+        Replicas and sentinels may stay. Others are returned once their grace period ends or they
+        run a data command. If `has_room`, all become ordinary clients and none is returned.
         """
         if has_room:
             self._held.clear()

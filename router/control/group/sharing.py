@@ -100,9 +100,10 @@ class Sharing:
     # Start
 
     async def open(self, *, is_upgrade: bool) -> None:
-        """At startup, apply the shared changes stored on disk and those that other members send.
+        """At startup, apply the ACL users and settings that this group's servers share.
 
-        Wait only briefly for the members, and do not ask them at all if `is_upgrade`.
+        Use the copy on disk, then wait briefly for newer changes from the other servers, unless
+        `is_upgrade`.
         """
         config, state = self._config, self.state
 

@@ -87,7 +87,10 @@ class CopyKeeper:
             self._job.path = rename(self._job.path)
 
     def forget(self) -> None:
-        """Stop maintaining a copy, because the snapshot is now a single file."""
+        """Cancel any merge of the shards' snapshot files into one RDB file, and do not retry it.
+
+        Used when those files no longer need merging, as when the new snapshot is a single file.
+        """
         self.cancel()
         self._place = None
         self._settled()

@@ -121,7 +121,10 @@ class Group:
         return self._start(table, keys)
 
     def _by_elements(self, table: Table, keys: list[Column]) -> Iterator[Groups]:
-        """Yield partial groups for keys that hold lists: a row joins one group per list element."""
+        """Group rows whose GROUPBY columns (`keys`) have several values, yielding once per batch.
+
+        A row joins one group for each combination of its values.
+        """
         choices: list[Any] = [
             [(value or (None,)) if isinstance(value, tuple) else (value,) for value in to_list(key)]
             for key in keys

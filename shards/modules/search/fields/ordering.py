@@ -42,9 +42,10 @@ def first_by_field(
 def first_by_values(
     values: list[Any], keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """Return the first `count` IDs, sorted by `values`, which has a value or None for each.
+    """Sort `ids` by `values` and return the first `count`. O(ids + count log count)
 
-    O(ids + count log count)
+    `values` has one item per ID, in ID order; None sorts last. Ties are broken by the
+    document's key name, `keys[id]`.
     """
     return _first(values, keys, ids.to_array(), count, descending)
 
