@@ -43,12 +43,12 @@ cdef class Confirmer:
         self.replicas, self.history = replicas, replicas.history
         self.stream, self.waits = stream, waits
         self.is_changing, self.is_frozen = is_changing, is_frozen
-        self.on_drained, self.take_waiting = self._drained, board.take_waiting
+        self.on_drained, self.take_waiting = self._drained, (<object>board).take_waiting
         self.counts_all, self.is_member = bool, lambda replica: True
         self.marked_us = -1
         self.members, self.stand_ins = [], []
         board.replicas = 0
-        waits.clock, waits.on_nudge = board.now_us, self._nudged
+        waits.clock, waits.on_nudge = (<object>board).now_us, self._nudged
 
     def refresh(self):
         cdef Replica one
