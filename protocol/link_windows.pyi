@@ -1,4 +1,5 @@
 from collections.abc import Iterable
+from typing import final
 
 def renew_windows() -> None:
     """Start afresh, in memory shared only with the processes forked from now on."""
@@ -8,11 +9,13 @@ def join_windows(worker: int) -> None:
 
 def has_joined() -> bool: ...
 
+@final
 class GracePeriod:
     """Lasts until the other workers have sent the commands that they have routed so far."""
 
     def has_passed(self) -> bool: ...
 
+@final
 class Announcement:
     """Makes the appends to some keys, or with None to all, need a plan."""
 
