@@ -1,1 +1,4 @@
-"""Implements FT.AGGREGATE. Each shard runs the first steps, and a merge of their rows the rest."""
+"""Implements FT.AGGREGATE, FT.CURSOR and FT.HYBRID.
+
+Each shard runs the first steps of a pipeline. The worker merges their rows and runs the rest.
+"""

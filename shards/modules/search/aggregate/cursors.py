@@ -3,9 +3,9 @@
 The first shard holds all cursors, because a client may read a cursor over any connection. A cursor
 holds no document ids, because ids are reused and do not survive slot migrations.
 
-While its index does not change, a cursor reads ahead: it keeps the encoded rows of later pages.
-These rows are valid while every shard reports the same index version (stamp) as before they were
-read.
+While its index does not change, a cursor reads ahead: it prefetches the encoded rows of later
+pages. These rows stay valid as long as every shard reports the same index version ("stamp") as it
+did before the prefetch.
 """
 
 from __future__ import annotations
@@ -24,54 +24,61 @@ from shards.modules.search.index.acl import KeyPatterns
 from shards.modules.search.query import limits
 
 BLOCK_ROWS = 256
-ID_LIMIT = 2**53  # exact in JavaScript
+ID_LIMIT = 2**53  # smaller IDs are exact as JavaScript numbers
 AHEAD_ROWS_MAX = 2048
 AHEAD_BYTES_MAX = 512 << 10
 AHEAD_FACTOR = 4
-"""A cursor reads up to this many rows at once for each that it has returned since a change."""
+"""A prefetch reads at most this multiple of the rows returned since the index last changed."""
 
 Mark: TypeAlias = bytes | int
-"""Where a cursor continues: after a key, or at a position in the rows that it holds."""
+"""A cursor's position: the key to resume after, or an offset into the cursor's stored rows."""
 Stamps: TypeAlias = tuple[Any, ...]
 
 
 class Reader(NamedTuple):
-    """The user of a command, and the keys that they may read now."""
+    """The ACL user who opens or reads a cursor, and the keys that this user may currently read."""
 
     user: int
     permissions: KeyPatterns
 
 
 class Page(NamedTuple):
-    """A cursor's query, position and stored rows, from which the worker builds its next page."""
+    """The cursor state that a worker needs to build the next page, of up to `rows` rows.
+
+    `query`, `mark` and `length` are copied from the Cursor.
+    """
 
     query: bytes
     mark: Mark
     rows: int
     stamps: Stamps | None
-    """None if the rows cannot change."""
+    """The shards' index versions at the last read. None for GROUPBY rows, which cannot change."""
     is_ready: bool
-    """Whether it has been read ahead."""
+    """Whether the cursor has already prefetched this page."""
     window: int
-    """How many rows to read if the stamps still hold."""
+    """How many rows to fetch, including those read ahead, if the index has not changed."""
     length: int
     blocks: Sequence[bytes]
-    """The blocks that overlap the window."""
+    """The blocks of stored rows that contain the next `window` rows."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """Consecutive rows of a cursor, encoded as RESP. The client has received the first `taken`."""
+    """Consecutive rows of a cursor, encoded as RESP in `text`.
+
+    The first `taken` rows have been sent to the client. `total` is the result count that each reply
+    reports.
+    """
 
     resp: int
     total: int
     text: bytes
     offsets: Sequence[int]
-    """The bounds of the rows, of which the first is the start of `text`."""
+    """The byte offsets of the row boundaries. Subtract `offsets[0]` to index into `text`."""
     marks: Sequence[Mark]
-    """The mark after each row."""
+    """The cursor's position after each row."""
     end: Mark | None
-    """The mark after the batch. None if no rows follow."""
+    """The cursor's position after the whole batch, or None if no rows follow."""
     taken: int = 0
 
     def has_page(self, count: int, resp: int) -> bool:
@@ -92,11 +99,11 @@ class Batch:
     def rest(self) -> tuple[Any, ...] | None:
         """Return the constructor arguments of a new Batch that holds only the unread rows.
 
-        It is cut to AHEAD_BYTES_MAX. Return None if no row is left, or none fits.
+        Rows beyond AHEAD_BYTES_MAX are dropped. Return None if no row is left, or none fits.
         """
         start, offsets = self.taken, self.offsets
         stop = bisect_right(offsets, offsets[start] + AHEAD_BYTES_MAX) - 1
-        while size(self.marks[start:stop]) > AHEAD_BYTES_MAX:  # long keys
+        while size(self.marks[start:stop]) > AHEAD_BYTES_MAX:  # the marks may be long keys
             stop = (start + stop) // 2
         if stop == start:
             return None
@@ -113,8 +120,8 @@ class Batch:
 class Cursor:
     """An open cursor, which either reruns its query for each page or stores its rows.
 
-    If `mark` is a key, the query resumes after it. Otherwise `mark` is a position among the
-    `length` rows packed in `blocks`.
+    If `mark` is a key, the query resumes after that key. Otherwise `mark` is a position among the
+    `length` rows packed in `blocks`. `count` is the page size, and `ahead` holds prefetched rows.
     """
 
     owner: Reader
@@ -125,11 +132,11 @@ class Cursor:
     mark: Mark
     length: int
     blocks: list[bytes]
-    size: int = 0  # without `ahead`
+    size: int = 0  # in bytes, not counting `ahead`
     used_ms: int = 0
     stamps: Stamps = ()
-    streak: int = 0  # rows returned under these stamps
-    row_bytes: int = 1  # on the last page
+    streak: int = 0  # rows returned since `stamps` last changed
+    row_bytes: int = 1  # average size of the rows last fetched
     ahead: Batch | None = None
     ahead_bytes: int = 0
 
@@ -170,9 +177,9 @@ class Cursor:
         self.ahead_bytes = len(batch.text) + size(batch.marks) if batch else 0
 
     def advance(self, mark: Mark, rows: int) -> None:
-        """Move the cursor to `mark` after it has returned `rows` rows.
+        """Record that `rows` rows were returned, and move the cursor to `mark`.
 
-        Free the stored blocks that it has passed. O(size of the page)
+        Free the stored blocks before the new position. O(size of the page)
         """
         if isinstance(mark, int) and isinstance(self.mark, int):
             done = slice(self.mark // BLOCK_ROWS, mark // BLOCK_ROWS)
@@ -189,7 +196,7 @@ class Cursors:
         self._open: dict[int, Cursor] = {}
 
     def memory(self) -> int:
-        """Bytes in use. O(cursors)"""
+        """Return the bytes used by all cursors, including prefetched rows. O(cursors)"""
         return sum(cursor.size + cursor.ahead_bytes for cursor in self._open.values())
 
     def expire(self) -> None:
@@ -216,9 +223,11 @@ class Cursors:
     def find(self, cursor_id: int, reader: Reader, *, is_reading: bool = False) -> Cursor | None:
         """Return the cursor with this ID, or None if it is gone or `reader` may not use it. O(1)
 
-        `is_reading` skips the idle timeout, for a read that is already in progress. A reader needs
-        the key permissions that the cursor was opened with. Its owner may use it with others too,
-        unless the rows are groups, which cannot be checked against permissions again.
+        `is_reading` skips the idle timeout, for a read that is already in progress.
+
+        Any user may read a cursor if their key permissions equal those it was opened with. Its
+        owner may also read it after a change of permissions, unless its rows are GROUPBY results,
+        which cannot be filtered by key.
         """
         cursor = self._open.get(cursor_id)
         if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):
@@ -233,5 +242,8 @@ class Cursors:
 
 
 def _now_ms() -> int:
-    """Return monotonic ms. The request's frozen clock would count a query's run time as idle."""
+    """Return the monotonic clock in milliseconds.
+
+    The request's cached time is not used, because a query's run time would then count as idle time.
+    """
     return time.monotonic_ns() // 1_000_000

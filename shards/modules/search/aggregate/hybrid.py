@@ -17,7 +17,10 @@ from shards.modules.search.arrays.columns import MISSING, narrowed, row_range, t
 
 
 def similarity(distance: float, metric: str) -> float:
-    """Convert a vector distance to a score, from 0 to 1 unless an inner product exceeds 1."""
+    """Convert a vector distance to a similarity score, where higher means nearer.
+
+    The score is from 0 to 1, except for an inner product outside the range -1 to 1.
+    """
     return 1 / (1 + distance) if metric == "L2" else (1 + (1 - distance)) / 2
 
 
@@ -74,7 +77,7 @@ def _fuse(plan: HybridPlan, text: Table, vector: Table) -> Table:
 
 
 def _add_loads(plan: HybridPlan, table: Table) -> None:
-    """Add a column to `table` for each LOAD of the document's key or score, under its LOAD name."""
+    """Add to `table` the columns that LOAD takes from `__key` or `__score`, under their aliases."""
     known = {KEY: table[KEYS], SCORE: table[SCORE]}
     for name, source in plan.loads.items():
         if source in known:
@@ -84,9 +87,10 @@ def _add_loads(plan: HybridPlan, table: Table) -> None:
 def _cursor(
     plan: HybridPlan, options: CursorOptions, table: Table, alias: bytes | None
 ) -> Steps[int]:
-    """Open a cursor on the text or the vector query's rows. Return its ID, or 0 if there are none.
+    """Open a cursor on `table`, and return its ID, or 0 if the table is empty.
 
-    `alias` names the score in the reply. As in Redis, WITHCURSOR does not fuse the two results.
+    `table` holds the results of either the text or the vector query: as in Redis, WITHCURSOR does
+    not fuse the two. `alias` names the score in the reply.
     """
     if not table.length:
         return 0

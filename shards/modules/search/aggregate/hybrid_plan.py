@@ -31,9 +31,9 @@ PUNCTUATION = re.compile(rb"[^\w\x80-\xff]")
 
 
 class HybridPlan(Plan):
-    """A parsed FT.HYBRID.
+    """A parsed FT.HYBRID command. The constructor raises CommandError.
 
-    `query` is the text query, and `steps` follow the fusion. Raises CommandError.
+    `query` is the text query. `steps` run after the text and vector results have been fused.
     """
 
     COMMAND = b"FT.HYBRID"
@@ -48,7 +48,7 @@ class HybridPlan(Plan):
         self.weights: tuple[float, float] | None = None
         """The weights of the text and vector scores for LINEAR; None for RRF."""
         self._search: dict[bytes, bytes] = {}
-        """The options of KNN or RANGE, and of their FILTER."""
+        """The vector query's options, from its KNN or RANGE clause and its FILTER clause."""
         self._filter = b"*"
         self._is_combined = False
         self._is_cut = True
@@ -72,13 +72,16 @@ class HybridPlan(Plan):
         return [name for name in (self.text_alias, self.vector_alias, self.alias) if name]
 
     def validate_queries(self) -> None:
-        """Raise CommandError unless both query strings are complete, and have no vector clause."""
+        """Check that the SEARCH query and the VSIM FILTER each parse, and have no vector clause.
+
+        Raises CommandError.
+        """
         for clause, query in (b"SEARCH", self.query), (b"VSIM FILTER", self._filter):
             if _has_vectors(parse(query, self.options.params, self.options.dialect)):
                 raise CommandError(b"ERR Vector expressions are not allowed in FT.HYBRID " + clause)
 
     def text_plan(self) -> Plan:
-        """The aggregation that finds the best text matches."""
+        """Return the plan of an FT.AGGREGATE that finds the best text matches."""
         options = self.options
         scorer = (
             b"SCORER",
@@ -91,7 +94,7 @@ class HybridPlan(Plan):
         )
 
     def vector_plan(self) -> Plan:
-        """The aggregation that finds the nearest vectors."""
+        """Return the plan of an FT.AGGREGATE that finds the nearest vectors."""
         params, vector, search = self.options.params, self._vector, dict(self._search)
         if vector.startswith(b"$") and vector[1:] in params:
             vector = params[vector[1:]]
@@ -151,7 +154,7 @@ class HybridPlan(Plan):
                 if required not in self._search:
                     raise CommandError(b"ERR Missing required argument " + required)
                 break
-        # It only permits a less exact result.
+        # SHARD_K_RATIO only permits a less exact result, so it is validated and then ignored.
         if not 0 < float(self._search.pop(b"SHARD_K_RATIO", 1)) <= 1:
             raise arguments.error("SHARD_K_RATIO must be above 0 and at most 1")
         if arguments.take(b"FILTER"):
@@ -203,7 +206,7 @@ class HybridPlan(Plan):
 
 
 def _pairs(words: Arguments, *known: bytes) -> dict[bytes, bytes]:
-    """Parse a clause's name-value pairs, and validate the numeric values."""
+    """Parse a clause's name-value pairs and validate the values. Only `known` names may occur."""
     clause, given = words.option, dict[bytes, bytes]()
     while words:
         if (name := words.next_option()) not in known:

@@ -71,7 +71,7 @@ class Loader:
             column = sort_column(view.index.fields[source], ids)
             if plan.loads_all and isinstance(column, Coded):
                 column = _either(self._from_all(table, name), to_list(column))
-            if view.index.definition.on_json and has_missing(column):  # they may be null
+            if view.index.definition.on_json and has_missing(column):  # may be JSON nulls
                 values = to_list(column)
                 keys = [
                     k for k, v in zip(to_list(table[KEYS]), values, strict=True) if v is MISSING
@@ -94,7 +94,7 @@ class Loader:
         return self.budget.collect(hash_column(keyspace, to_list(table[KEYS]), field, MISSING))
 
     def _from_all(self, table: Table, name: bytes) -> list[Any]:
-        """Return the column that LOAD * would load under `name`, without loading the rest."""
+        """Return the values that LOAD * would give the property `name`, without loading others."""
         if not self.view.index.definition.on_json:
             return self._hash_field(table, name)
         if name != b"$":
@@ -140,9 +140,9 @@ def _either(preferred: list[Any], others: list[Any]) -> Column:
 def load_keys(
     view: View, plan: Plan, keys: Iterable[bytes], names: Iterable[Name]
 ) -> tuple[Rows, dict[Name, Any]]:
-    """Load columns for the keys that are visible on this shard.
+    """Load the columns in `names` for those `keys` whose documents are visible on this shard.
 
-    Return the positions of these keys in `keys`, and the columns by name.
+    Return the positions of the loaded keys in `keys`, and the columns by name.
     """
     found = {
         at: doc_id

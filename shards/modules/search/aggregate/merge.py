@@ -39,9 +39,9 @@ class Request(NamedTuple):
     """The parameters that a worker sends to the shards along with an FT.AGGREGATE command."""
 
     statistics: Any = None
-    """Every shard's survey, with which shards compute scores themselves."""
+    """Every shard's scoring statistics. If None, scores are computed later, in the merge."""
     loads_late: bool = False
-    """Whether to leave out the properties that only the reply needs."""
+    """Whether to leave out the properties that only the reply needs, to be loaded after paging."""
     page_rows: int = 0
     """For a cursor: if the query can resume after a key, send only this many rows."""
     after: bytes | None = None
@@ -50,7 +50,9 @@ class Request(NamedTuple):
 class Part(NamedTuple):
     """One shard's partial result of an aggregation.
 
-    The shard has run the first `steps_done` steps, and may have begun the next.
+    The shard has run the first `steps_done` steps, and may have begun the next. `is_grouped` means
+    that the result holds partial GROUPBY groups instead of rows. `is_page` means that it holds just
+    one cursor page, in key order.
     """
 
     resp: int
@@ -60,17 +62,20 @@ class Part(NamedTuple):
     is_grouped: bool
     is_page: bool
     row_count: int
-    """Before it dropped the rows that cannot reach the page."""
+    """The shard's row count before it dropped the rows that cannot be on the requested page."""
     length: int
     columns: Any
-    """An exported table, or the keys and then the states of Groups."""
+    """The result of `Table.export` or, if `is_grouped`, the group keys and each reducer's state."""
     knn: tuple[int, bytes] | None
     statistics: Any
     warning: bytes
 
 
 class Result(NamedTuple):
-    """An aggregation's final rows, in order. `outputs` maps each reply property to its column."""
+    """An aggregation's final rows, in order.
+
+    `total` is the result count to report. `outputs` maps each reply property to its column.
+    """
 
     total: int
     table: Table
@@ -87,7 +92,9 @@ def finish(
     """
     parts, deadline = [Part(*part) for part in received], Deadline(plan.options.timeout_ms)
     budget, warnings = budget_until(deadline), [part.warning for part in parts]
-    if not may_be_partial:  # otherwise a slow shard must not cost the others' rows
+    # With partial results, the merge gets a fresh timeout, so that one slow shard does not cause
+    # the other shards' rows to be discarded.
+    if not may_be_partial:
         deadline.at = min(part.deadline for part in parts)
     try:
         return Result(*_merged(plan, parts, budget)[:3], warnings)
@@ -97,7 +104,7 @@ def finish(
         return Result(0, Table(0, {}, budget), {}, [TIMED_OUT])
     finally:
         if may_be_partial:
-            deadline.at = math.inf  # finished rows are always returned
+            deadline.at = math.inf  # do not time out while writing the reply
 
 
 def _merged(plan: Plan, parts: list[Part], budget: Budget) -> Result:
@@ -164,7 +171,10 @@ def write_results(reply: Reply, result: Result) -> Sequence[int]:
 
 
 def frame(resp: int, rows: int, total: int, warnings: Sequence[bytes] = ()) -> tuple[bytes, bytes]:
-    """Return the bytes before and after the rows in the reply of FT.AGGREGATE."""
+    """Return the RESP bytes that go before and after the rows in an FT.AGGREGATE reply.
+
+    `rows` is the number of rows in the reply, and `total` the result count to report.
+    """
     if resp == 2:
         return b"*%d\r\n:%d\r\n" % (1 + rows, total), b""
     head = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n" % rows

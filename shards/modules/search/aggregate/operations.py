@@ -35,16 +35,16 @@ if TYPE_CHECKING:
 
 NO_ROOM = b"OOM not enough memory below 'maxmemory' for a sorted or grouped cursor"
 SMALL_CURSOR_BYTES = 4096
-"""No cursor of this size is refused for lack of memory."""
+"""A cursor up to this size is never refused for lack of memory."""
 RESERVE_DIVISOR = 100
-"""Cursors may take this fraction of maxmemory even in a full cache."""
+"""Cursors may use maxmemory / RESERVE_DIVISOR bytes even when memory is full."""
 AHEAD_LOAD_BYTES_MAX = 4 << 20
 
 
 def survey_in_time(view: View, plan: Plan) -> Any:
-    """Return this shard's scoring statistics, or None after a timeout that is only a warning.
+    """Return this shard's scoring statistics.
 
-    search-on-timeout decides whether a timeout is a warning or an error.
+    On a timeout, return None if the query allows partial results, and raise an error otherwise.
     """
     try:
         return survey(view, plan)
@@ -55,9 +55,10 @@ def survey_in_time(view: View, plan: Plan) -> Any:
 
 
 def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
-    """Return this shard's rows or groups, or an empty part after a timeout that is only a warning.
+    """Return this shard's rows or groups. `arguments` are passed on to `shard_part`.
 
-    search-on-timeout decides whether a timeout is a warning or an error.
+    On a timeout, return an empty Part with a warning if the query allows partial results, and raise
+    an error otherwise.
     """
     try:
         return shard_part(view, plan, *arguments)
@@ -71,7 +72,8 @@ def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
 def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ...]:
     """Run the text and vector queries of an FT.HYBRID on this shard.
 
-    Return both parts, the vector field's metric and the pipeline's layout.
+    `statistics` holds every shard's scoring statistics, or is None. Return the text query's Part,
+    the vector query's Part, the vector field's distance metric and the pipeline's Layout.
     """
     definition = view.index.definition
     for name in plan.aliases():
@@ -125,7 +127,8 @@ def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
 def _fits(ctx: Context, size: int) -> bool:
     """Whether there is memory for `size` more bytes of cursor state.
 
-    Cursors do not count towards maxmemory, so they evict nothing, but they must fit.
+    Cursors do not count towards maxmemory, so they cause no eviction. But together they must fit in
+    the free memory below maxmemory, or in a small reserve.
     """
     limit = ctx.runner.memory_limit
     if not limit.maximum or size <= SMALL_CURSOR_BYTES:
@@ -158,7 +161,8 @@ def fetch(
 ) -> tuple[Any, Page | None]:
     """Return this shard's version stamp (see `_stamp`), and the Page for a cursor's next read.
 
-    The Page is None if this shard does not have the cursor. The cursor does not advance.
+    The Page is None if this shard does not have the cursor. A nonzero `count` sets the page size.
+    The cursor does not advance.
     """
     index, reader, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:
@@ -189,9 +193,13 @@ def take(
 
 
 def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: Any) -> bool:
-    """Move a cursor past the page that began at `start`, and delete it after its last page.
+    """Move a cursor past the page that began at `start`, or delete it if that page was its last.
 
     Return False if the cursor is gone, or another reader has already moved it.
+
+    `outcome` holds the new position (None at the end), the number of rows returned, the shards'
+    version stamps, whether to keep reading ahead, the average row size, and the prefetched rows as
+    `Batch.rest` returns them.
     """
     index, _, cursor = _find(ctx, name, cursor_id, is_reading=True)
     if cursor is None or cursor.mark != start:
@@ -226,7 +234,7 @@ ON_QUERIES: dict[str, Callable[..., Any]] = {
     "hybrid survey": lambda view, plan: survey(view, plan.text_plan()),
     "hybrid": hybrid_parts,
 }
-"""Their first argument is a command, which they receive as its View and its Plan."""
+"""The operations on a query, by name. Each is called with the query's View and Plan first."""
 ON_CURSORS: dict[str, Callable[..., Any]] = {
     "keep": keep,
     "fetch": fetch,

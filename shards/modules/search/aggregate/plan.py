@@ -28,7 +28,7 @@ CURSOR_COUNT_DEFAULT = 1000
 
 KEY, SCORE = b"__key", b"__score"
 NORMALIZING_SCORERS = ("BM25STD.NORM", "BM25STD.TANH")
-"""They can round different ranks to the same score."""
+"""Scorers whose normalization can round different raw scores to the same value."""
 UNSUPPORTED = (b"WITHSCHEMA", b"FORMAT", b"EXPANDER", b"PAYLOAD", b"EXPLAINSCORE", b"WITHSCORES")
 
 
@@ -44,9 +44,9 @@ class Layout(NamedTuple):
     """The columns that a pipeline loads and returns, resolved against an index's schema."""
 
     sources: list[Name]
-    """The columns that can be loaded by key."""
+    """The columns that are loaded from documents, and so can be fetched later by key."""
     outputs: dict[Name, Name]
-    """The column of each property in the reply."""
+    """Maps each property in the reply to the column that holds its values."""
 
 
 class Plan:
@@ -56,13 +56,13 @@ class Plan:
     IMPLICIT: ClassVar[tuple[bytes, ...]] = (KEY,)
     """The properties outside the schema that need no LOAD."""
     bytes_max: int | None = None
-    """A lower limit on the rows in a shard than RESULT_BYTES_MAX."""
+    """If set, lowers the memory limit for this query's rows on a shard from RESULT_BYTES_MAX."""
 
     def __init__(self, args: list[bytes]) -> None:
         self.args = args
         self.options = QueryOptions()
         self.loads: dict[bytes, bytes] = {}
-        """From a property's name to an attribute, a hash field or a JSON path."""
+        """Maps each property in LOAD to its source: an attribute, a hash field or a JSON path."""
         self.loads_all = False
         self.adds_scores = False
         self.cursor: CursorOptions | None = None
@@ -79,7 +79,8 @@ class Plan:
                 raise CommandError(b"ERR Unknown argument `%b`" % shown(args[arguments.at - 1]))
             if len(self.steps) > STEPS_MAX:
                 raise limits.exceeded("steps", STEPS_MAX)
-        for at, source, name in self._expressions:  # PARAMS may follow them
+        # Compile the expressions last, because PARAMS may come after them.
+        for at, source, name in self._expressions:
             expression = Expression(source, self.options.params)
             self.steps[at] = Filter(expression) if name is None else Apply(expression, name)
         self._limit_sorts()
@@ -125,7 +126,11 @@ class Plan:
         return layout
 
     def needed(self, steps_done: int, outputs: Iterable[Name]) -> set[Name]:
-        """Return the document columns that the steps after `steps_done` and the `outputs` need."""
+        """Return the names of the columns that are still needed after the first `steps_done` steps.
+
+        These are the inputs of the remaining steps, plus `outputs`. If a GROUPBY remains, only the
+        inputs up to and including that step count, because it replaces all columns.
+        """
         names: set[Name] = set()
         for step in self.steps[steps_done:]:
             names.update(step.inputs())
@@ -241,7 +246,7 @@ class Plan:
             self._cut(step, count)
 
     def _take_limit(self, arguments: Arguments) -> None:
-        # APPLY keeps every row, so LIMIT also replaces a MAX or a LIMIT that precedes one.
+        # LIMIT replaces the preceding MAX or LIMIT, even across APPLY steps, which keep every row.
         step = next((step for step in reversed(self.steps) if not isinstance(step, Apply)), None)
         if not isinstance(step, Arrange):
             self.steps.append(step := Arrange())
@@ -274,7 +279,7 @@ class Plan:
 
 
 def listed(arguments: Arguments) -> Arguments:
-    """Consume a count and that many arguments."""
+    """Consume a count and that many arguments, and return those arguments for further parsing."""
     names = Arguments(arguments.values(), 0)
     names.option = arguments.option
     return names

@@ -53,14 +53,14 @@ class Reducer(NamedTuple):
 
     properties: Sequence[bytes]
     start: Callable[[Table, Rows], State]
-    """The state for a table, given each row's group."""
+    """Builds the initial state from a table and each row's group number."""
     condense: Callable[..., State]
     result: Callable[..., Column]
     """Computes the final column from a condensed state."""
 
 
 def parse_reducer(name: bytes, args: list[bytes]) -> Reducer:
-    """The reducer with this upper-case name. Raises CommandError."""
+    """Build the reducer for `REDUCE name nargs args`. `name` is upper case. Raises CommandError."""
     if name not in ARGUMENT_COUNTS:
         raise CommandError(b"ERR the reducer '%b' is not supported" % shown(name))
     if len(args) not in ARGUMENT_COUNTS[name]:
@@ -119,7 +119,7 @@ def _bad(name: bytes, reason: bytes) -> CommandError:
 
 
 def with_nulls(column: Column) -> Column:
-    """A column with null in place of each missing value."""
+    """Return the column with null in place of each missing value."""
     if not has_missing(column):
         return column
     return [None if value is MISSING else value for value in to_list(column)]
@@ -169,7 +169,8 @@ def _totals(
     owners, remainders = groups[count:], terms[count:]
     sums = calculate(b"+", terms[:count], grouping.tally(owners, count, remainders))
     totals = calculate(b"/", sums, divisors)  # NaN for a group without numbers
-    # That has rounded a sum only once, unless it has several remainders or is not finite.
+    # Each sum above was rounded only once, unless it has several remainders (the rounding errors
+    # that `condense_sums` keeps) or is not finite. Recompute those sums exactly.
     is_inexact = calculate(b">", grouping.tally(owners, count), 1.0)
     is_inexact = calculate(b"+", is_inexact, calculate(b"-", sums, sums))
     inexact: dict[int, list[float]] = {}
@@ -204,7 +205,8 @@ def _without_nan(count: int, groups: Rows, numbers: Numbers) -> State:
 
 def _sorted_lists(count: int, groups: Rows, values: Column) -> Column:
     keys: list[tuple[Column, bool]] = [(values, False)]
-    if isinstance(values, array):  # each group's floats are then allocated side by side
+    if isinstance(values, array):
+        # Sort by group first, so that each group's floats are allocated next to each other.
         keys.insert(0, (as_numbers(groups), False))
     rows = leading(keys, len(values), nulls_last=True)
     return _lists(count, *_select(rows, groups, values))
@@ -214,7 +216,7 @@ def _deviations(count: int, groups: Rows, numbers: Numbers) -> Column:
     means = _totals(count, *grouping.condense_sums(groups, count, numbers), is_mean=True)
     offsets = calculate(b"-", numbers, take(means, groups))
     squares = grouping.condense_sums(groups, count, calculate(b"*", offsets, offsets))
-    # Sums skip the NaN that an infinite number causes.
+    # An infinite input must give NaN, but sums ignore NaN. Adding `means - means` restores it.
     sums = calculate(b"+", _totals(count, *squares, is_mean=False), calculate(b"-", means, means))
     pairs = zip(sums, grouping.tally(groups, count), strict=True)
     return array("d", [math.sqrt(total / (n - 1)) if n > 1 else 0.0 for total, n in pairs])
@@ -225,9 +227,9 @@ def _quantiles(fraction: float, count: int, groups: Rows, numbers: Numbers) -> C
 
 
 def _elements(source: bytes, table: Table, groups: Rows) -> State:
-    """Return the group numbers and values of a column, with one row per list element.
+    """Return the group numbers and values of the column `source`, with one row per list element.
 
-    Missing values are left out.
+    `groups` holds the group number of each row in `table`. Missing values are left out.
     """
     groups, column = _select(where(presence(table[source]), True), groups, table[source])
     if not has_lists(column):

@@ -46,11 +46,12 @@ T = TypeVar("T")
 Steps: TypeAlias = Generator[tuple[Any, ...], list[Any], T]
 
 CURSOR_OPERATIONS = ("keep", "take", "advance")
-"""Only the first shard runs these."""
+"""The operations that are sent only to the first shard, which holds the cursors."""
 DEEP_PAGE_ROWS = 256
 SHARE_DEVIATIONS = 3
 SKIPPED_PAGES_MAX = 16
-"""After skipping this many pages of deleted documents, a read returns an empty page and unlocks."""
+"""A cursor read skips at most this many pages whose documents are all gone. It then returns an
+empty page, so that it does not keep the shards locked for long."""
 KNN = re.compile(rb"=>\s*+\[")
 ALTERNATIVES = re.compile(rb"[|~*%]|w'")
 
@@ -66,16 +67,19 @@ def needs_survey(plan: Plan) -> bool:
 
 
 def is_deep(plan: Plan) -> bool:
-    """Whether a query's LIMIT offset is so large that shards would load many skipped documents."""
+    """Whether a query's LIMIT offset is so large that it should load fields only after paging.
+
+    Otherwise the shards would load many documents that the offset then skips.
+    """
     if not (plan.loads or plan.loads_all) or any(isinstance(s, Group) for s in plan.steps):
         return False
     return any(isinstance(step, Arrange) and step.start >= DEEP_PAGE_ROWS for step in plan.steps)
 
 
 def needs_rounds(plan: Plan) -> bool:
-    """Whether a query needs several round trips to the shards (`aggregate`), not a single one.
+    """Whether a query needs several round trips to the shards, and so must run in `aggregate`.
 
-    That is so if it has a cursor, gathers scoring statistics first, or has a large offset.
+    It does if it has a cursor, gathers scoring statistics first, or has a large offset.
     """
     return plan.cursor is not None or needs_survey(plan) or is_deep(plan)
 
@@ -105,10 +109,10 @@ def keep(
     after: bytes | None,
     shards: int = 1,
 ) -> Steps[int]:
-    """Open a cursor and return its ID.
+    """Open a cursor for the query in `args`, and return its ID.
 
-    If `after` is a key, later reads resume the query after it. If it is None, the cursor stores the
-    rows of `result` from `start` on.
+    If `after` is a key, later reads resume the query after that key. If it is None, the cursor
+    stores the rows of `result` from `start` on. `shards` is the number of shards.
     """
     total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]
@@ -126,7 +130,10 @@ def keep(
 
 
 def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
-    """Run FT.CURSOR READ, and return its reply. The cursor advances only once its page is ready."""
+    """Run FT.CURSOR READ, and return its reply. A `count` of 0 keeps the cursor's page size.
+
+    The cursor advances only once the reply has been built.
+    """
     attempts = 0
     while True:
         attempts += 1
@@ -177,9 +184,10 @@ def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
 
 
 def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
-    """Run `steps`, a generator that fetches more rows than the client asked for, and return them.
+    """Run the `_batch` generator `steps` as a prefetch, with a lower memory limit on the shards.
 
-    Return None after an error, which may be due to a row beyond the requested page.
+    Return its Batch, or None after an error. The error is not raised, because it may come from a
+    row beyond the page that the client asked for.
     """
     try:
         name, args, *rest = next(steps)
@@ -198,8 +206,9 @@ def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
 def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Table]:
     """Fetch the next `count` rows in key order after the key `after`, or all that are left.
 
-    The table may have further rows. Each shard is first asked only for its likely share of `count`.
-    If the keys are spread too unevenly for that, the query is repeated with the full count.
+    The result may have more than `count` rows. Each shard is first asked only for its likely share
+    of `count`. If the keys are spread too unevenly for that, the query is repeated with the full
+    count.
     """
     share = count // shards + SHARE_DEVIATIONS * isqrt(count // shards + 1)
     if share < count or shards == 1:

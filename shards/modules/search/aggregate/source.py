@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 
 CHUNK_ROWS = knob("search-chunk-rows", 1 << 16, lowest=2)
 LOADED_CHUNK_ROWS = 4096
-"""If the steps read the documents, whose values may be large."""
+"""The chunk size for steps that load values from the documents, since those may be large."""
 EAGER_PAGE_ROWS = 128
-"""Up to this size, loading a whole page on every shard is cheaper than another round."""
+"""Up to this page size, loading a full page on every shard is cheaper than another round trip."""
 CACHED_QUERY_BYTES_MAX = 64 << 10
 T = TypeVar("T")
 
@@ -63,7 +63,8 @@ def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
 def _matches(view: View, plan: Plan, request: Request) -> Matches:
     """Return the query's matches on this shard.
 
-    A cursor's later pages evaluate the query only among the documents that have changed.
+    A cursor's later pages use cached matches where possible, and evaluate the query only on the
+    documents that have changed since.
     """
     if request.after is None or plan.adds_scores or _is_large(plan.args):
         return Matches(view, plan.query, plan.options)
@@ -86,7 +87,8 @@ class _Source:
         self.budget = budget_until(found.deadline, plan.bytes_max)
         self.loader = Loader(view, plan, found.distances, self.budget)
         self.sends_features = plan.adds_scores and request.statistics is None
-        # Which rows are the nearest, and their scores, may depend on the other shards.
+        # KNN results, and scores computed without all shards' statistics, are known only after the
+        # merge. For such a query, the worker runs all the steps.
         self.is_provisional = bool(found.knn) or self.sends_features
         steps = [] if self.is_provisional else plan.steps
         self.local = list(takewhile(lambda step: isinstance(step, Apply | Filter), steps))
@@ -139,7 +141,8 @@ class _Source:
         return self._candidates(ids, step)
 
     def _page(self) -> Table:
-        if self.has_filter and self.request.after is None:  # the total needs all rows, once
+        # The first page must filter every row to compute the total.
+        if self.has_filter and self.request.after is None:
             return self._candidates(self.found.ids, Arrange(end=self.request.page_rows))
         return self._walk(self.request.page_rows)
 
@@ -173,7 +176,7 @@ class _Source:
         return step.candidates(joined(tables))
 
     def _chunks(self, ids: BitMap, reduce: Callable[[Table], T]) -> Iterator[T]:
-        """Split `ids` into chunks, run this shard's steps on each, and yield `reduce` of its rows.
+        """Run this shard's APPLY and FILTER steps on `ids` in chunks, and yield `reduce(chunk)`.
 
         At least one result is yielded, even if `ids` is empty.
         """
@@ -209,7 +212,8 @@ class _Source:
     def _sent(self, is_eager: bool) -> list[Name]:
         """Return the names of the columns that this shard sends to the worker.
 
-        Document fields that only the reply needs are included if `is_eager`, or else loaded later.
+        Document fields that only the reply needs are included if `is_eager`. Otherwise the worker
+        requests them later.
         """
         plan, layout = self.plan, self.layout
         needed = plan.needed(len(self.local), layout.outputs.values() if is_eager else ())

@@ -58,7 +58,7 @@ class Filter:
         return self.expression.properties
 
     def run(self, table: Table) -> Table:
-        """The rows that satisfy the expression."""
+        """Return a table of the rows that satisfy the expression."""
         return table.take(where(column_of(self.expression.root, table.frame()), True))
 
 
@@ -67,7 +67,7 @@ class Arrange:
     """The pipeline step that sorts and pages rows: SORTBY, LIMIT, or both."""
 
     keys: list[tuple[bytes, bool]] = field(default_factory=list)
-    """Each property, and whether it descends."""
+    """The sort keys, as (property, is descending) pairs."""
     start: int = 0
     end: int | None = None
 
@@ -75,7 +75,10 @@ class Arrange:
         return [name for name, _ in self.keys]
 
     def candidates(self, table: Table) -> Table:
-        """Return the rows of a partial table that can still reach the requested page."""
+        """Return the first `end` rows of `table` in sort order, or the whole table if no larger.
+
+        `table` is a subset of the query's rows. The dropped rows cannot be on the requested page.
+        """
         if self.end is None or table.length <= self.end:
             return table
         return table.take(self._rows(table, 0))
@@ -92,7 +95,10 @@ class Arrange:
 
 
 class Groups(NamedTuple):
-    """A partial GROUPBY result: the values of each group, and each reducer's condensed state."""
+    """A partial GROUPBY result, with `length` groups.
+
+    `keys` has a column for each GROUPBY property, and `states` has each reducer's partial result.
+    """
 
     length: int
     keys: Sequence[Any]
@@ -121,9 +127,9 @@ class Group:
         return self._start(table, keys)
 
     def _by_elements(self, table: Table, keys: list[Column]) -> Iterator[Groups]:
-        """Group rows whose GROUPBY columns (`keys`) have several values, yielding once per batch.
+        """Group a table whose GROUPBY columns (`keys`) contain lists, yielding partial results.
 
-        A row joins one group for each combination of its values.
+        A row joins one group for each combination of its list elements.
         """
         choices: list[Any] = [
             [(value or (None,)) if isinstance(value, tuple) else (value,) for value in to_list(key)]
@@ -187,7 +193,7 @@ class Group:
         return self._condensed(keys, firsts, states, budget)
 
     def finish(self, groups: Groups, budget: Budget) -> Table:
-        """Return a table with one row per group, ordered by the groups' values."""
+        """Compute the reducers' results. Return one row per group, sorted by the GROUPBY values."""
         table = Table(groups.length, {}, budget)
         for name, key in zip(self.keys, groups.keys, strict=True):
             table[name] = with_nulls(key)
@@ -219,7 +225,10 @@ def _ranks(column: Column) -> Numbers:
 
 
 def _number(keys: list[Column], length: int, budget: Budget) -> tuple[Rows, Rows]:
-    """Number the groups. Return each row's group number, and each group's first row."""
+    """Assign a group number to each distinct combination of values in the `keys` columns.
+
+    Return each row's group number, and each group's first row. `length` is the number of rows.
+    """
     budget.check()
     if not keys:
         return array("I", [0]) * length, row_range(0, min(length, 1))

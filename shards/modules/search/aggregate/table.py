@@ -30,25 +30,26 @@ from shards.modules.search.expressions.nodes import Frame
 from shards.modules.search.query import limits
 
 Name: TypeAlias = bytes | str | tuple[bytes]
-"""A property; one of the constants below; or `(property,)` for its JSON text in dialect 3."""
+"""A column's name: a property, or one of the string constants below. The tuple `(property,)` names
+the JSON text that dialect 3 and later return for a property."""
 
 PACKER_BYTES_MAX = 256 << 10
 
 KEYS = "keys"
-"""The documents' keys. In a shard, the column's codes are their ids."""
+"""The column of document keys. In a shard, it is dictionary-encoded with document IDs as codes."""
 RANK = "rank"
-"""Once the merge has ordered the rows: their positions, which then break ties instead of keys."""
+"""The column of row positions from the last sort. If present, it breaks ties instead of KEYS."""
 FEATURES = "features"
-"""The column from which the merge computes `__score`."""
+"""The column of scoring inputs, such as term frequencies, that the merge turns into `__score`."""
 ALL_FIELDS = "all"
 """The column for LOAD *, with one dict per row."""
 
 
 @dataclass(slots=True)
 class Table:
-    """Rows stored by column.
+    """A table of `length` rows, stored by column.
 
-    In a shard, `load` supplies the columns that no step has needed yet.
+    In a shard, a missing column is loaded on first access by calling `load`.
     """
 
     length: int
@@ -69,7 +70,7 @@ class Table:
         self.columns[name] = column
 
     def frame(self) -> Frame:
-        """The table as the input of an expression."""
+        """Return the table as a Frame, on which an expression can be evaluated."""
         return Frame(self.length, self.__getitem__, self.budget)
 
     def tiebreak(self) -> Column:
@@ -94,9 +95,9 @@ class Table:
     def export(
         self, names: Iterable[Name], decode: Callable[[Coded], Any] = to_list
     ) -> dict[Name, Any]:
-        """Return the named columns without dictionary encoding, for `pack` or a reply.
+        """Return the named columns, for `pack` or a reply. Raises CommandError.
 
-        Raises CommandError.
+        Dictionary-encoded columns are converted with `decode`, which by default gives plain lists.
         """
         exported: dict[Name, Any] = {}
         held = 0
@@ -144,7 +145,7 @@ def joined(tables: list[Table]) -> Table:
 
 
 def require_rows(count: int) -> None:
-    """Raise CommandError if a step may not hold this many rows or groups."""
+    """Raise CommandError if `count` exceeds the limit on rows or groups in a pipeline step."""
     if count > (maximum := max(limits.RESULTS_MAX, SEARCH.max_aggregate_results)):
         raise limits.exceeded("rows", maximum)
 
