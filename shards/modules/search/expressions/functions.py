@@ -16,7 +16,8 @@ from shards.modules.search.expressions.values import Value, number, operand, tex
 
 FORMATTED_BYTES_MAX = 1 << 20
 OVERLAPPING_BYTES_MAX = 1 << 20
-"""`contains` counts overlapping matches until their total length exceeds this."""
+"""`contains` counts overlapping matches until their total length exceeds this. After that, it
+counts only non-overlapping ones."""
 SPLIT_PARTS_MAX = 1024
 TIME_TEXT_BYTES_MAX = 256
 ARGUMENTS_MAX = 64
@@ -26,7 +27,7 @@ TIME_SHORTHANDS |= {"%r": "%I:%M:%S %p", "%e": "%d", "%k": "%H", "%l": "%I", "%h
 
 
 class Function(NamedTuple):
-    """An implementation, and how many arguments it takes."""
+    """An expression function, with its minimum and maximum number of arguments."""
 
     call: Callable[..., Value]
     least: int = 1
@@ -74,7 +75,7 @@ def _substr(value: Value, offset: Value, count: Value) -> bytes:
     whole = _string(value)
     start, length = (int(max(-(2**40), min(2**40, operand(x)))) for x in (offset, count))
     start = max(0, start + len(whole)) if start < 0 else start
-    if length == -1:  # as Redis documents it
+    if length == -1:  # the rest of the string, as Redis's documentation says
         return whole[start:]
     return whole[start : start + length if length >= 0 else length]
 
@@ -173,9 +174,9 @@ def _parsetime(value: Value, template: Value) -> Value:
 
 
 def _geodistance(*values: Value) -> float:
-    """Return the distance between two points.
+    """Return the distance in metres between two points, or NaN if either is invalid.
 
-    Each of the two points is a string "longitude,latitude" or a pair of numbers.
+    Each point is a string "longitude,latitude" or a pair of numbers.
     """
     parts: list[Value] = []
     for value in values:

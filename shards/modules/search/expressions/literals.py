@@ -12,7 +12,7 @@ SHOWN_BYTES = 32
 
 
 def to_number(text: bytes) -> float | None:
-    """A decimal number or an infinity; None for anything else."""
+    """Parse a decimal number or an infinity. Return None for any other text."""
     return float(text) if NUMBER.fullmatch(text) else None
 
 

@@ -29,7 +29,7 @@ class Frame(NamedTuple):
 
     length: int
     read: Callable[[bytes], Any]
-    """A property's column or, for a single document, its value."""
+    """Returns the named property's column or, for a single document, its value."""
     budget: Budget
 
     def select(self, rows: Rows) -> Frame:
@@ -56,8 +56,9 @@ def column_of(node: Node, frame: Frame) -> Column:
 def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) -> Any:
     """Apply `function` to each row of the operands, which are columns or constants.
 
-    Return a column, or one value if all operands are constants. Numbers use the native operation
-    `name`, if there is one. Otherwise a single column needs only one call per distinct value.
+    Return a column, or one value if all operands are constants. If the operands are numeric and
+    arrays/arithmetic has an operation called `name`, that replaces `function`. Otherwise, if only
+    one operand is a column, `function` is called once per distinct value.
     """
     budget.check()
     varying = [one for one in operands if isinstance(one, COLUMN_TYPES)]
@@ -97,14 +98,14 @@ def _extend(operands: list[Any], nodes: list[Node], frame: Frame) -> list[Any]:
 
 
 def call(name: bytes, function: Function, arguments: list[Node]) -> Node:
-    """Return the node that calls a function or an operator on its arguments."""
+    """Return the node that calls `function` on `arguments`. `name` is as for `apply`."""
     return lambda frame: apply(name, function, _extend([], arguments, frame), frame.budget)
 
 
 def chain(first: Node, rest: list[tuple[bytes, Function, Node]]) -> Node:
-    """Return the node for a chain of left-associative operators.
+    """Return the node for a chain of left-associative operators, such as `a + b - c`.
 
-    `rest` lists each operator with its right operand.
+    `first` is the leftmost operand. `rest` holds each operator's name, function and right operand.
     """
 
     def evaluate(frame: Frame) -> Any:

@@ -60,9 +60,9 @@ def _arithmetic(function: Callable[[float, float], float]) -> Operator:
 
 
 def _comparison(holds: Callable[[Any, Any], bool]) -> Operator:
-    """Return the operator that compares two values with `holds`.
+    """Return the operator that compares two values with `holds`, such as `operator.lt`.
 
-    A string is compared with a number as a number. Null is less than any other value.
+    A string is converted to a number when compared with one. Null is less than any other value.
     """
     convert = number if holds in (operator.eq, operator.ne) else operand
 
@@ -97,8 +97,9 @@ LEVEL_OF = {token: level for level, operators in enumerate(LEVELS) for token in 
 class Expression:
     """A compiled expression. Parsing and evaluation raise CommandError.
 
-    A missing property is an error. If `lenient`, as in FT.CREATE, it instead makes a comparison
-    false, and is false as an operand of `&&` or `||`.
+    Reading a missing property is an error. `lenient`, which FT.CREATE's FILTER uses, makes two
+    exceptions: a comparison with a missing property is false, and a missing property counts as
+    false when it is an operand of `&&` or `||`.
     """
 
     def __init__(
@@ -109,7 +110,7 @@ class Expression:
         self._params = params
         self._lenient = lenient
         self._guards: dict[Node, Node] = {}
-        """If lenient: the `exists` of each node that reads a property."""
+        """If lenient, maps each node that reads a property to its `exists` check."""
         self._tokens = _tokenize(source)[::-1]
         self._depth = 0
         self.root = self._binary(0)

@@ -14,7 +14,7 @@ NAN_ORDER, NULL_ORDER = (3,), (4,)
 
 
 def number(value: Value) -> float | None:
-    """Convert a value to a number, or return None if it neither is nor spells one.
+    """Convert a number or a numeric string to a float. Return None for any other value.
 
     As in Redis, an empty string is 0.
     """
@@ -24,7 +24,7 @@ def number(value: Value) -> float | None:
 
 
 def operand(value: Value) -> float:
-    """The value as a number. Raises CommandError."""
+    """Convert a value to a number, or raise CommandError if it is not numeric."""
     found = number(value)
     if found is None:
         raise CommandError(b"ERR Could not convert '%b' to a number" % shown(text(value)))
@@ -32,7 +32,7 @@ def operand(value: Value) -> float:
 
 
 def text(value: Value) -> bytes:
-    """Convert a value to a string. Like RediSearch, this keeps 12 digits of a fraction."""
+    """Convert a value to a string. As in RediSearch, a non-integer keeps 12 significant digits."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, float):
