@@ -32,7 +32,10 @@ def to_bitmap(ids: Ids) -> BitMap:
 
 
 def grown(column: NDArray[Any], doc_id: int, padding: float = 0) -> NDArray[Any]:
-    """Return the column, or a padded copy if it is too short for `doc_id`. Amortized O(1)"""
+    """Return `column`, or a copy extended with `padding` if it is too short for `doc_id`.
+
+    Amortized O(1)
+    """
     if doc_id < len(column):
         return column
     added = np.full(doc_id + doc_id // 4 + 64 - len(column), padding, column.dtype)
@@ -40,7 +43,7 @@ def grown(column: NDArray[Any], doc_id: int, padding: float = 0) -> NDArray[Any]
 
 
 def scalars(values: list[Any]) -> Iterator[Any]:
-    """A field's values, with JSON arrays flattened by one level and without nulls."""
+    """Yield a field's values, replacing each JSON array with its non-null elements."""
     for value in values:
         if isinstance(value, list):
             yield from (element for element in value if element is not None)
@@ -51,7 +54,8 @@ def scalars(values: list[Any]) -> Iterator[Any]:
 class SortKeys:
     """The values of a SORTABLE TAG or TEXT field, dictionary-encoded.
 
-    A document has `values[codes[doc_id]]`. Codes are unordered and reused; 0 stands for no value.
+    A document's value is `values[codes[doc_id]]`, and code 0 means that it has none. Codes are
+    reused, and their order is unrelated to the order of the values.
     """
 
     def __init__(self) -> None:

@@ -19,11 +19,11 @@ from shards.modules.search.schema.definition import Definition, Field
 POSITION = re.compile(rb"\s*+([^\s,]++)(?:\s*+,\s*+|\s++)([^\s,]++)\s*+")
 LATITUDE_MAX = 85.05112878
 STEP = 4096
-"""Documents between two checks of the deadline."""
+"""The number of documents to test between two checks of the query's deadline."""
 
 
 def position(value: object) -> float:
-    """The geohash of "longitude,latitude"."""
+    """Parse "longitude,latitude" and return its geohash. Raises ValueError."""
     text = value.encode(errors="replace") if isinstance(value, str) else value
     if isinstance(text, bytes) and (found := POSITION.fullmatch(text)):
         longitude, latitude = parse_double(found[1]), parse_double(found[2])

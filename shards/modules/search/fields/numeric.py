@@ -36,9 +36,10 @@ class NumericIndex(PointIndex):
         return tuple(dict.fromkeys(map(number, scalars(values))))
 
     def between(self, low: float, high: float, among: BitMap) -> BitMap:
-        """The documents of `among` that have a value in an inclusive range.
+        """Return the documents in `among` that have a value from `low` to `high`, inclusive.
 
-        O(log N + M), where M is the size of the range or of `among`, whichever is smaller.
+        O(log N + M), where M is the number of values in the range or the size of `among`, whichever
+        is smaller.
         """
         if self.pairs.estimate(low, high) <= len(among):
             return BitMap(self.pairs.between(low, high), optimize=False) & among

@@ -1,4 +1,7 @@
-"""Selects the first documents in (sort value, key) order. Documents without a value come last."""
+"""Selects the top documents for SORTBY, ordered by sort value and then by key name.
+
+Documents without a value come last. A `keys` parameter holds the key names, indexed by document ID.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ if TYPE_CHECKING:
 
 
 def sort_column(field: Any, ids: Rows) -> Column:
-    """The sort values of a NUMERIC field, or of a SORTABLE TAG or TEXT field. O(ids)"""
+    """Return the sort values of the documents in `ids`, as a column. O(ids)
+
+    `field` is the index of a NUMERIC field, or of a SORTABLE TAG or TEXT field.
+    """
     if isinstance(field, PointIndex):
         return gather(field.first, ids)
     return Coded(gather(field.sort_keys.codes, ids), field.sort_keys.values, is_borrowed=True)
@@ -34,7 +40,10 @@ def _first(values: Column, keys: list[bytes], ids: Rows, count: int, descending:
 def first_by_field(
     field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """Return the first `count` IDs, sorted by a field's `sort_column`. O(ids + count log count)"""
+    """Sort `ids` by their values in `field` and return the first `count`.
+
+    O(ids + count log count)
+    """
     listed = ids.to_array()
     return _first(sort_column(field, listed), keys, listed, count, descending)
 
@@ -66,7 +75,10 @@ def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: 
 def page_keys(
     shards: Iterable[bytes | memoryview], start: int, end: int, descending: bool
 ) -> list[bytes]:
-    """Merge every shard's `leaders`, and return the keys of one page in order."""
+    """Merge the shards' sorted candidates, and return the keys ranked from `start` up to `end`.
+
+    `shards` holds each shard's result of `leaders`.
+    """
     parts = [msgpack.unpackb(packed) for packed in shards]
     values = concatenate([array("d", one) if type(one) is bytes else one for one, _ in parts])
     keys: list[bytes] = concatenate([names for _, names in parts])

@@ -1,4 +1,4 @@
-"""Provides the base class of NUMERIC and GEO indexes, which store any number of doubles per key."""
+"""Provides the base class of NUMERIC and GEO indexes, which map documents to sets of doubles."""
 
 from __future__ import annotations
 
@@ -11,13 +11,14 @@ from shards.modules.search.fields.sorted_pairs import PAIR_BYTES, SortedPairs
 
 Points = tuple[float, ...]
 MULTI_VALUE_BYTES = 60
-"""Per value of a document that has several."""
+"""The estimated extra memory for each value of a document that has more than one."""
 
 
 class PointIndex:
     """Indexes the numbers in one NUMERIC or GEO field.
 
-    `pairs` finds documents by value. `first` and `several` find values by document.
+    `pairs` finds documents by value. `first` holds each document's first value, and `several` holds
+    all values of the documents that have more than one.
     """
 
     def __init__(self) -> None:
@@ -51,7 +52,7 @@ class PointIndex:
             self.several_ids.remove(doc_id)
 
     def points(self, doc_id: int) -> Points:
-        """A document's values. O(1)"""
+        """Return a document's values, or () if it has none. O(1)"""
         if doc_id not in self.docs:
             return ()
         return self.several.get(doc_id) or (self.first.item(doc_id),)

@@ -13,7 +13,7 @@ from shards.modules.search.fields.words import INDEXED_BYTES_MAX, fold, within_l
 from shards.modules.search.schema.definition import Definition, Field
 
 Prepared = tuple[list[bytes], bytes | None]
-"""The distinct tags, and the sort key."""
+"""A parsed TAG field, ready to be indexed: its distinct tags, and its sort key or None."""
 
 
 def as_text(value: object) -> bytes:
@@ -67,7 +67,7 @@ class TagIndex:
         return map(bytes.strip, text.split(separator)) if separator else (text,)
 
     def _is_one_tag(self, value: object) -> bool:
-        """Whether a hash value is indexed without splitting or trimming, as most are."""
+        """Whether a hash value is a single tag that needs no splitting or trimming, as most are."""
         return (
             type(value) is bytes
             and 0 < len(value) == len(value.strip()) <= INDEXED_BYTES_MAX
@@ -87,7 +87,7 @@ class TagIndex:
         self.sort_keys.set(doc_id, None)
 
     def tags(self, among: BitMap | None = None) -> list[bytes]:
-        """Return the sorted tags of the given documents, or of all documents. O(N)"""
+        """Return the sorted, distinct tags of the documents in `among`, or of all if None. O(N)"""
         return self.vocabulary.texts(among)
 
     def sort_value(self, doc_id: int) -> bytes | None:

@@ -11,7 +11,7 @@ from shards.modules.search.fields.words import fold, tokenize, within_limit
 from shards.modules.search.schema.definition import Definition, Field
 
 Prepared = tuple[list[list[bytes]], str, bytes | None]
-"""The words of each value, their language, and the sort key."""
+"""A parsed TEXT field, ready to be indexed: each value's words, the language and the sort key."""
 
 
 def as_text(value: object) -> bytes:
@@ -32,7 +32,7 @@ def encoded(words: frozenset[str]) -> frozenset[bytes]:
 class TextIndex:
     """Indexes the words of a TEXT field, with their frequencies and their order.
 
-    An indexed empty value is the word b"".
+    With INDEXEMPTY, an empty value is indexed as the word b"".
     """
 
     def __init__(self, field: Field, definition: Definition) -> None:

@@ -4,7 +4,10 @@ from typing import final
 
 @final
 class Trigrams:
-    """Terms are identified by their numbers in a Vocabulary."""
+    """An index from trigrams to the terms that contain them, for matching wildcard patterns.
+
+    Terms are identified by their numbers in a Vocabulary.
+    """
 
     def add(self, number: int, text: bytes) -> None: ...
     def remove(self, number: int, text: bytes) -> None: ...

@@ -10,11 +10,12 @@ from shards.modules.search.expressions.escapes import unescape as unescape
 
 WORD = re.compile(rb"(?:[0-9A-Za-z_\x80-\xff]++|\\.)++", re.DOTALL)
 BLANKS = bytes(byte if WORD.match(bytes([byte])) else ord(" ") for byte in range(256))
-BACKSLASH = ord("\\")  # `in` is several times faster with a number
+BACKSLASH = ord("\\")  # `x in text` is several times faster for an int than for bytes
 STEMMED_LENGTHS = range(4, 128)
-"""In bytes. RediSearch does not stem shorter words either."""
+"""The lengths in bytes of the words that are stemmed. RediSearch has the same minimum."""
 INDEXED_BYTES_MAX = 16 << 20
-"""The size limit of a TEXT or TAG field. Indexing is one step, and needs many times this memory."""
+"""The size limit of a TEXT or TAG field. Indexing a field cannot be interrupted, and needs many
+times the field's size in memory."""
 
 
 def within_limit(texts: list[bytes]) -> list[bytes]:
@@ -32,7 +33,10 @@ def fold(text: bytes) -> bytes:
 
 
 def tokenize(text: bytes) -> list[bytes]:
-    """Split text into lower-case words at unescaped ASCII punctuation other than `_`."""
+    """Split text into lower-case words.
+
+    Any ASCII character other than a letter, a digit or `_` is a separator, unless it is escaped.
+    """
     if BACKSLASH in text:
         return [unescape(word) for word in WORD.findall(fold(text))]
     return fold(text).translate(BLANKS).split()
@@ -40,14 +44,14 @@ def tokenize(text: bytes) -> list[bytes]:
 
 @cache
 def stemmer(language: str) -> Any:
-    """The Snowball stemmer of a language."""
+    """Return the Snowball stemmer for a language."""
     import Stemmer  # only TEXT fields need it
 
     return Stemmer.Stemmer(language, 0)
 
 
 def stem(word: bytes, language: str) -> bytes:
-    """The stem of a lower-case word."""
+    """Return the stem of a lower-case word, or the word itself if it cannot be stemmed."""
     if len(word) not in STEMMED_LENGTHS:
         return word
     try:
