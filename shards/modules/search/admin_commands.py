@@ -63,8 +63,8 @@ def definition_change(change: Change) -> Handler:
 def apply_change(ctx: Context, args: list[bytes]) -> None:
     """Run an already authorized command that changes an index definition, and propagate it.
 
-    If a command from the AOF or a primary fails, the error is logged instead of raised, since it
-    would keep the keys from loading.
+    If a command replayed from the AOF or a primary fails, the error is logged instead of raised, so
+    that a bad index does not stop the keys from loading.
     """
     handler = ctx.table[args[0].upper().decode()].handler
     assert handler is not None
@@ -82,13 +82,13 @@ def apply_change(ctx: Context, args: list[bytes]) -> None:
 
 
 def note_failure(ctx: Context, args: list[bytes], error: CommandError) -> list[bytes] | None:
-    """Record a failed replayed command that leaves an index missing or incomplete.
+    """Record, for INFO, that a failed replayed command left an index missing or incomplete.
 
-    Return the command to propagate, if any.
+    Return a command that propagates this record, or None if the failure needs no record.
     """
     command, name, reason = args[0].upper(), args[1], error.message
     if command == RESTORE:
-        return note(ctx, b"", reason)  # its name is unknown
+        return note(ctx, b"", reason)  # the index's name is unknown
     if b"CREATE" in command and not exists(ctx, name):
         return note(ctx, name, reason)
     if b"ALTER" in command and exists(ctx, name) and not reason.startswith(b"Duplicate"):
@@ -106,7 +106,7 @@ def note(ctx: Context, name: bytes, reason: bytes) -> list[bytes]:
 
 @command("SHARDIS.FT.AUTHORIZE", arity=-3, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
 def authorize_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply OK if the user may run the index-changing command in `args[1:]`. O(its size)"""
+    """Reply OK if the user may run the index-changing command in `args[1:]`. O(command size)"""
     authorize(ctx, args[1:])
     reply.ok()
 
@@ -119,7 +119,10 @@ def change_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def is_conditional(args: list[bytes]) -> bool:
-    """Whether a command is an idempotent IFNX or IFX variant, which Redis propagates."""
+    """Whether a command is an idempotent variant, such as FT._CREATEIFNX or FT._DROPIFX.
+
+    Redis sends these variants to its replicas and AOF.
+    """
     return args[0].upper().endswith((b"IFNX", b"IFX"))
 
 

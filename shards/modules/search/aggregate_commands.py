@@ -25,10 +25,11 @@ ROUND_KEYWORDS: Final = frozenset({b"WITHCURSOR", b"ADDSCORES", b"LIMIT"})
 def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
     """Run the function that aggregate/operations registers as `name`, and return its packed result.
 
-    `subject` is the query's command, or the index name for an operation on a cursor.
+    `subject` is the query's full argument list or, for an operation on a cursor, the index name.
     """
     is_query = not isinstance(subject, bytes)
-    find_index(ctx, subject[1] if is_query else subject)  # a shard without one imports nothing
+    # Look up the index first, so that a shard without it never imports the aggregation modules.
+    find_index(ctx, subject[1] if is_query else subject)
 
     if not is_query:
         return lazy.table.pack(lazy.operations.ON_CURSORS[name](ctx, subject, *arguments))
@@ -49,9 +50,10 @@ def results(replies: list[bytes]) -> list[Any]:
 
 
 def on_shards(steps: Steps[bytes]) -> Exchange:
-    """Run a generator from aggregate/rounds in a worker, and return its final reply.
+    """Drive a generator from aggregate/rounds in a worker, and return the client's reply.
 
-    Each request goes to all shards, or only to the first if it operates on a cursor.
+    Each request that it yields goes to all shards, except that those in CURSOR_OPERATIONS go only
+    to the first shard.
     """
     try:
         request = next(steps)
@@ -64,7 +66,7 @@ def on_shards(steps: Steps[bytes]) -> Exchange:
 
 
 def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
-    """Run a generator from aggregate/rounds locally, and return its final reply.
+    """Drive a generator from aggregate/rounds on this shard alone, and return the client's reply.
 
     This is for a server with a single shard.
     """
@@ -92,12 +94,12 @@ def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
 
 
 def needs_rounds(args: list[bytes]) -> bool:
-    """Whether an aggregation has a cursor, or is cheaper in several round trips to the shards."""
+    """Whether an FT.AGGREGATE should take several round trips to the shards instead of one."""
     if ROUND_KEYWORDS.isdisjoint(map(bytes.upper, args)):
         return False
     try:
         return lazy.rounds.needs_rounds(lazy.plan_cache.parse_plan(args))
-    except CommandError:  # the shards report it
+    except CommandError:  # the shards will report the error
         return False
 
 
@@ -118,13 +120,13 @@ def aggregate_steps(args: list[bytes], resp: int) -> Steps[bytes]:
 )
 def aggregate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Group, sort and transform the documents that match a query. O(M) for M matches."""
-    find_index(ctx, args[1])  # its error precedes those in the arguments
+    find_index(ctx, args[1])  # report a missing index before any syntax error
     reply.raw(on_this_shard(ctx, aggregate_steps(args, reply.resp)))
 
 
 @command("SHARDIS.FT.AGGREGATE", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def aggregate_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's part of an FT.AGGREGATE: see aggregate/merge."""
+    """Return this shard's rows or groups for an FT.AGGREGATE, as a packed aggregate/merge Part."""
     reply.bulk(shard_part(ctx, args, reply.resp))
 
 

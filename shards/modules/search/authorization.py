@@ -25,7 +25,10 @@ NO_DELETION: Final = b"NOPERM No permissions to delete all keys that the index c
 
 
 def change_rounds(args: list[bytes], resp: int) -> Exchange:
-    """Authorize an index-changing command on the first shard, then run it on all shards."""
+    """Authorize an index-changing command on the first shard, then run it on all shards.
+
+    Yields each internal command, and whether only the first shard runs it.
+    """
     yield [b"SHARDIS.FT.AUTHORIZE", *args], True
     yield [b"SHARDIS.FT.CHANGE", *args], False
     return b"+OK\r\n"
@@ -40,7 +43,11 @@ def deletes_documents(args: list[bytes]) -> bool:
 
 
 def authorize(ctx: Context, args: list[bytes]) -> None:
-    """Raise CommandError unless the user has access to all keys of the indexes that change."""
+    """Raise CommandError unless the user may run the index-changing command in `args`.
+
+    Changing or dropping an index requires access to all the keys that it covers. For new indexes,
+    see `_authorize_creation`.
+    """
     command = args[0].upper().decode()
     if ctx.replaying or permitted_keys(ctx, WRITE, (command,), args[1]) is ALL_KEYS:
         return
@@ -60,9 +67,10 @@ def authorize(ctx: Context, args: list[bytes]) -> None:
 
 
 def _authorize_creation(ctx: Context, args: list[bytes]) -> None:
-    """Check that the user may create this index. Raises CommandError.
+    """Raise CommandError unless the user may create the index that `args` defines.
 
-    Anyone may create an ordinary index, since its queries show only what their user may read.
+    Only a TEMPORARY index, or one restored with aliases or synonyms, requires key permissions.
+    Other indexes need none, since a query returns only the documents that its user may read.
     """
     from shards.modules.search.schema.serialized import restore_commands
 
@@ -71,7 +79,7 @@ def _authorize_creation(ctx: Context, args: list[bytes]) -> None:
     if command != b"FT.CREATE" and ctx.search is not None and ctx.search.find(creation[1]):
         return
     definition = parse_create(creation)
-    if definition.idle_seconds_max is not None:  # its expiry deletes the documents
+    if definition.idle_seconds_max is not None:  # a TEMPORARY index deletes its keys on expiry
         _require_deletion(ctx, CREATE_COMMANDS, creation[1], definition)
     elif additions:
         _require_access(ctx, definition)

@@ -1,4 +1,4 @@
-"""FT.SEARCH, and the internal commands that run its parts on the shards."""
+"""FT.SEARCH, and the internal commands that run it on each shard."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 PARTIAL = F.READONLY | F.INTERNAL
 
 
-# The engine is imported on first use. An import statement in each query would slow selective ones.
+# These functions import the query engine on first use and cache the result, because running an
+# import statement on every call would slow down cheap queries.
 
 
 @cache
@@ -50,7 +51,7 @@ def _search_type() -> type[Search]:
 
 
 def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
-    """Rank the shards' candidates, and format the requested page."""
+    """Rank the candidate matches from all shards, and return the reply for the requested page."""
     return _merger()(replies)
 
 
@@ -71,7 +72,7 @@ def page_rounds(args: list[bytes], resp: int) -> Exchange:
     """Run an FT.SEARCH in up to three round trips to the shards, and return its reply.
 
     The first collects statistics or sort values, if `needs_survey`. The second ranks the matches.
-    The third loads those documents on the page that the shards have not sent yet.
+    The third loads any documents on the requested page that the shards have not sent yet.
     """
     from shards.modules.search.query.merge import Ranking, payloads
 
@@ -87,9 +88,10 @@ def page_rounds(args: list[bytes], resp: int) -> Exchange:
 
 
 def load_page(ctx: Context, args: list[bytes], resp: int, keys: list[bytes]) -> dict[bytes, bytes]:
-    """Return {key: encoded fields} for the `keys` of a result page that are on this shard.
+    """Load the documents among `keys` that are on this shard, for the FT.SEARCH in `args`.
 
-    The query's timeout does not apply if partial results are allowed.
+    Return {key: RESP-encoded fields}. The query's timeout applies only if search-on-timeout is
+    FAIL.
     """
     from shards.modules.search.query.search import contents
 
@@ -105,10 +107,11 @@ def shard_part(
     *,
     is_only: bool = False,
 ) -> bytes:
-    """Run an FT.SEARCH on this shard, and return its packed candidates for `merge_search`.
+    """Run an FT.SEARCH on this shard, and return its packed candidate matches for `merge_search`.
 
-    `surveys` holds every shard's statistics or sort values, which let it return fewer candidates.
-    `is_only` means that there is no other shard, so the survey is computed here.
+    `surveys` holds every shard's scoring statistics or first sort values, which let this shard
+    return fewer candidates. `is_only` means that there is no other shard, so `surveys` is computed
+    here.
     """
     view = open_query(ctx, args)
     try:
@@ -144,7 +147,7 @@ def search(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.SEARCH", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's part of an FT.SEARCH: see query/merge."""
+    """Return this shard's candidate matches for an FT.SEARCH, packed for query/merge."""
     reply.bulk(shard_part(ctx, args, reply.resp))
 
 
@@ -161,13 +164,16 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     except QueryTimeoutError:
         if SEARCH.on_timeout == "FAIL":
             raise
-        found = None  # all shards then do without a survey
+        found = None  # tells every shard to ignore the replies to this command
     reply.bulk(msgpack.packb(found))
 
 
 @command("SHARDIS.FT.RANK", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's part of an FT.SEARCH, given every shard's reply to SHARDIS.FT.SURVEY."""
+    """Return this shard's candidate matches for an FT.SEARCH, packed for query/merge.
+
+    The last argument holds every shard's reply to SHARDIS.FT.SURVEY.
+    """
     from shards.modules.search.query.merge import payloads
 
     known = [msgpack.unpackb(packed) for packed in payloads(split_replies(args[-1]))]

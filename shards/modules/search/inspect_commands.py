@@ -58,9 +58,9 @@ def tag_values(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def explanation(ctx: Context, args: list[bytes]) -> list[bytes]:
-    """Return FT.EXPLAIN's lines, the last one empty.
+    """Return the lines of FT.EXPLAIN's output, ending with an empty line.
 
-    It needs no documents, so any shard can answer.
+    This reads no documents, so any shard can answer.
     """
     index = find_index(ctx, args[1])
     reads_all = require_some_keys(ctx, index.definition)
@@ -122,7 +122,7 @@ def profiled_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
 
 
 def finish_profile(args: list[bytes], packed: list[bytes]) -> bytes:
-    """Merge the shards' parts into the FT.PROFILE reply, in the layout of Redis 8."""
+    """Merge the shards' `profiled_part` results into the FT.PROFILE reply, in Redis 8's layout."""
     query, started = as_query([b"FT.PROFILE", *args[1:]]), perf_counter()
     resps, parts, profiles = zip(*map(marshal.loads, packed), strict=True)
     merge = commands.merge_search if query[0] == b"FT.SEARCH" else aggregate_commands.merge_parts
@@ -152,5 +152,5 @@ def profile(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.PROFILE", arity=-5, flags=PARTIAL, place=Place.FANOUT)
 def profile_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's part of an FT.PROFILE."""
+    """Return this shard's results and timings for an FT.PROFILE."""
     reply.bulk(profiled_part(ctx, args, reply.resp))

@@ -1,6 +1,7 @@
-"""Finds the fields that a query reads, so that it can wait until FT.ALTER has indexed them.
+"""Finds the fields that a query reads, so that it can wait until they are fully indexed.
 
-Any process may import this module, not only shards.
+Fields added by FT.ALTER are indexed in the background. Any process may import this module, not only
+shards.
 """
 
 from __future__ import annotations
@@ -26,18 +27,19 @@ READ_ALL_TEXT: Final = frozenset({b"WITHSCORES", b"ADDSCORES", b"HIGHLIGHT", b"S
 
 
 def open_query(ctx: Context, args: list[bytes]) -> View:
-    """Return a view of a query's index, in which all fields that the query reads are fully built.
+    """Open the index for the query in `args`, and return a view of it. Raises CommandError.
 
-    Raises CommandError.
+    If a field that the query reads is still being indexed, this first finishes that work, within
+    the query's timeout.
     """
     return open_index(ctx, args[1], lambda: timeout_seconds(args), lambda: fields_read(args))
 
 
 def as_query(args: list[bytes]) -> list[bytes]:
-    """Return the FT.SEARCH or FT.AGGREGATE that stands for a command, to check index readiness.
+    """Convert a command to an FT.SEARCH or FT.AGGREGATE that needs the same fields to be indexed.
 
-    That is the query inside FT.PROFILE, or a query that reads the same fields as FT.TAGVALS or
-    FT.CURSOR READ. Any other command is returned unchanged. Raises CommandError.
+    For FT.PROFILE, return the profiled query. For FT.TAGVALS and FT.CURSOR READ, return a stand-in
+    query. Any other command is returned unchanged. Raises CommandError.
     """
     if args[0] == b"FT.TAGVALS":
         return [b"FT.SEARCH", args[1], b"*", b"SORTBY", args[2]]

@@ -18,7 +18,10 @@ def timeout_seconds(args: list[bytes]) -> float:
 
 
 def query_options(args: list[bytes]) -> QueryOptions:
-    """Parse the options of any query, or of a shard's subquery. Raises CommandError."""
+    """Parse the options of an FT.SEARCH, FT.AGGREGATE or FT.HYBRID. Raises CommandError.
+
+    `args` may also be the internal command that runs such a query on one shard.
+    """
     from shards.modules.search.aggregate.plan_cache import parse_plan
     from shards.modules.search.query.options import SearchOptions
 
