@@ -1,8 +1,8 @@
-"""Loads the Lua library once, on import. This package runs Lua 5.1 for scripts and functions.
+"""Runs Lua 5.1 for scripts and functions. Importing this package loads the Lua library.
 
 The interpreter comes from lupa's wheel, whose extension module exports the C API
-(docs/decisions/lua-from-lupa.md). Our extension modules are not linked against it. They resolve its
-symbols at load time, so this package must make them global first.
+(docs/decisions/lua-from-lupa.md). Our extension modules are not linked against that module. They
+resolve its symbols at load time, so this package must make the symbols global first.
 """
 
 import ctypes

@@ -82,7 +82,7 @@ def number_at(words: list[bytes], at: int, otherwise: int) -> int:
 
 
 def readable(raw: bytes) -> bytes:
-    """Format a raw reply for the debugger's output."""
+    """Format a RESP-encoded reply for the debugger's output."""
     return _readable(raw, 0)[0]
 
 
@@ -125,20 +125,24 @@ class Frame(Protocol):
         """Return the names and formatted values of the local variables."""
 
     def variable(self, name: bytes) -> bytes | None:
-        """Return the formatted value of the innermost local variable `name`, or None if absent."""
+        """Return the formatted value of the local variable `name`, or None if there is none.
+
+        The current function is searched first, then its callers.
+        """
 
     def evaluate(self, code: bytes) -> tuple[bool, bytes]:
-        """Evaluate Lua code. Return whether it succeeded, and its value or error."""
+        """Evaluate Lua code. Return whether it succeeded, and its formatted value or its error."""
 
     def callers(self) -> list[tuple[int, bytes, int]]:
         """Return the backtrace: the depth, function name and line of each frame."""
 
 
 class Console:
-    """One debugging session.
+    """Holds the state of one debugging session, and runs the client's debugger commands.
 
-    `ask` sends output to the client and returns its next command, which is empty if the client has
-    disconnected.
+    `script` is the Lua source. `ask` sends output to the client and returns the client's next
+    command, or [] if it has disconnected. `busy_ms` is the busy-reply-threshold: a script that runs
+    that long without stopping is stopped as a possible infinite loop.
     """
 
     def __init__(self, script: bytes, ask: Callable[[bytes], list[bytes]], busy_ms: int) -> None:
@@ -151,7 +155,7 @@ class Console:
         self.called = False  # the script called redis.breakpoint()
         self.breakpoints: list[int] = []
         self.bytes_max = SHOWN_BYTES  # 0: no limit
-        self.knows_limit = False  # the client knows about maxlen
+        self.knows_limit = False  # the client has used maxlen, or has seen the hint about it
         self.since = time.monotonic()
         self.shown: list[bytes] = []
 
@@ -160,8 +164,9 @@ class Console:
     def stops(self, late: bool) -> bool:
         """Return whether the debugger should stop the script at the current line.
 
-        It stops when stepping and at breakpoints. With `late`, it also stops a script that has run
-        for `wait_seconds` since the last stop.
+        It stops when stepping and at breakpoints. `late` is True for calls from Lua's periodic
+        instruction count hook. These also stop a script that has run for `wait_seconds` since the
+        last stop.
         """
         if late and not self.steps and not self._is_at_breakpoint():
             return time.monotonic() - self.since >= self.wait_seconds
@@ -257,7 +262,10 @@ class Console:
     # Commands
 
     def run(self, frame: Frame, name: bytes, words: list[bytes]) -> None:
-        """Run a debugger command that does not resume the script."""
+        """Run a debugger command that does not resume the script.
+
+        `words` is the whole command, and `name` is its first word in lower case.
+        """
         if name in (b"h", b"help"):
             self.shown += HELP
         elif name in (b"t", b"trace"):
@@ -321,7 +329,11 @@ class Console:
             self.show(b"No local variables in the current context.")
 
     def change_breakpoints(self, words: list[bytes]) -> None:
-        """Add or remove breakpoints, or list them if there are no arguments."""
+        """Run the `break` command with the arguments in `words`.
+
+        N adds a breakpoint at line N, -N removes it, and 0 removes all. Without arguments, list the
+        breakpoints.
+        """
         if not words and not self.breakpoints:
             self.show(b"No breakpoints set. Use 'b <line>' to add one.")
         elif not words:

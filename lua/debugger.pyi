@@ -4,7 +4,10 @@ from lua.console import Console
 
 @final
 class Debugger:
-    """Stops a script wherever its console requests, and acts as the console's Frame."""
+    """Stops a script wherever `console` asks for it, and lets the console inspect the script.
+
+    It implements the `Frame` protocol of lua/console.py.
+    """
 
     def __init__(self, console: Console) -> None: ...
     def variables(self) -> list[tuple[bytes, bytes]]: ...

@@ -1,4 +1,4 @@
-"""Parses the shebang line of a script or library: `#!lua flags=no-writes name=mylib`."""
+"""Parses a script's shebang line, such as `#!lua flags=no-writes`, and interprets its flags."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from protocol.words import bytes_of, split_words, text_of
 
 
 class ScriptFlags(IntFlag):
-    """The flags that a script declares in its shebang line."""
+    """The flags that a script declares in its shebang line, or a function when it is registered."""
 
     NO_WRITES = 1
     ALLOW_OOM = 2
     ALLOW_STALE = 4
     NO_CLUSTER = 8
     CROSS_SLOT_KEYS = 16
-    COMPATIBLE = 32  # no shebang line: restrictions are checked per command
+    COMPATIBLE = 32  # no shebang line, so restrictions are checked for each command it calls
 
 
 NAMES: Final = {

@@ -13,7 +13,10 @@ logger = logging.getLogger("shardis")
 
 
 class HeldLog:
-    """The buffered `redis.log` lines of one script run. Create it for the first line logged."""
+    """The buffered `redis.log` lines of one script run.
+
+    Create the buffer when the first line is logged, because `is_due` measures its age from then.
+    """
 
     def __init__(self) -> None:
         self.lines: list[tuple[int, str, str]] = []  # arguments of Logger.log

@@ -16,10 +16,10 @@ class HostedScripts:
 
     busy_ms: int  # busy-reply-threshold
     calls_all: bool  # also allow commands flagged noscript
-    refused_data: bytes | None  # the error for scripts without allow-stale
-    refused_writes: bytes | None  # the error for writes while persistence is failing
+    refused_data: bytes | None  # the error for scripts without allow-stale while data is stale
+    refused_writes: bytes | None  # the error for writes while they are refused, such as MISCONF
     is_full: bool  # out of memory: denyoom commands are refused
-    in_exec: bool  # the declared flags were checked against maxmemory with the whole block
+    in_exec: bool  # inside an EXEC, which has already checked the script's flags against maxmemory
     debugger: Debugger | None  # applies to EVAL scripts only
     @property
     def used(self) -> int: ...

@@ -1,8 +1,11 @@
 """Tries to prove from a script's text that it uses only its KEYS, and no server-wide state.
 
-The proof is conservative. It needs every call to have the form `redis.call("NAME", ...)`, with
-`KEYS[i]` in each key position, or a local variable that is never anything else. It looks only at
-tokens, so it assumes valid Lua; a script that does not compile uses no keys anyway.
+The proof is conservative. Every call must have the form `redis.call("NAME", ...)`, or the same with
+`pcall`. Each key argument must be `KEYS[i]`, or a local variable that is initialized to `KEYS[i]`
+and never reassigned.
+
+The proof looks only at tokens, so it assumes valid Lua. That is safe, because a script that does
+not compile uses no keys.
 """
 
 from __future__ import annotations
@@ -26,10 +29,10 @@ HARMLESS_GLOBALS: Final = frozenset(
     b"xpcall".split()
 )
 UNSAFE_NAMES: Final = frozenset(
-    # These can reach `redis` or KEYS under another name,
+    # These can reach `redis` or KEYS under another name.
     b"_G __redis__err__handler debug getfenv getmetatable load loadstring newproxy rawset server "
     b"setfenv setmetatable "
-    # and these have state that all shards share.
+    # These have state that all shards share.
     b"cjson os random randomseed".split()
 )
 NEVER_ALIASES: Final = HARMLESS_GLOBALS | {b"KEYS", b"arg", b"redis", b"self"}
@@ -47,10 +50,10 @@ PADDING: Final = 4  # empty tokens at both ends, so that lookaround needs no bou
 
 
 def uses_only_keys(text: bytes, key_range: Callable[[bytes], KeyRange | None]) -> bool:
-    """Return whether the script provably uses only the keys in KEYS. O(text)
+    """Return whether the script `text` provably uses only the keys in KEYS. O(text)
 
-    `key_range` maps a command name to its key positions, or to None if calling that command must
-    fail the proof.
+    `key_range` maps a command name to its key positions. It returns None for a command that the
+    script must not call, and the proof then fails.
     """
     if text.startswith(b"#!"):
         text = text.partition(b"\n")[2]
@@ -66,10 +69,10 @@ class Source:
     def __init__(self, text: bytes) -> None:
         tokens = [found["token"] for found in TOKEN.finditer(text) if found["token"]]
         self.tokens = [b""] * PADDING + tokens + [b""] * PADDING
-        self.closer: dict[int, int] = {}  # by the index of its opening token
-        self.in_brackets: set[int] = set()  # the tokens that can only be part of an expression
+        self.closer: dict[int, int] = {}  # index of an opening token -> index of its closing token
+        self.in_brackets: set[int] = set()  # indexes of tokens that must be part of an expression
         self.is_balanced = self._nest()
-        self.declared: set[int] = set()  # both sides of `local name = KEYS[i]`
+        self.declared: set[int] = set()  # indexes of `name` and `KEYS` in `local name = KEYS[i]`
         self.aliases = self._find_aliases() if self.is_balanced else set()
 
     def _nest(self) -> bool:
@@ -96,11 +99,11 @@ class Source:
         )
 
     def _element_end(self, at: int) -> int | None:
-        """Return the index of the `]` that closes a `KEYS[` at token `at`, or None without one."""
+        """If `KEYS[` starts at token `at`, return the index of the matching `]`, otherwise None."""
         return self.closer[at + 1] if self.tokens[at : at + 2] == [b"KEYS", b"["] else None
 
     def _find_aliases(self) -> set[bytes]:
-        """Return the variables that are only declared as `local x = KEYS[i]`, never reassigned."""
+        """Return the variables that always hold a key: `local x = KEYS[i]`, never reassigned."""
         tokens = self.tokens
         for at, token in enumerate(tokens):
             if token == b"local":
@@ -130,7 +133,7 @@ class Source:
         match tokens[at]:
             case b"KEYS":
                 return self._keeps_keys(at)
-            case b"math":  # math["random"]
+            case b"math":  # allow only math.name, since math["random"] would go unnoticed
                 return tokens[at + 1] == b"."
             case b"redis" if tokens[at + 1] == b"." and tokens[at + 3] == b"(":
                 if tokens[at + 2] in (b"call", b"pcall"):
@@ -140,7 +143,7 @@ class Source:
                 return token != b"redis" and token not in UNSAFE_NAMES
 
     def _keeps_keys(self, at: int) -> bool:
-        """Whether the KEYS token at `at` can neither modify the table nor pass it to other code."""
+        """Whether the use of KEYS at token `at` neither modifies the table nor lets it escape."""
         last = self._element_end(at)
         if last is None:
             return self.tokens[at - 1] == b"#"
@@ -176,7 +179,7 @@ class Source:
         if last < 0:
             start, end = arguments[-1]
             if self.tokens[end] == b"..." or (start != end and self.tokens[end] != b"]"):
-                return False  # it may have several values, or none
+                return False  # the last argument may expand to any number of values
             last += len(arguments)
         return first <= last < len(arguments) and all(
             self._is_key(*argument) for argument in arguments[first : last + 1 : step]

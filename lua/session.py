@@ -8,7 +8,10 @@ from protocol.commands import CommandTable
 
 
 class ScriptSession:
-    """A script's client. Its selected database and RESP version last until the script ends."""
+    """The fake client of a script.
+
+    Changes to its selected database and RESP version last only until the script ends.
+    """
 
     renames = None
     subscribes = False
@@ -22,12 +25,13 @@ class ScriptSession:
         self.now_us = 0  # what TIME reports
         self.cluster: Any = None  # a sessions.cluster.cluster.Cluster, on a shard port
         self.local_address = self.transport = ""
-        self.server_cluster: Any = None  # the same for all clients, if the server is one node
+        self.server_cluster: Any = None  # the Cluster to use if the whole server is a cluster node
 
     def come_by(self, client: Any) -> None:
         """Adopt the cluster view and local address of the client that runs the next script.
 
-        `client` is a session on this shard's own port, or None if the script came through a worker.
+        `client` is that client's session. It is None in a shard if the script came through a
+        worker.
         """
         self.cluster = self.server_cluster if client is None else client.cluster
         if client is not None:
