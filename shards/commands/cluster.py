@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 GIVES = 2
-"""Marks a slot in `Context.own_slots` that is migrating to another node key by key."""
+"""Marks a slot in `Context.own_slots` that is migrating to another shard key by key."""
 TAKES = 3
 """Marks a slot in `Context.own_slots` that is being imported from another shard key by key."""
 ASKS_OWNER = FanOut(Response.DEFAULT, Request.DEFAULT, slot_at=2)
@@ -68,8 +68,8 @@ def get_keys_in_slot(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply 0 if the key is absent here and its slot is migrating away, otherwise 1. O(1)
 
-    0 means that the migration's target shard serves the key. The key is locked, so the answer stays
-    valid. Only database 0 migrates.
+    0 means that the migration's target shard serves the key. The caller has locked the key, so the
+    answer stays valid. Only keys of database 0 migrate.
     """
     slots = ctx.own_slots
     has_gone = (
@@ -79,7 +79,8 @@ def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
         and ctx.type(args[1], counted=False) is None
     )
     if has_gone and ctx.effects.replicates:
-        # An expired key's DEL must reach the replicas before the command does: run both here.
+        # If the key has only just expired, replicas must get its DEL before the command. Keep the
+        # command on this shard, so that both are propagated in order.
         expired = ctx.keyspace.expired
         ctx.meet(args[1])
         has_gone = ctx.keyspace.expired == expired
@@ -97,7 +98,8 @@ def trim_slots(ctx: Context, args: list[bytes], reply: Reply) -> None:
     kept = mask_of(set(range(SLOTS)) - slots) if active_groups() else None
     keyspace = ctx.keyspace
     for database in filter(keyspace.size, range(ctx.databases)):
-        # The primary knows no key groups, so with them its keys may be in any of our slots.
+        # The primary's slot numbers ignore our key groups (rules that map a key prefix to a slot).
+        # If there are any groups, the keys to delete may therefore be in any of our slots.
         for slot in slots if kept is None else range(SLOTS):
             if ctx.own_slots is not None and not ctx.own_slots[slot]:
                 continue

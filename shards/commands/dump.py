@@ -34,8 +34,8 @@ BUSY_KEY = b"BUSYKEY Target key name already exists."
 NOT_REPLICABLE = (
     b"ERR With replicas, MIGRATE between shards can't use COPY or run in a script or transaction"
 )
-VERSION_72: Final = 11  # payloads up to this version get Redis 7.2's exact errors
-MODULE_VALUE: Final = b"\7"  # its RDB type
+VERSION_72: Final = 11  # payloads up to this RDB version get Redis 7.2's exact errors
+MODULE_VALUE: Final = b"\7"  # the RDB type byte of a module value
 T_DIGEST: Final = b"TDIS-TYPE"
 UNCHECKED_FOOTER: Final = VERSION_72.to_bytes(10, "little")
 STRUCTURES: Final = {
@@ -78,9 +78,10 @@ def dump_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, flags="RO access"),
 )
 def dump_to_send_(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return a key's expiry and payload for MIGRATE, or null if it is missing. O(N)
+    """Reply with a key's expiry time and DUMP payload for MIGRATE, or null if it is missing. O(N)
 
-    Arguments: the key, and 1 if the payload must be readable by Redis 7.0.
+    Arguments: the key, and 1 if the payload must be readable by Redis 7.0. The reply is one string
+    that starts with the expiry time in Unix ms (8 bytes, 0 for no TTL).
     """
     reply.bulk_or_null(dump_to_send(ctx, args[1], args[2] == b"1"))
 
@@ -108,7 +109,10 @@ def assemble(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 class OwnKeys:
-    """Gives a script's MIGRATE access to this shard's keys. The shard blocks meanwhile."""
+    """Lets a script's MIGRATE read and delete this shard's keys.
+
+    The shard blocks during such a MIGRATE, so the keys need no locks.
+    """
 
     def __init__(self, ctx: Context) -> None:
         self.ctx = ctx
@@ -202,7 +206,8 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     key, payload = args[1], args[3]
     is_imported = ctx.own_slots is not None and ctx.own_slots[key_slot(key)] == TAKES
     if is_imported and ctx.effects.replicates and args[0].upper() == b"RESTORE-ASKING":
-        raise CommandError(NOT_REPLICABLE)  # replicas would lose the key to the source's DEL
+        # Replicas see both shards as one server, so the source's DEL would delete the restored key.
+        raise CommandError(NOT_REPLICABLE)
     options = RESTORE_OPTIONS.parse(args, 4)
     replace = b"REPLACE" in options
     if not replace and ctx.exists(key, write=True):
@@ -233,7 +238,8 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
         ctx.clear(key)  # so that the key counts as a new one, as in Redis
     value.put(expire_ms or -1, options.get(b"IDLETIME", -1), options.get(b"FREQ", -1))
     if ctx.effects.replicates and ctx.type(key, counted=False) == T_DIGEST:
-        ctx.propagate(as_restore(ctx, key))  # Redis cannot read the payloads in our AOF
+        # Serialize it again: the payload may be in our AOF's own format, which Redis cannot read.
+        ctx.propagate(as_restore(ctx, key))
     elif expire_ms and b"ABSTTL" not in options:
         ctx.propagate([args[0], key, b"%d" % expire_ms, *args[3:], b"ABSTTL"])
     else:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 EXPIRE_NONE = -1
-# Small numbers are shared objects in Redis, unless each value needs its own access time.
+# Redis shares one object for each integer below this, except under an LRU or LFU policy.
 SHARED_INTEGERS = 10000
 SHARED_REFERENCES = (1 << 31) - 1
 
@@ -148,7 +148,10 @@ class CopyOptions:
 
 
 def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions:
-    """Parse COPY's options. Raises CommandError, including for a key copied onto itself."""
+    """Parse COPY's options. Raises CommandError, including for a key copied onto itself.
+
+    `databases` is the number of databases, and `current` is the client's selected database.
+    """
     if len(args) == 3 and args[1] != args[2]:
         return CopyOptions(current, False)
     options = Options(
@@ -346,7 +349,7 @@ PARTIAL = F.READONLY | F.INTERNAL | F.TOUCHES_ARBITRARY_KEYS
 def scan() -> None:
     """Iterate over the keys in small steps. O(1) for each call.
 
-    The cursor's low bits are a slot, by which the worker finds the shard.
+    The cursor's low bits hold a slot number, which tells the worker which shard to ask.
     """
 
 
@@ -419,7 +422,7 @@ def offer_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.KEYCOUNTS", arity=1, flags=PARTIAL, place=Place.FANOUT)
 @native_only
 def key_counts() -> None:
-    """Reply with this shard's key counts for each database. O(databases).
+    """Reply with this shard's key counts for each non-empty database. O(databases).
 
     The reply is one string of packed `Record` structs (actors/ipc/live_counts).
     """
@@ -620,7 +623,7 @@ def object_refcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def references(ctx: Context, encoding: bytes | None, text: bytes | None) -> int:
     """Return the refcount that Redis would report: 1, or INT_MAX for a shared integer.
 
-    `text` is the key's value, if it is a string.
+    `encoding` is the key's OBJECT ENCODING. `text` is its value, and is read only for `int`.
     """
     if encoding != b"int":
         return 1

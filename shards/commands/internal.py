@@ -57,14 +57,15 @@ GIVEN_BYTES_MAX = 192 << 10
 
 @command("SHARDIS.LOCK", arity=-3, flags=READS)
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Lock keys for a transaction, and return the timestamp of the grant (protocol/timestamps).
+    """Lock keys for a transaction, and reply with the time of the grant (protocol/timestamps).
 
     Arguments: `try` or `wait`, a mode, then each key with `w` (exclusive) or `r` (shared). The mode
     `keys` locks only the keys. `reads` also locks the whole shard against writes, and `alone` locks
     it exclusively.
 
-    The executor takes the locks before it calls this handler. With `try`, a lock conflict makes it
-    answer this command and those sent with it with -REFUSED. SHARDIS.RELEASE frees the locks.
+    The executor takes the locks before it calls this handler. If `try` meets a lock conflict, the
+    executor answers this command and those sent with it with -REFUSED. SHARDIS.RELEASE frees the
+    locks.
     """
     reply.integer(timestamp_of(ctx.keyspace.now_ms, ctx.now_ms))
 
@@ -73,8 +74,8 @@ def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with a key's serialized value for another shard, or "" if the key is missing.
 
-    For a large value, reply with its size instead; SHARDIS.PIECE then fetches it in chunks. O(N)
-    for N bytes returned
+    For a large value, reply with its memory usage instead; SHARDIS.PIECE then fetches the value in
+    chunks. O(N) for N bytes returned
     """
     parcel = lent(ctx, args[1])
     if isinstance(parcel, bytes):
@@ -122,8 +123,8 @@ def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reserve AOF disk space for a value that SHARDIS.STORE is about to store. O(1)
 
-    Arguments: the key, and the value's size. If that fails, discard the received value and reply
-    with an error.
+    Arguments: the key, and the value's size in bytes. If the space cannot be reserved, discard the
+    chunks that SHARDIS.BORROW has received for the key, and reply with an error.
     """
     parcel = ctx.transaction.borrowed.get(args[1])
     size = 0 if isinstance(parcel, StagedParcel) and parcel.is_staged(ctx) else int(args[2])
@@ -135,9 +136,10 @@ def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.KEEP", arity=-2, flags=READS)
 def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Buffer SHARDIS.GIVE replies (copies of other shards' keys) for the next SHARDIS.WITH.
+    """Buffer copies of other shards' keys for this transaction's next SHARDIS.WITH. O(bytes)
 
-    That command uses them ahead of the ones in its own arguments. O(N) for N bytes
+    The arguments are strings of serialized keys from SHARDIS.GIVE. SHARDIS.WITH treats them as if
+    they came before the strings in its own arguments.
     """
     ctx.transaction.given.extend(args[1:])
     reply.ok()
@@ -192,13 +194,16 @@ def log_value(ctx: Context, key: bytes, database: int) -> None:
 def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command with temporary, read-only copies of other shards' keys.
 
-    Arguments: the number of SHARDIS.GIVE replies, those replies, then the command. The keys in the
-    replies, and those received by SHARDIS.BORROW, are put into the keyspace while the command runs,
-    in slots that are not ours, so handlers need no special case.
+    Arguments: a count, that many strings of serialized keys from SHARDIS.GIVE, then the command.
+    These keys, and those received by SHARDIS.BORROW, are put into this shard's keyspace while the
+    command runs, so handlers need no special case.
 
-    If the command needs more keys, the reply is [their names]. Otherwise it is [the command's
-    reply, (key, LRU or LFU value) for each BORROW key used, the number of keyspace misses, one
-    argument for SHARDIS.USED per GIVE reply].
+    If the command needs more keys, the reply is [[their names]]. Otherwise it is an array of:
+
+    1. The command's raw reply.
+    2. The name and new LRU or LFU value of each SHARDIS.BORROW key that was accessed.
+    3. The number of keyspace misses.
+    4. For each SHARDIS.GIVE string, its accessed keys, packed for SHARDIS.USED.
     """
     at = 2 + int(args[1])
     given = ctx.transaction.given + args[2:at]
@@ -211,7 +216,7 @@ def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command that writes a temporary copy of another shard's key, and return the new value.
 
     Arguments: that key, then the command. This shard's data is unchanged. The reply is [the new
-    value as SHARDIS.LEND returns it, the reply as SHARDIS.WITH returns it].
+    value in SHARDIS.LEND's format, the command's result in SHARDIS.WITH's format].
     """
     changes = ctx.keyspace.changes
     ctx.transaction.borrowed.setdefault(args[1], Parcel())
@@ -275,9 +280,13 @@ def run_lent(
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with a flag byte per key, as SHARDIS.PROBE does, then copies of the small keys. O(N)
 
-    The copies are for SHARDIS.SPECULATE on another shard. Arguments: the byte count at which to
-    stop copying; how many leading keys have values that the batch does not read; the groups of keys
-    whose values may be combined here (protocol/probes); the keys.
+    The copies are for SHARDIS.SPECULATE on another shard. Arguments:
+
+    1. The number of bytes after which to stop copying.
+    2. The number of keys, at the start of the list, whose values the batch does not read.
+    3. A byte per key, or "". It marks groups of keys whose values the batch only combines, such as
+       the sources of a PFCOUNT, so that this shard can combine them first (protocol/probes).
+    4. The keys.
     """
     reply.bulk(ctx.scripts.lock_queries.copy(args[4:], int(args[1]), int(args[2]), args[3]))
 
@@ -313,20 +322,21 @@ def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 @native_only
 def put() -> None:
-    """Write a value that a speculatively executed command has computed to its key. O(N)
+    """Set a key to the value that a speculatively executed command has computed for it. O(N)
 
-    Arguments: the key, the serialized value (empty to delete the key), the number of changes to
-    count, and optionally OVERWRITE. With OVERWRITE the key does not count as new, so blocked
-    clients are not woken, as in Redis.
+    Arguments: the key, the serialized value (empty to delete the key), the amount to add to the
+    dirty counter, and optionally OVERWRITE. With OVERWRITE the key does not count as new, so
+    blocked clients are not woken, as in Redis.
     """
 
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Treat keys that a transaction has locked late as if it had locked them at its start. O(keys)
+    """Treat keys that a running transaction has just locked as locked since its start. O(keys)
 
-    Arguments: the transaction's position in the order that all shards share, then the keys. The
-    reply is 1, or 0 if a later request has used one of the keys and the transaction must restart.
+    Arguments: the transaction's position in the request order that all shards share, then the keys.
+    The reply is 1, or 0 if a later request has used one of the keys and the transaction must
+    restart.
     """
     reply.integer(ctx.scripts.lock_queries.backdate(int(args[1]), args[2:]))
 
@@ -335,10 +345,10 @@ def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with three numbers that place this transaction in the order that all shards share.
 
-    1. The position of the first request that waits behind the transaction. A single-shard request
-       counts only if the transaction is a woken blocking command.
-    2. The position at which any of the given keys was last used.
-    3. The time of that waiting request, if it is already fixed.
+    1. The position of the first request that waits for the transaction's locks. A single-shard
+       request counts only if the transaction is a woken blocking command.
+    2. The latest position at which any of the given keys was used.
+    3. The Unix time in ms assigned to the first waiting request, if it already has one.
 
     0 means none. Arguments: the number of shards, then the keys. O(keys + waiting requests)
     """
@@ -351,9 +361,15 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a batch of commands, roll it back, and reply with its results (see protocol/probes).
 
-    Arguments: the commands' headers; their RESP; their roles (such as being inside an EXEC); 1 if
-    undeclared keys can still be locked; the nonzero flags from SHARDIS.PROBE; the key of each flag;
-    the copies of other shards' keys.
+    Arguments:
+
+    1. The commands' headers.
+    2. The commands in RESP.
+    3. A role byte per command, such as "inside an EXEC", then any tags for SHARDIS.BEHALF.
+    4. 1 if keys that the commands do not declare can still be locked, otherwise 0.
+    5. The nonzero flag bytes from SHARDIS.PROBE or SHARDIS.COPIES, as one string.
+    6. The key of each flag byte.
+    7. The copies of other shards' keys.
     """
     headers, raw, roles, explores, flags = args[1:6]
     flagged = dict(zip(args[6:], flags, strict=False))
@@ -422,7 +438,7 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
     source's `rename_from` event is published here, as it must come between the target's events.
     """
     if args[2] in (b"rename_to", b"restore", b"copy_to"):
-        ctx.clear(args[1])  # the key must count as new, to wake blocked clients
+        ctx.clear(args[1])  # delete first: only a new key wakes blocked clients
         ctx.transaction.takes_over |= args[2] != b"copy_to"
     parcel = ctx.transaction.borrowed.pop(args[1])
     parcel.put(ctx, args[1])
@@ -443,8 +459,8 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a key whose value has moved to another shard, such as a RENAME's source.
 
-    Arguments: the key, and the keyspace event to publish. The destination shard has already counted
-    the change. O(1), plus the size of a collection
+    Arguments: the key, and the keyspace event to publish. The dirty counter is not incremented,
+    because the destination shard counts the change. O(1), plus the size of a collection
     """
     if ctx.delete(args[1]):
         ctx.propagate([b"DEL", args[1]])
@@ -456,7 +472,8 @@ def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def audience(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set whether the following writes go to the AOF, the replicas, both or neither. O(1)
 
-    This applies the redis.set_repl call of a script that runs in a worker.
+    This applies the redis.set_repl call of a script that runs in a worker. The argument is a bit
+    mask of TO_AOF and TO_REPLICAS.
     """
     ctx.effects.set_audience(int(args[1]))
     reply.ok()
@@ -487,7 +504,8 @@ def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def pop() -> None:
     """Pop the source element of a list move, such as LMOVE, whose target is on another shard. O(1)
 
-    Arguments: the key, and LEFT or RIGHT. The target's shard has already counted the change.
+    Arguments: the key, and LEFT or RIGHT. The dirty counter is not incremented, because the
+    target's shard counts the change.
     """
 
 
@@ -496,17 +514,19 @@ def pop() -> None:
 def part_of_command() -> None:
     """Run this shard's write for a cross-shard command that replicas receive whole. O(the write)
 
-    Arguments: the command's sequence number in its transaction; its RESP, or nothing; and this
-    shard's write, if any. Only the AOF gets that write; the replication stream gets a marker. When
-    the shards' streams are merged, the whole command replaces its markers, unless the write that
-    carried the RESP changed nothing.
+    Arguments: the command's sequence number in its transaction; the whole command in RESP on one
+    shard, and "" on the others; then this shard's write, if any.
+
+    Only the AOF gets the write. The replication stream gets a marker instead (protocol/marks.pxd),
+    and the markers are replaced by the whole command when the shards' streams are merged. The
+    command is left out if the write that was sent along with it changed nothing.
     """
 
 
 @command(
     "SHARDIS.MEET",
     arity=-2,
-    flags=READS | F.NOSCRIPT,  # NOSCRIPT: it does not count as a tracked read
+    flags=READS | F.NOSCRIPT,  # NOSCRIPT hides this read from CLIENT TRACKING
     keys=Keys(1, -1, flags="RO ACCESS"),
 )
 def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -520,14 +540,14 @@ def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def note_read(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Record a read of the key for the requesting client's CLIENT TRACKING. O(1)
 
-    The handler does nothing itself: the key of any read-only command is tracked.
+    The handler does nothing itself, because the shard tracks the keys of read-only commands.
     """
     reply.ok()
 
 
 @command("SHARDIS.LASTID", arity=-2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a stream's last ID, which `$` stands for in XREAD, or 0-0 if it is missing. O(1)
+    """Reply with a stream's last ID, which `$` stands for in XREAD, or 0-0 for a missing key. O(1)
 
     Arguments: the key, and optionally a consumer group. With a group, a missing stream or group is
     an error.
@@ -577,9 +597,10 @@ def release(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SWAP", arity=3, flags=WRITES)
 def swap(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Swap two databases as SWAPDB does, but without counting a change.
+    """Swap two databases as SWAPDB does, but without incrementing the dirty counter.
 
-    The first shard counts the change for all. Invalid arguments give every shard the same error.
+    The first shard runs SWAPDB itself and the others run this, so the change is counted once.
+    Invalid arguments give every shard the same error.
     """
     swap_databases(ctx, args)
     ctx.propagate([b"SWAPDB", *args[1:]])
@@ -588,7 +609,7 @@ def swap(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.DIGEST", arity=1, flags=READS)
 def digest(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """DEBUG DIGEST: return each database's digest, or "" if it is empty."""
+    """Reply with this shard's digest of each database ("" if empty), for DEBUG DIGEST."""
     reply.array(ctx.databases)
     for number in range(ctx.databases):
         ctx.database = number
@@ -613,11 +634,11 @@ def hash_tables(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.POPULATE", arity=5, flags=WRITES)
 def populate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """DEBUG POPULATE: create the keys in our slots.
+    """Create the keys of a DEBUG POPULATE that belong to this shard.
 
-    Arguments: count, prefix, value size (0: unpadded), and a slot mask (empty: all slots). As in
-    Redis, existing keys are kept, and nothing counts as a change, so nothing is saved or
-    propagated.
+    Arguments: the count, the prefix, the value size (0 for no padding), and a mask of this shard's
+    slots ("" for all slots). As in Redis, existing keys are kept, and nothing counts as a change,
+    so nothing is saved or propagated.
     """
     prefix, size, slots = args[2], int(args[3]), args[4]
     for number in range(int(args[1])):

@@ -1,4 +1,4 @@
-"""Registers the Cython handlers of all command families."""
+"""Registers the Cython handlers of all command families with a shard."""
 
 from __future__ import annotations
 
@@ -45,6 +45,6 @@ LANES = (
 
 
 def register(lane: NativeLane) -> None:
-    """Add the native handlers of all families to a shard's lane."""
+    """Add the Cython handlers of all families to `lane`, a shard's table of such handlers."""
     for family in LANES:
         family.register(lane)

@@ -1,7 +1,7 @@
 """Helpers that propagate a command's effect when replicas cannot run the command itself.
 
-One example is a server-wide command, such as FLUSHALL, that a client sent to one shard's own port.
-It affects only that shard, but a replica would apply it to the whole dataset.
+One example is a FLUSHALL that a cluster client sends to one shard's own port. It flushes only that
+shard, but a replica would apply it to the whole dataset.
 """
 
 from __future__ import annotations
@@ -78,7 +78,8 @@ def propagate_libraries(ctx: Context) -> None:
     """Replicate a FUNCTION write from a shard's own port as a FUNCTION RESTORE of all libraries.
 
     Cluster clients repeat the write on every shard, so what replicas get must be idempotent. The
-    AOF gets the original command. Does nothing for other FUNCTION writes.
+    AOF gets the original command. Does nothing if the write came through a worker, or if the shard
+    is not replicating.
     """
     if ctx.effects.replicates and ctx.transaction is None and ctx.cluster:
         with ctx.effects.only(TO_AOF):

@@ -67,7 +67,7 @@ def _list(ctx: Context, args: list[bytes], reply: Reply, *, sharded: bool) -> No
         raise bad_subcommand(args)
     found = ctx.channels.names(sharded)
     is_port = ctx.cluster and not ctx.channels.has_bus
-    if sharded and is_port and ctx.own_slots is not None:  # a node lists only its own slots
+    if sharded and is_port and ctx.own_slots is not None:  # only channels in this shard's slots
         found = [name for name in found if ctx.own_slots[key_slot(name)]]
     if len(args) == 3:
         found = matching(args[2], found)

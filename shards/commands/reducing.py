@@ -25,7 +25,8 @@ SOURCES = Keys(1, -1, flags="RO ACCESS")
 def sizes() -> None:
     """Reply with each key's kind, size in bytes and member count, as packed 64-bit words. O(keys)
 
-    protocol/reductions defines the kinds.
+    protocol/reductions defines the kinds, such as SET or MISSING. The member count is 0 except for
+    sets and sorted sets.
     """
 
 
@@ -49,9 +50,10 @@ def pfunion() -> None:
 @command("SHARDIS.PFSUMMARY", arity=-2, flags=READS, keys=SOURCES)
 @native_only
 def pfsummary() -> None:
-    """Reply with the packed registers of the union of these HyperLogLogs. O(keys)
+    """Reply with the packed registers of the union of these HyperLogLogs, for PFCOUNT. O(keys)
 
-    The reply has the format that `Summary` in protocol/strategies describes.
+    The reply is [the number of keys before the first invalid one, the registers or that key's
+    error]; see `Summary` in protocol/strategies.
     """
 
 
@@ -59,9 +61,10 @@ def pfsummary() -> None:
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Compute partial results in a scratch key, and reply with each one as SHARDIS.LEND would.
 
-    Runs inside SHARDIS.INTO, whose key is the scratch key. Arguments: the scratch key, then for
-    each command that stores into it: the source key that the result stands in for, the argument
-    count, and the command. Consecutive commands with the same source key build one result.
+    This command runs inside a SHARDIS.INTO for the scratch key. The arguments are the scratch key,
+    then one or more commands that store into it. Each command is preceded by the source key that
+    its result stands in for, and by its argument count. Consecutive commands with the same source
+    key build one result.
     """
     scratch, at = args[1], 2
     results: list[bytes | int] = []
@@ -91,9 +94,10 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNMISS", arity=2, flags=READS)
 def unmiss(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Subtract a count from keyspace_misses. O(1)
+    """Subtract the argument from the keyspace_misses stat. O(1)
 
-    A cross-shard command looks up partial results, and the empty ones must not count as misses.
+    An empty partial result is a missing key to the command that reads it. That lookup must not
+    count as a miss, because the source key does exist.
     """
     hits, misses = ctx.keyspace.lookups
     ctx.keyspace.lookups = hits, max(misses - int(args[1]), 0)

@@ -1,6 +1,6 @@
 """Implements the internal commands that apply a primary's data to a shard of a replica.
 
-The replicator process, which holds the connection to the primary, sends them (replication/replica).
+They are sent by the replicator (replication/replica), the process that is connected to the primary.
 """
 
 from __future__ import annotations
@@ -34,8 +34,9 @@ def reply_outcome(reply: Reply, exported: bytes, *lists: list[bytes]) -> None:
 def apply(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run this shard's part of a batch of replicated commands. O(N)
 
-    Arguments: the encoded commands, and optionally ORDERED, which returns keyspace events and
-    messages instead of publishing them. replication/replica/parts describes the reply.
+    Arguments: the encoded commands, and optionally ORDERED. With ORDERED, keyspace events and
+    pub/sub messages are returned instead of published. replication/replica/parts describes the
+    reply.
     """
     reply_outcome(reply, *ctx.replica.apply(args[1], is_ordered=len(args) > 2))
 
@@ -63,8 +64,11 @@ def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Load a chunk of a full sync's RDB data into staging databases, which clients can't see. O(N)
 
-    Arguments: the chunk, and 1 if it is the last. The reply is 1 if loading has paused inside a
-    large value, otherwise 0. Sending an empty last chunk resumes a paused load.
+    The data arrives as a series of small RDB files. Arguments: a chunk of such a file, and 1 if it
+    is the file's last chunk. Chunks are buffered until the last one arrives.
+
+    The reply is 1 if loading has paused inside a large value, otherwise 0. Sending an empty last
+    chunk resumes a paused load.
     """
     reply.integer(ctx.replica.stage(args[1], is_last=args[2] == b"1"))
 
@@ -86,8 +90,9 @@ def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKREFERRED", arity=-3, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Serialize a key for a SORT, omitting from a large key what the patterns cannot read.
+    """Serialize a key that a SORT's BY or GET pattern refers to, for SHARDIS.USING.
 
+    If the key is large, leave out whatever the patterns cannot read, such as other hash fields.
     Arguments: the key; a scratch key name that belongs to another shard; the BY and GET patterns.
     O(bytes returned)
     """
@@ -116,17 +121,19 @@ def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
     Arguments: the index of the command's destination key if another shard owns it, else 0; the
     command's argument count; the command; the copied keys; their serialized values.
 
-    The reply is an array of key names if the command needs more keys. Otherwise it is the value to
-    pass to SHARDIS.RESULT if the destination is on another shard, or else the command's reply.
+    If the command needs more keys, the reply is an array of their names. If it succeeds and its
+    destination is on another shard, the reply is the result to pass to SHARDIS.RESULT there.
+    Otherwise it is the command's own reply.
     """
     ctx.replica.operands.run(args, reply)
 
 
 @command("SHARDIS.RESULT", arity=3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Write the result that SHARDIS.USING has computed on another shard to its key. O(N)
+    """Set a key to the result that SHARDIS.USING has computed for it on another shard. O(N)
 
-    Arguments: the key, and the reply to SHARDIS.USING. An empty result deletes the key.
+    Arguments: the key, and the reply to SHARDIS.USING. That reply holds the keyspace event, the
+    number of changes and the serialized value. An empty value deletes the key.
     """
     event, changes, parcel = args[2].split(b" ", 2)
     if parcel:
@@ -145,7 +152,8 @@ def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def stats(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Save (SAVE) or restore (RESTORE) this shard's command stats. O(1)
 
-    Restoring them before a retry keeps replicated commands from being counted twice.
+    The replicator restores the stats before it retries a batch, so that the batch's commands are
+    not counted twice.
     """
     if args[1] == b"SAVE":
         ctx.replica.operands.save_stats()

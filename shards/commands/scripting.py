@@ -95,7 +95,7 @@ def cache_script(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-3,
     flags=F.NOSCRIPT,
     cross=FanOut(Response.AGG_LOGICAL_OR),  # a script that any shard knows can run in all of them
-    response=Response.AGG_LOGICAL_AND,  # what COMMAND reports, for the nodes of a cluster
+    response=Response.AGG_LOGICAL_AND,  # the policy that COMMAND reports to cluster clients
     **SCRIPT,
 )
 def script_exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -109,7 +109,7 @@ def script_exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
     "SCRIPT|SHOW",
     arity=3,
     flags=F.NOSCRIPT | F.STALE,
-    cross=FanOut(Response.ONE_SUCCEEDED),  # EVAL caches a script only where it runs
+    cross=FanOut(Response.ONE_SUCCEEDED),  # EVAL caches a script only on the shard that runs it
     **SCRIPT,
 )
 def script_show(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -158,7 +158,7 @@ def script_help(ctx: Context, args: list[bytes], reply: Reply) -> None:
     help_reply(reply, b"SCRIPT", HELP)
 
 
-# FUNCTION: each shard has all libraries
+# FUNCTION. Every shard has its own copy of all libraries.
 
 
 LIBRARIES: dict[str, Any] = {
@@ -175,7 +175,7 @@ def function(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def count_change(ctx: Context) -> None:
-    """Count and propagate a change to the function libraries, which are persisted like keys."""
+    """Increment the dirty counter after a change to the function libraries, and propagate it."""
     ctx.keyspace.changes += 1
     propagate_libraries(ctx)
 

@@ -121,7 +121,7 @@ def debug(ctx: Context, args: list[bytes], reply: Reply) -> None:
         with unseen(ctx):
             for key in args[2:]:
                 reply.status(of_value(ctx, key).hex().encode())
-    elif subcommand == b"PROTOCOL" and len(args) == 3:  # for scripts
+    elif subcommand == b"PROTOCOL" and len(args) == 3:  # only scripts send this to a shard
         write_sample(reply, args[2])
     elif subcommand == b"SLEEP" and len(args) == 3:
         found = LEADING_FLOAT.match(args[2])
@@ -188,7 +188,7 @@ def describe_nodes(ctx: Context, key: bytes) -> bytes:
 
 
 def wants_all(args: list[bytes]) -> bool:
-    """Whether HTSTATS or HTSTATS-KEY has the FULL option. Other arguments are ignored."""
+    """Whether a DEBUG HTSTATS or HTSTATS-KEY has the FULL option. Other arguments are ignored."""
     return len(args) > 3 and word(args[3]) == b"FULL"
 
 
@@ -203,7 +203,7 @@ def hash_table(ctx: Context, key: bytes, full: bool) -> bytes:
 
 
 def log_listpack(ctx: Context, key: bytes) -> None:
-    """DEBUG LISTPACK: write the layout to the server log, where Redis uses stdout. O(N)."""
+    """Write a key's listpack to the server log, for DEBUG LISTPACK (Redis uses stdout). O(N)."""
     log_lines(
         ctx,
         key,
@@ -213,7 +213,11 @@ def log_listpack(ctx: Context, key: bytes) -> None:
 
 
 def log_quicklist(ctx: Context, key: bytes, level: re.Match[bytes] | None) -> None:
-    """DEBUG QUICKLIST: log the layout. A nonzero level includes the elements, which is O(N)."""
+    """Write a key's quicklist nodes to the server log, for DEBUG QUICKLIST.
+
+    `level` is the LEADING_INTEGER match of the optional last argument. If that number is not 0, the
+    elements are logged too, which is O(N).
+    """
     full = level is not None and int(level[1]) != 0
     log_lines(
         ctx,
@@ -226,7 +230,10 @@ def log_quicklist(ctx: Context, key: bytes, level: re.Match[bytes] | None) -> No
 def log_lines(
     ctx: Context, key: bytes, layout: Callable[[], list[str] | None], error: bytes
 ) -> None:
-    """Log a key's layout, or raise `error` if the key has a different encoding."""
+    """Write the lines that `layout` returns for `key` to the server log.
+
+    `layout` returns None if the key has the wrong encoding; then raise CommandError with `error`.
+    """
     if not ctx.look(key):
         raise CommandError(NO_SUCH_KEY)
     lines = layout()
@@ -237,7 +244,10 @@ def log_lines(
 
 
 def packed_threshold(argument: bytes) -> int:
-    """Parse the size in bytes from which a list element gets its own node. 0 means the default."""
+    """Parse the argument of DEBUG QUICKLIST-PACKED-THRESHOLD, such as "1mb", into bytes.
+
+    List elements of at least this size get a node of their own. 0 means the default.
+    """
     found = MEMORY_VALUE.fullmatch(argument.partition(b"\0")[0])
     if found is None:
         raise CommandError(BAD_PACKED_THRESHOLD)
@@ -300,7 +310,7 @@ USAGE_OPTIONS = Options(Option(b"SAMPLES", samples))
 def memory_usage(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return how many bytes a key and its value take. O(N) for N samples.
 
-    The keyspace knows the exact size of a string, which has nothing to sample.
+    SAMPLES is validated but has no effect, because the keyspace knows the size of every value.
     """
     USAGE_OPTIONS.parse(args, 3)
     usage = ctx.keyspace.memory_usage(ctx.database, args[2])

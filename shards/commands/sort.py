@@ -18,7 +18,11 @@ def stores_without_patterns(args: list[bytes]) -> bool:
 
 
 def sort_nothing(key: bytes) -> list[bytes]:
-    """Build a SORT whose only effect is to convert a sorted set to a skiplist."""
+    """Return a SORT_RO whose only effect is to convert the sorted set `key` to a skiplist.
+
+    As in Redis, SORT converts a sorted set that it reads. If a cross-shard SORT has read a copy,
+    this command converts the original.
+    """
     return [b"SORT_RO", key, b"BY", b"nosort", b"LIMIT", b"0", b"0"]
 
 

@@ -272,7 +272,11 @@ def log_claim(
     delivered_ms: int,
     deliveries: int,
 ) -> None:
-    """Propagate an entry's new owner as an idempotent XCLAIM."""
+    """Propagate a pending entry's owner, delivery time and delivery count as an XCLAIM.
+
+    That XCLAIM is idempotent. If the entry has been deleted from the stream, it removes the entry
+    from the PEL instead.
+    """
     if not ctx.logs:
         return  # building the command costs more than the claim
     last = view.group_position(group)[0]
@@ -332,8 +336,8 @@ def xpending() -> None:
 class Claim:
     """The parsed options of XCLAIM."""
 
-    delivered_ms: int | None = None  # IDLE and TIME; None: now
-    deliveries: int = -1  # RETRYCOUNT; -1: one more than before
+    delivered_ms: int | None = None  # from IDLE or TIME; None means now
+    deliveries: int = -1  # RETRYCOUNT; if negative, the count is incremented unless JUSTID
     force: bool = False
     only_ids: bool = False  # JUSTID
     last_id: StreamId = LOWEST
@@ -387,7 +391,8 @@ def xclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     last, read = view.group_position(group)
     moved = claim.last_id > last
-    # XREADGROUP is propagated as one such claim per entry, without the group's entries-read.
+    # XREADGROUP is propagated as one XCLAIM per entry, which lacks the group's entries-read
+    # counter. Recognize such an XCLAIM on replay, and advance the counter as the read did.
     is_read = ctx.replaying and claim.deliveries == 1 and ids == [claim.last_id]
     if moved and not (is_read and view.advance_group(group, claim.last_id)):
         view.set_group(group, claim.last_id, read)
@@ -433,7 +438,10 @@ def take(
     claim: Claim,
     deliveries: int,
 ) -> None:
-    """Assign an existing entry to a consumer, add it to the reply and propagate the claim."""
+    """Assign an existing entry to a consumer, add it to the reply and propagate the claim.
+
+    `claim` holds the command's options, and `deliveries` is the entry's new delivery count.
+    """
     delivered_ms = ctx.now_ms if claim.delivered_ms is None else claim.delivered_ms
     view.claim(group, consumer, id, delivered_ms, deliveries, ctx.now_ms)
     if claim.only_ids:

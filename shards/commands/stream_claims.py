@@ -11,12 +11,15 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 ENTRIES_PER_TICK: Final = 20_000
-"""The average scan budget per tick. A group with more pending entries is checked less often."""
+"""The average number of a group's pending entries to scan per cron tick.
+
+A group with more pending entries is checked less often.
+"""
 
 
 @dataclass(slots=True)
 class ClaimWait:
-    idle_ms: int  # the lowest that a blocked client has asked for
+    idle_ms: int  # the lowest min-idle-time among the blocked clients
     ticks_to_skip: int = 0
 
 
@@ -31,7 +34,7 @@ def watch(ctx: Context, key: bytes, group: bytes, idle_ms: int) -> None:
 
 
 def wake_claimers(ctx: Context, now_ms: int) -> None:
-    """Retry clients blocked in XREADGROUP CLAIM whose group now has a long enough idle entry.
+    """Retry the clients blocked in XREADGROUP CLAIM if a pending entry has been idle long enough.
 
     Call this on every cron tick. Clients that still find nothing call `watch` again.
     """

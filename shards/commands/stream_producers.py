@@ -82,7 +82,7 @@ class Producers:
             if name.startswith(RECORD) and self._has_expired(name):
                 self._remove(name)
         count, oldest = lowest_suffix(self.view, GROUP, own, ENTRY_ID.size)
-        if count > self.maxsize:  # the directive was lowered
+        if count > self.maxsize:  # stream-idmp-maxsize has been lowered
             for name in sorted(self._names(own), key=entry_of)[: count + 1 - self.maxsize]:
                 self._remove(name)
         elif count == self.maxsize and oldest:
@@ -92,18 +92,19 @@ class Producers:
     def deduplicate(self, producer: bytes, token: bytes) -> StreamId | None:
         """If an XADD is a duplicate, count it and return the original entry's ID, else None.
 
-        Counting is a write, so that WAIT and WAITAOF after a retry cover the original entry. O(log
-        n)
+        `token` is the XADD's idempotent ID. Counting the duplicate is a write, so a WAIT or WAITAOF
+        after a retried XADD also covers the original entry. O(log n)
         """
         original = self.find(producer, token)
-        # Redis 8 propagates a new entry with its ID, and a duplicate with "*".
+        # Redis 8 propagates a new entry with its ID, and a duplicate with "*". An XADD that gets
+        # here during replay is therefore a duplicate, even if its record is gone.
         if original is None and not self.ctx.replaying:
             return None
         self._count(duplicates=1)
         return original or self.view.last_id
 
     def configure(self, duration: int, maxsize: int) -> bool:
-        """Set how many seconds records are kept, and how many per producer. O(n)
+        """Keep records for `duration` seconds, and at most `maxsize` per producer. O(n)
 
         Changing either limit drops all records. Return False if the same limits were already
         stored, so that nothing was written.
@@ -122,7 +123,7 @@ class Producers:
         return True
 
     def describe(self) -> dict[bytes, int]:
-        """Return the deduplication fields for XINFO STREAM, or {} if it was never used. O(n)"""
+        """Return the IDMP fields of XINFO STREAM, or {} if the stream has never used IDMP. O(n)"""
         if not self.exists:
             return {}
         live = [name for name in self._names(RECORD) if not self._has_expired(name)]

@@ -44,11 +44,14 @@ class References:
         return True
 
     def trim(self, length: int, below: StreamId | None, limit: int) -> tuple[int, StreamId]:
-        """Delete the oldest entries, down to `length` entries and only with IDs under `below`.
+        """Delete the oldest entries that the policy allows, until only `length` entries are left.
 
-        Return the number of entries deleted, and the ID of the last one deleted. A nonzero `limit`
-        caps that number. As in Redis, it counts whole nodes, and trimming stops at the first node
-        that could not be dropped whole.
+        If `below` is given, delete only entries with lower IDs. Return the number of entries
+        deleted, and the ID of the last one (LOWEST if there is none).
+
+        A nonzero `limit` caps the number deleted: as in Redis, trimming stops before a node whose
+        entries could exceed it. Trimming also stops after the first node that has more entries than
+        are left to delete, even if the policy has kept some of them.
         """
         view = self.view
         max_deleted = view.max_deleted_id
@@ -66,5 +69,5 @@ class References:
             visited = ids[-1]
             if len(ids) > excess or visited >= min(self.last_deletable, below or HIGHEST):
                 break
-        view.set_ids(view.last_id, None, max_deleted)  # trimming does not count as deletion
+        view.set_ids(view.last_id, None, max_deleted)  # trimming must not change max-deleted-id
         return count, last

@@ -90,7 +90,7 @@ def xnack(ctx: Context, args: list[bytes], reply: Reply) -> None:
         view.claim(group, NO_OWNER, id, 0, deliveries, ctx.now_ms)
         if exists:
             log_claim(ctx, view, key, group, NO_OWNER, id, 0, deliveries)
-        else:  # XCLAIM would acknowledge a deleted entry
+        else:  # the entry is deleted, so an XCLAIM would remove it from the PEL
             ctx.propagate([*args[:4], b"IDS", b"1", shown(id), b"RETRYCOUNT", b"%d" % deliveries])
         released += 1
     ctx.changed(key, GROUP_STATE, released)

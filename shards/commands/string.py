@@ -38,7 +38,10 @@ LCS_OPTIONS = Options(
 
 
 def expire_time(now_ms: int, name: bytes, kind: bytes, argument: bytes) -> int:
-    """Convert an EX, PX, EXAT or PXAT argument to a Unix time in ms. `name` is for errors."""
+    """Convert the argument of an expiry option to a Unix time in ms. Raises CommandError.
+
+    `kind` is EX, PX, EXAT or PXAT. `name` is the command's name, for the error message.
+    """
     value = int64(argument)
     limit = INT64_MAX // 1000 if kind in (b"EX", b"EXAT") else INT64_MAX
     if 0 < value <= limit:
@@ -52,7 +55,10 @@ def expire_time(now_ms: int, name: bytes, kind: bytes, argument: bytes) -> int:
 
 
 def given_expiry(now_ms: int, name: bytes, options: dict[bytes, Any]) -> tuple[bytes, int] | None:
-    """Return the expiry option in `options` and its Unix time in ms, or None if there is none."""
+    """Return (option name, Unix time in ms) for the expiry option in `options`, or None.
+
+    `name` is the command's name, for error messages.
+    """
     for kind in EXPIRIES:
         if kind in options:
             return kind, expire_time(now_ms, name, kind, options[kind])
@@ -362,7 +368,8 @@ def unconditional_msetex(args: list[bytes], part: list[bytes]) -> list[bytes]:
     arity=-4,
     flags=F.WRITE | F.DENYOOM,
     keys=Keys(2, step=2, count_at=1, flags="OW update"),
-    # For clients only: the server must not split a conditional write as it does MSET.
+    # These tips are only reported to clients. The server itself cannot split MSETEX by shard as it
+    # does MSET, because NX and XX apply to all keys together.
     tips=("request_policy:multi_shard", "response_policy:all_succeeded"),
     cross=AllOrNone(
         must_exist=lambda args, now_ms: parse_msetex(args, now_ms)[1], write=unconditional_msetex
@@ -383,7 +390,7 @@ def msetex() -> None:
 def lcs(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Find the longest common subsequence of two strings. O(N*M) for strings of N and M bytes.
 
-    The types are checked before the options here, unlike anywhere else, because Redis does.
+    As in Redis, the types of the keys are checked before the options are parsed.
     """
     texts: list[bytes | None] = []
     for key in args[1:3]:  # both keys are looked up, even if the first has the wrong type
@@ -434,7 +441,8 @@ def lcs(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def check_lcs_memory(ctx: Context, first_length: int, second_length: int) -> None:
     """Raise CommandError if Redis would refuse an LCS of strings this long.
 
-    The limit is on the size of Redis's table, although ours is smaller.
+    The limit applies to the size of the dynamic programming table that Redis would allocate,
+    although shardis needs less memory.
     """
     longest = (1 << 32) - 2
     if first_length >= longest or second_length >= longest:

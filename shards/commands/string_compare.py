@@ -1,4 +1,4 @@
-"""Compares a string with a value or a digest, for DIGEST, DELEX, DELIFEQ and conditional SET."""
+"""Declares DIGEST, DELEX and DELIFEQ. Their handlers are in string_native.pyx."""
 
 from __future__ import annotations
 

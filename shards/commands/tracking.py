@@ -22,7 +22,9 @@ def untrack(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def behalf(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Attribute the rest of this shard's part of a transaction to another client.
 
-    The argument is a tag with the client's ID and tracking flags; see speculation/callers.
+    One transaction can run the commands of several clients, and CLIENT TRACKING must know whose
+    command is running. The argument is a tag that combines the client's ID and tracking flags
+    (shards/execution/speculation/callers.pxd).
     """
     if ctx.scripts is not None and ctx.scripts.speculator is not None:  # not during recovery
         ctx.scripts.speculator.act_for(int(args[1]))
@@ -31,9 +33,10 @@ def behalf(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.LISTEN", arity=-2, flags=F.READONLY | F.INTERNAL)
 def listen(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set the client tracking needs of the worker that sends this command.
+    """Record which invalidation messages the worker that sends this command needs.
 
-    Arguments: 1 if the worker has clients with tracking on, else 0; then their BCAST prefixes.
+    Arguments: 1 if any of the worker's clients has CLIENT TRACKING on, else 0; then the BCAST
+    prefixes of those clients.
     """
     ctx.tracking.listen(ctx.watches.link, args[1] == b"1", args[2:])
     reply.ok()

@@ -1,4 +1,4 @@
-"""Implements internal commands for a shard's part of WATCH, aborts and batched script calls.
+"""Implements the internal commands for a shard's part of WATCH, EXEC and cross-shard scripts.
 
 Watches are stored on the shard that owns the key (shards/execution/state/watches). Workers use
 these commands to reach the table of watches. A client that is connected to the shard's own port
@@ -20,14 +20,15 @@ if TYPE_CHECKING:
 @command(
     "SHARDIS.WATCH",
     arity=-3,
-    flags=F.READONLY | F.NOSCRIPT | F.INTERNAL,  # NOSCRIPT: it does not count as a tracked read
+    flags=F.READONLY | F.NOSCRIPT | F.INTERNAL,  # NOSCRIPT hides this read from CLIENT TRACKING
     keys=Keys(2, -1, flags="RO"),
 )
 @native_only
 def watch() -> None:
     """Start watching keys for a client's WATCH. Arguments: the client ID, then the keys. O(keys)
 
-    Like a read, the command waits for locks on the keys, so no earlier write can land after it.
+    Like a read, this command waits until the keys are unlocked. A write that was already in flight
+    therefore finishes before the watch starts.
     """
 
 
@@ -44,7 +45,8 @@ def watch_now() -> None:
 def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Check a client's watched keys, given its ID. Reply 0 if one has changed or expired. O(keys)
 
-    Otherwise reply with the Unix time in ms at which the first will expire, or INT64_MAX for never.
+    Otherwise reply with the earliest expiry time of the keys in Unix ms, or INT64_MAX if none has a
+    TTL.
     """
     reply.integer(ctx.watches.hold_until(int(args[1])))
 
@@ -68,10 +70,10 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.ANCHOR", arity=1, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 @native_only
 def anchor() -> None:
-    """Reply with this transaction's position in the order that all shards share. O(1)
+    """Reply with this transaction's position in the request order that all shards share. O(1)
 
-    Also fixes the time of all earlier positions, so that a key that the transaction locks later
-    cannot have been used at a time after the transaction's own.
+    Also pin the time of all earlier positions (actors/ipc/timeline), so that no earlier request
+    runs with a later time than the transaction. This matters for keys that it locks afterwards.
     """
 
 
@@ -80,7 +82,10 @@ def anchor() -> None:
 def calls() -> None:
     """Run several commands of a script or EXEC on this shard, and reply with all results. O(calls)
 
-    Arguments: the encoded commands (protocol/calls.pxd); a limit in bytes on their replies and
-    memory growth, or 0 for none; the reply to SHARDIS.ANCHOR, or CALLS_WITH_LOCKS. To lock more
-    keys first, append the TIME that the script has read (or 0), and those keys.
+    protocol/calls.pxd describes the encoding of the commands and of the reply. Arguments:
+
+    1. The encoded commands.
+    2. A limit in bytes on their replies plus memory growth, or 0 for no limit.
+    3. The transaction's position from SHARDIS.ANCHOR, or CALLS_WITH_LOCKS if it is not known yet.
+    4. Optionally the TIME that the script has read (or 0), followed by more keys to lock first.
     """

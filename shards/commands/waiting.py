@@ -15,18 +15,20 @@ from shards.lane.native_only import native_only
 if TYPE_CHECKING:
     from shards.lane.context import Context
 
-FLAGS: Final = F.READONLY | F.INTERNAL | F.NOSCRIPT  # NOSCRIPT: these are not tracked reads
+FLAGS: Final = F.READONLY | F.INTERNAL | F.NOSCRIPT  # NOSCRIPT hides reads from CLIENT TRACKING
 STREAMS: Final = Keys(4, count_at=1, flags="RO ACCESS")
-WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # shards.lane.handler.Wanted
+WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # as in shards.lane.handler.Wanted
 
 
 @command("SHARDIS.BLOCK", arity=-4, flags=FLAGS, keys=Keys(3, -1, flags="RO ACCESS"))
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add a blocked client to the wait queues of its keys, unless one of the keys exists. O(keys)
 
-    Arguments: the awaited type; the terms on which this shard may serve the client itself
-    (actors/ipc/delegations), or ""; the keys. The reply is 0 if the client was queued and 1 if a
-    key exists, or 2 if the only key exists but other clients are still blocked on it.
+    Arguments: the type that the client waits for; a `Terms` struct (actors/ipc/delegations) that
+    lets this shard serve the client without its worker, or ""; the keys.
+
+    The reply is 0 if the client was queued, and 1 if a key exists. It is 2 instead of 1 if there is
+    only one key and other clients are still blocked on it.
     """
     transaction, serving, keys = ctx.transaction, ctx.serving, args[3:]
     exists = serving.has_any(ctx.database, keys)
@@ -45,7 +47,8 @@ def xpeek() -> None:
     """Check whether an XREAD or XREADGROUP would block, without running it. O(keys)
 
     Arguments: the key count, the group, the consumer, the keys, then the read command. The reply is
-    1 if it would not block. Otherwise it is a status line with XREAD's IDs, with `$` resolved.
+    1 if the read would not block. Otherwise it is a status line that lists XREAD's IDs, in which
+    `$` is replaced by the stream's last ID.
     """
 
 
@@ -54,27 +57,28 @@ def xpeek() -> None:
 def xblock() -> None:
     """Add a client to the wait queues of its streams if its XREAD would block. O(keys)
 
-    In that case, run the XREAD, discard its result and reply 0. Otherwise reply 1. The arguments
-    are those of SHARDIS.XPEEK.
+    The arguments are those of SHARDIS.XPEEK. If the XREAD would block, also run it for its side
+    effects, and reply 0. Otherwise reply 1.
     """
 
 
 @command("SHARDIS.XBLOCKGROUP", arity=-9, flags=F.WRITE | F.INTERNAL | F.NOSCRIPT, keys=STREAMS)
 @native_only
 def xblockgroup() -> None:
-    """Like SHARDIS.XBLOCK, but for XREADGROUP: a write, as it may create the consumer. O(keys)
+    """Like SHARDIS.XBLOCK, but for XREADGROUP. O(keys)
 
-    The group and the consumer are at the same argument positions as in XCLAIM, where slot migration
-    looks for them.
+    This is a write command, because the read may create the consumer. The group and the consumer
+    are at the same argument positions as in XCLAIM, which is where slot migration looks for them.
     """
 
 
 @command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
 def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Prepare to receive the element of a blocked list move straight from the source's shard. O(1)
+    """Prepare to receive the element of a blocked BLMOVE straight from the source's shard. O(1)
 
-    Arguments: the move's ID, its terms (actors/ipc/delegations), and the target key, which is not
-    locked. This holds only while the target is a list or does not exist.
+    Arguments: the move's transaction ID, its `Terms` struct (actors/ipc/delegations), and the
+    target key. The target is not locked. This shard accepts the element only as long as the target
+    is a list or does not exist.
     """
     _, id, terms, key = args
     ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
@@ -85,8 +89,8 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Remove this transaction's blocked client from all wait queues, and reply 0. O(keys)
 
-    If one of the given keys exists, or keys are already locked to serve the client, leave it queued
-    and reply 1.
+    If one of the given keys exists, or this shard has already reserved keys for the client, leave
+    the client queued and reply 1.
     """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])
@@ -118,24 +122,25 @@ def waking(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add a blocked client to the wait queues of keys that its transaction has locked. O(keys)
 
-    Arguments: the awaited type, optionally GROUP and a consumer group, then KEYS and the keys.
+    Arguments: the type that the client waits for; optionally GROUP and a consumer group; then the
+    word KEYS and the keys.
     """
     ctx.serving.register(ctx.transaction.id, ctx.transaction.link, ctx.database, *awaited(args[1:]))
     reply.ok()
 
 
 def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
-    """Parse SHARDIS.WAIT's arguments into the awaited type, the consumer group and the keys."""
+    """Parse SHARDIS.WAIT's arguments into (a WANTED value, the consumer group or None, keys)."""
     wants = WANTED[args[0]]
     return (wants, args[2], args[4:]) if args[1] == b"GROUP" else (wants, None, args[2:])
 
 
 @command("SHARDIS.REQUEUE", arity=-7, flags=FLAGS)
 def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Put a blocked client back into the wait queues, at the place that its start time gives it.
+    """Put a blocked client back into the wait queues, ahead of the clients that blocked later.
 
     Arguments: its transaction ID, its database, when it began to wait (in ns), then the arguments
-    of SHARDIS.WAIT. It is not woken until SHARDIS.TURN RESUME. O(keys + later waiters)
+    of SHARDIS.WAIT. The client is not woken until SHARDIS.TURN RESUME. O(keys + later waiters)
     """
     id, database, since_ns = map(int, args[1:4])
     ctx.serving.register(id, ctx.transaction.link, database, *awaited(args[4:]), since_ns)
