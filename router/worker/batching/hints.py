@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 REMEMBERED_MAX: Final = 10_000
 BACKOFF_RUNS: Final = 31
 CONTENDED_BATCHES: Final = 64
-CONTENDED_BYTES_MAX: Final = 512  # of a script's key names
+CONTENDED_BYTES_MAX: Final = 512  # limit on the contended key names kept for one script
 
 V = TypeVar("V")
 
@@ -35,11 +35,13 @@ class Hints:
     """Batching hints, indexed by the hash of a request's name: its script, or its first key."""
 
     def __init__(self) -> None:
-        self.backoff: OrderedDict[int, int] = OrderedDict()  # runs left outside batches
-        self.costly: OrderedDict[int, int] = OrderedDict()  # the same, if they would be alone
+        self.backoff: OrderedDict[int, int] = OrderedDict()  # requests left that skip batching
+        # The same for scripts, but only when they would be alone in their batch.
+        self.costly: OrderedDict[int, int] = OrderedDict()
         self.ready: OrderedDict[int, None] = OrderedDict()  # blocking commands that found data
         self.streak = 0  # consecutive blocking commands that found data, on any keys
-        self.contended: OrderedDict[int, tuple[set[bytes], int]] = OrderedDict()  # batches left
+        # By script: the keys to lock up front, and for how many more batches.
+        self.contended: OrderedDict[int, tuple[set[bytes], int]] = OrderedDict()
         self.last_home = -1  # the shard that was last chosen to execute a batch
 
     def found_data(self, first_key: bytes) -> None:
@@ -65,7 +67,7 @@ class Hints:
         return count_down(self.costly, script)
 
     def found_contended(self, script: bytes, keys: set[bytes]) -> None:
-        """Record undeclared keys that a batch has repeatedly failed to lock without waiting."""
+        """Record a script's undeclared keys that batches keep finding locked by others."""
         keys = keys | self.contended.get(hash(script), (set(), 0))[0]
         if sum(map(len, keys)) <= CONTENDED_BYTES_MAX:
             remember(self.contended, script, (keys, CONTENDED_BATCHES))

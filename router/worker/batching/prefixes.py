@@ -19,16 +19,16 @@ REPORTED_MAX: Final = 16
 SAMPLES_MAX: Final = 64
 SAMPLE_KEYS_MAX: Final = 8
 KEY_BYTES_MAX: Final = 256
-"""Only so much of a key is compared."""
+"""Key names are truncated to this length before they are compared."""
 SCRIPT_KEYS_MAX: Final = 32
 """The limit on sampled keys, applied to declared and undeclared keys separately."""
 DENSE_EXECS: Final = 7
 SPARSE_EXECS: Final = 251
 DENSE_SAMPLES_MAX: Final = 32
-"""EXECs per sample, before and after this many samples in one second."""
+"""After this many samples in one second, sample one EXEC in SPARSE_EXECS, not in DENSE_EXECS."""
 
 Candidate = tuple[bytes, int]
-"""The first segment of the keys, and how many segments they share."""
+"""A possible key group rule: the keys' first colon-separated segment, and how many they share."""
 
 
 class PrefixCounts:
@@ -42,9 +42,10 @@ class PrefixCounts:
         self._second = 0
         self._samples = 0  # EXEC samples in that second
         self._interval = 1
-        self.execs = 0  # an estimate of all that the native coordinator has run
+        self.execs = 0  # estimated number of EXECs that the native coordinator has run
         self._requests: Counter[Candidate] = Counter()
-        self._prefixes: dict[Candidate, bytes] = {}  # common to all samples; no final colon
+        # The prefix common to all samples of each candidate, without the final colon.
+        self._prefixes: dict[Candidate, bytes] = {}
         self._rng = random.Random(0)
         self._key_sets: list[list[bytes]] = []  # a uniform sample of the requests
         self._total = 0
@@ -59,7 +60,7 @@ class PrefixCounts:
         if not any(segments):
             return
         candidate = segments[0], len(segments)
-        # The last shared segment names the group, so it is no part of the rule's prefix.
+        # The last shared segment names the group, so it is not part of the rule's prefix.
         prefix = b":".join(segments[:-1] or segments)
         shared = shared_segments([prefix, self._prefixes.get(candidate, prefix)])
         self._prefixes[candidate] = b":".join(shared)
@@ -76,7 +77,7 @@ class PrefixCounts:
             self._key_sets[self._rng.randrange(SAMPLES_MAX)] = sorted(names)[:SAMPLE_KEYS_MAX]
 
     def samples(self) -> list[tuple[int, list[bytes]]]:
-        """The keys of sampled requests, each with the number of requests that it represents."""
+        """Return (number of requests represented, keys) for each sampled request."""
         return [(round(self._total / len(self._key_sets)), keys) for keys in self._key_sets]
 
     def note_exec(self, keys: list[bytes]) -> int:

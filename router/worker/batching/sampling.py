@@ -16,13 +16,13 @@ from router.worker.batching.prefixes import PrefixCounts
 KEYS_MAX: Final = 24
 DENSE: Final = 7
 SPARSE: Final = 127
-"""Requests per sample; primes, so that a repeating sequence is seen whole."""
+"""Requests per sample. Both are primes, so that every step of a repeating sequence is sampled."""
 DENSE_SAMPLES_MAX: Final = 96
-"""Per second, which bounds the CPU time that sampling takes."""
+"""After this many samples in one second, switch from DENSE to SPARSE to bound the CPU cost."""
 TRACKED_MAX: Final = 1024
 REPORTED_MAX: Final = 32
 KEY_BYTES_MAX: Final = 256
-"""Longer names are truncated."""
+"""Longer key names are truncated."""
 
 
 class Sampler:
@@ -41,7 +41,7 @@ class Sampler:
         self._table = table
         self._clock = clock
         self._second = 0
-        self._samples = 0  # in that second
+        self._samples = 0  # samples taken in that second
         self._counts: Counter[bytes] = Counter()  # samples per key
         self._requests: Counter[bytes] = Counter()  # the requests that those samples represent
 
@@ -66,7 +66,7 @@ class Sampler:
                 yield args[at]
 
     def top(self) -> list[tuple[bytes, int]]:
-        """Keys that were sampled more than once, with their estimated number of requests."""
+        """Return (key, estimated requests) for the most sampled keys, if sampled more than once."""
         counts = self._counts.most_common(REPORTED_MAX)
         return [(key, self._requests[key]) for key, count in counts if count > 1]
 
