@@ -7,7 +7,10 @@ STALE_SECONDS: Final[float]
 
 @final
 class Cells:
-    """A worker's cells in shared memory."""
+    """Allocates the shared-memory cells that decide which process ends a blocked command's wait.
+
+    See "Delegation" in docs/internals/blocking.md.
+    """
 
     count_max: int
     def __init__(self, dispatcher: WorkerDispatcher, loop: asyncio.AbstractEventLoop) -> None: ...

@@ -5,11 +5,15 @@ from sessions.core.session import Session
 
 @final
 class Fence(Transaction):
-    """The wait of one command."""
+    """Delays one command until the woken BLMOVEs that may push to its keys have finished."""
 
 @final
 class Fences:
-    """A worker's blocked moves, and its clients that wait for any worker's blocked moves."""
+    """Keeps commands from overtaking a woken cross-shard move, such as BLMOVE, to their keys.
+
+    It publishes this worker's blocked moves, and delays this worker's clients for the moves of any
+    worker. See fences.pyx.
+    """
 
     def __init__(self, pool: Pool) -> None: ...
     def count_move(self, source: int, target: int, change: int, is_local: bool = False) -> None: ...

@@ -1,7 +1,7 @@
 """Runs a worker's steps of a slot migration, so that blocked and WATCHing clients see no effect.
 
-A blocked client is *displaced* from its wait queues while one of its slots is paused for the move.
-The router requests these steps:
+While one of its slots is paused for the migration, a blocked client is *displaced*: it ignores
+wake-ups, and must be queued again on its keys afterwards. The router requests these steps:
 
     idle      return once the clients that an earlier attempt displaced are queued again
     count     return how many clients block on or watch these slots, and how many keys they use
@@ -76,9 +76,10 @@ class Handover:
         return [len(keys), sum(keys)]
 
     def redirect(self, waits: Iterable[Wait]) -> None:
-        """On a cluster node, reroute the blocked commands in `waits` that it no longer serves.
+        """Reroute the blocked commands in `waits` whose slot this cluster node does not serve.
 
-        This applies only to commands that were blocked in a shard, which handed them back.
+        This applies only to commands that were blocked in a shard, which handed them back to the
+        worker. Outside a cluster, do nothing.
         """
         gate = self._context.dispatcher.gate
         if gate is None:
@@ -90,7 +91,8 @@ class Handover:
                 wait.stop(REROUTE)
 
     async def _collect(self, sources: list[int]) -> bool:
-        # The commands that a shard has returned arrive before its next reply.
+        # Make a round trip to each source shard, so that all the blocked commands that it has
+        # handed back have arrived.
         with (
             contextlib.suppress(CommandError, ShardLost),
             Transaction(self._context, {shard: {} for shard in sources}) as transaction,
@@ -114,7 +116,7 @@ class Handover:
             ids = defaultdict(list)
             for wait in waits:
                 del displaced[wait]
-                if not wait.shards:  # it polls, since slots are open
+                if not wait.shards:  # it is in no wait queue, and polls while its slot is migrating
                     wait.wake()
                 for shard in wait.shards:
                     ids[shard].append(b"%d" % wait.id)
@@ -141,7 +143,9 @@ class Handover:
                 displaced.pop(wait, None)
                 wait.put_off()
         for wait, shard in places:
-            if shard not in wait.shards:  # it has left meanwhile, maybe ahead of its own request
+            # The client stopped waiting meanwhile, possibly before it was requeued. Remove it
+            # again.
+            if shard not in wait.shards:
                 self._context.dispatcher.send_turn(shard, wait.id, True)
 
     async def _run(self, steps: list[Step]) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 STALE_MAX: Final = 1024
-"""Cancelled entries that the heap may keep beyond the number of live ones."""
+"""The heap is rebuilt when its cancelled entries outnumber the live ones by more than this."""
 
 
 class Timeouts:

@@ -18,7 +18,7 @@ REROUTE: bytes
 
 @final
 class Wait(Request):
-    """One blocked client."""
+    """One client's blocking command that the worker manages, from its first try to its reply."""
 
     @property
     def is_returned(self) -> bool: ...
@@ -34,7 +34,7 @@ class Wait(Request):
 
 @final
 class BlockedClients:
-    """All `Wait`s of a worker."""
+    """Manages a worker's clients that are blocked on keys of several shards."""
 
     attempts_max: int
     held: bytes | None
