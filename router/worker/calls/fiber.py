@@ -32,7 +32,7 @@ class Fiber(greenlet):  # type: ignore[misc]
 
 
 def running_ns() -> int:
-    """How long the current fiber has run, without its waits."""
+    """Return how many nanoseconds the current fiber has run, excluding its waits."""
     fiber: Fiber = getcurrent()
     return fiber.spent_ns + time.perf_counter_ns() - fiber.resumed_ns
 
@@ -64,9 +64,10 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 
 
 class RoundTrips:
-    """Resumes a fiber directly from the reactor whenever the shards answer its transaction.
+    """Resumes a fiber as soon as the shards reply to its transaction, bypassing the event loop.
 
-    The future `done` resolves once the fiber waits for something else, with that object.
+    The future `done` resolves when the fiber waits for something else or returns. Its result is the
+    awaited object or the return value.
     """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:
