@@ -33,7 +33,11 @@ RunScript = Callable[[Shards, CallLog, Command, list[bytes]], bytes]
 
 
 async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript) -> bytes:
-    """Run a session's MULTI queue, and return EXEC's raw reply. Raises CommandError, ShardLost."""
+    """Run a session's MULTI queue, and return EXEC's raw reply.
+
+    `exec_args` is the EXEC command itself, for MONITOR. `run_script` runs each queued script.
+    Raises CommandError, ShardLost.
+    """
     session = shards.session
     queued, watched = session.take_queue()
     try:
@@ -73,7 +77,7 @@ class Block:
             if not is_script(by_id[id]):
                 self.needs.add(by_id[id], [])
         self._has_scripts = any(map(is_script, commands))
-        if self._has_scripts:  # any shard may have their text
+        if self._has_scripts:  # any shard may be the one that has a script's source
             self.needs.shards.update(range(shards.count))
         elif not self.needs.keys and any(command.place is Place.SHARD for command in commands):
             self.needs.shards.add(0)  # for pub/sub messages
@@ -82,7 +86,8 @@ class Block:
             if not all(names_all_keys(by_id[id], args) for id, args in longest.items()) or any(
                 follows_links(shards, by_id[id], args) for id, args in queued
             ):
-                self.needs.add_server(exclusive=True)  # it could not be retried with more locks
+                # It may need more keys as it runs, but cannot be rolled back and retried.
+                self.needs.add_server(exclusive=True)
 
     async def run(self) -> bytes:
         shards, session, transaction = self._shards, self._shards.session, self._shards.transaction

@@ -57,7 +57,10 @@ async def move_keys(
 async def move_some(
     context: TransactionContext, keys: Sequence[bytes], source: int, target: int, exists: Exists
 ) -> tuple[bool, bool]:
-    """Move keys in one transaction. Return whether any existed, and whether any were refused."""
+    """Move keys from shard `source` to shard `target` in one transaction.
+
+    Return (whether any key left the source, whether any was refused because the target has it).
+    """
     locks = dict.fromkeys(keys, True)
     with Transaction(context, {source: locks, target: locks}) as transaction:
         asks = (source, b"SHARDIS.LEND"), (target, b"EXISTS")
@@ -80,9 +83,10 @@ async def move_some(
 async def migrate_inside(
     context: TransactionContext, targets: Targets, migration: Migration
 ) -> bytes | None:
-    """Run a MIGRATE whose target is our own importing shard; return None for any other target.
+    """Run a MIGRATE whose target is a shard of this server that is importing the keys' slots.
 
-    Raises CommandError, ShardLost.
+    Return the raw reply. Return None if the target is anything else or COPY is given, so that the
+    caller runs an ordinary MIGRATE. Raises CommandError, ShardLost.
     """
     cluster = context.dispatcher.cluster
     takers = {context.shard_client.taker_of(key) for key in migration.keys}

@@ -23,19 +23,19 @@ from sessions.host.barriers import Rejected
 from sessions.host.clients import Readmit
 
 CALLS_MAX: Final = 512
-"""Of one group."""
+"""The most commands in one group."""
 TURN_SECONDS_MAX: Final = 0.01
-"""A group waits this long for the previous one, which may be waiting for a lock."""
+"""The longest that a group waits for the previous one, which may be stuck waiting for a lock."""
 HINT_BYTES_MAX: Final = 8 << 20
 NAME_BYTES: Final = 64
-"""The overhead of remembering a key."""
+"""The estimated memory overhead of each key name counted against HINT_BYTES_MAX."""
 
 
 @dataclass(slots=True)
 class Member:
     session: Session
     calls: list[Call]
-    """Its waiting command, and those that it has pipelined behind it."""
+    """The command that the session waits for, followed by the appends pipelined behind it."""
     pipelined_bytes: int = 0
 
 
@@ -51,9 +51,11 @@ class LinkedAppends:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._host = services.host
-        self._open: dict[tuple[int, ...], Group] = {}  # by what its members have in common
-        self.count = 0  # of the samples, for `shards auto`
-        self._destinations: dict[bytes, list[bytes]] = {}  # a hint that saves a retry
+        # The groups that still accept members, by (database, RESP version, user, NO-TOUCH).
+        self._open: dict[tuple[int, ...], Group] = {}
+        self.count = 0  # samples appended, for `shards auto`
+        # Each key's last known compaction destinations. Locking them up front saves a retry.
+        self._destinations: dict[bytes, list[bytes]] = {}
         self._hint_bytes = 0
         self._latest: asyncio.Task[None] | None = None
 
@@ -106,7 +108,8 @@ class LinkedAppends:
         try:
             replies = iter(await self._transact(members[0].session, calls))
         except Exception as error:
-            if isinstance(error, ShardAbsent) and len(calls) > 1:  # others may not need that shard
+            # Retry each client separately, as some may not need the unavailable shard.
+            if isinstance(error, ShardAbsent) and len(calls) > 1:
                 for member in members:
                     await self._run([Member(member.session, member.calls[:1])])
                 return

@@ -1,8 +1,8 @@
 """Implements MIGRATE on the main port: sends keys from any shards to a possibly slow server.
 
-The keys stay locked from when they are read until the transferred ones are deleted. Apart from
-commands on those keys, that blocks only commands that need all keys, and whatever queues behind
-them. With COPY, the keys are read atomically and then unlocked.
+The keys stay locked from when they are read until the transferred ones are deleted. The locks
+block commands on those keys, commands that need all keys, and whatever queues behind either.
+With COPY, the keys are read atomically and then unlocked.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from sessions.cluster.targets import Migration, Value, migrate
 
 
 class LockedKeys:
-    """One MIGRATE's keys, as a targets.Source. Inside an EXEC or script they are already locked."""
+    """Locks, reads and deletes the keys of one MIGRATE (sessions.cluster.targets.Source).
+
+    Inside an EXEC or a script, the keys are already locked.
+    """
 
     def __init__(self, shards: Shards, *, copy: bool) -> None:
         self.shards = shards

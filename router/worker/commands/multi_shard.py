@@ -73,7 +73,7 @@ async def run_command(shards: Shards, command: Command, args: list[bytes]) -> by
     if command.place is Place.FANOUT:
         return await fan_out(shards, command, args)
     keys = shards.keys(command, args)
-    if not keys:  # a message, or wrong arguments
+    if not keys:  # a pub/sub message, or invalid arguments
         return await shards.run(min(shards.transaction.locks, default=0), args)
     if follows_links(shards, command, args):
         return await run_linked(shards, command, args, partial(run_keyed, shards, command, args))
@@ -129,9 +129,10 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
 
 
 async def run_merge(shards: Shards, merge: Callable[[], T], size: int) -> T:
-    """Call `merge` and return its result, in time slices if the replies' `size` in bytes is large.
+    """Call `merge` and return its result. `size` is the total bytes of the replies to merge.
 
-    The merge finishes even if the client disconnects, because a script may need the result.
+    A large merge runs in time slices. It finishes even if the client disconnects, because a script
+    may need the result.
     """
     merges = shards.services.long_merges
     return await merges.run(merge) if merges.is_long(size) else merge()

@@ -34,7 +34,7 @@ from router.worker.transactions.scope import Shards
 from shards.commands.sorting import NOT_A_NUMBER, split_pattern
 
 LOCKED_KEYS_MAX: Final = 1024
-"""That the patterns of a write refer to. For more, locking the whole server is cheaper."""
+"""The most pattern keys that a SORT with STORE locks. For more, a server-wide lock is cheaper."""
 
 
 async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
@@ -71,7 +71,8 @@ async def run_with_copies(
             return await duplicate(shards, command, args, sources[0], target, strategy.event)
         reduction = reduction_of(command, args, strategy, sizes, target)
         if strategy.selective is Selection.DIFFERENCE and reduction and len(sources) > 2:
-            is_large |= sizes[sources[0]].members >= NARROWED_MEMBERS_MIN  # each shard may need it
+            # Count a long first source as large, because each shard may need a copy of it.
+            is_large |= sizes[sources[0]].members >= NARROWED_MEMBERS_MIN
         if reduction or (is_large and is_selective):
             if is_large and (is_selective or target is None):
                 home = largest.shard
@@ -101,9 +102,10 @@ async def run_with_copies(
 async def duplicate(
     shards: Shards, command: Command, args: list[bytes], source: bytes, target: bytes, event: bytes
 ) -> bytes:
-    """Copy a large source to the target's shard, and store that copy directly.
+    """Run a command that duplicates the large key `source` as `target`, and return its raw reply.
 
-    The ordinary handler would copy it a second time, in one step.
+    The value is copied to the target's shard and stored directly, with the keyspace event `event`.
+    The ordinary handler would copy it a second time, in one blocking step.
     """
     home = shards.of(target)
     (lent,) = await shards.look([b"SHARDIS.LEND", source])
@@ -172,7 +174,8 @@ async def run_at(
     remote = {key: value for key, value in values.items() if shards.of(key) != home}
     for key, value in remote.items():
         await transaction.borrow(key, home, value, shards.of(key), key)
-    whole = None if fields else args  # a replica would still find expired hash fields
+    # Replicate the effects of a SORT with patterns: a replica would still find expired hash fields.
+    whole = None if fields else args
     if shards.in_script and not names_all_keys(command, args):
         args = [b"SHARDIS.SCRIPTED", *args]
     call = [b"SHARDIS.WITH", b"%d" % len(parcels), *parcels, *args]
@@ -184,7 +187,7 @@ async def run_at(
     referred.settle(used)
     reply = bulk(first)
     missing = [key for key, value in remote.items() if value == ABSENT]
-    if is_error(reply):  # it has looked up only some of its sources, in order
+    if is_error(reply):  # a failed command has looked up only its first few sources
         gone = [
             key
             for key in sources
@@ -212,10 +215,11 @@ def reduction_of(
     sizes: dict[bytes, Operand],
     target: bytes | None,
 ) -> Reduction | None:
-    """Return the Reduction by which shards can combine their own sources first, if there is one.
+    """Return the Reduction by which shards can combine their own sources first, or None.
 
-    Return None too if the command may fail: only its ordinary handler checks for errors in the
-    right order.
+    `sizes` has each key's type and size, and `target` is the destination key, if any. Also return
+    None if the command may fail, because only its ordinary handler checks for errors in the right
+    order.
     """
     reduction = strategy.reduce(args, command.keys[-1].first) if strategy.reduce else None
     if reduction is None:

@@ -13,9 +13,10 @@ PAGE_KEYS_MAX: Final = 1024
 
 
 class PatternKeys:
-    """Copies the keys that a SORT's patterns refer to.
+    """Copies the keys that a SORT's patterns refer to, to the shard `home` that runs the SORT.
 
-    Each round trip fetches one page from each shard, and the worker holds no more than those.
+    `fields` are the hash fields that the patterns read. Each round trip fetches one page of keys
+    from each shard, and the worker holds only one round trip's pages at a time.
     """
 
     def __init__(
@@ -27,7 +28,7 @@ class PatternKeys:
         self._groups = shards.grouped(keys)
         self._local = self._groups.pop(home, None)
         self._windows = dict.fromkeys(self._groups, slice(0, PAGE_KEYS_MAX))
-        self._pages: list[tuple[int, list[bytes]]] = []  # the shard and keys of each
+        self._pages: list[tuple[int, list[bytes]]] = []  # the shard and keys of each page
 
     def requests(self) -> list[Step]:
         """Return the requests that fetch the next pages."""
@@ -45,7 +46,8 @@ class PatternKeys:
         """
         transaction = self._transaction
         large: list[bytes] = []
-        if self._local:  # so that they count as used, for late locks
+        # Mark the local keys as used, which matters to locks requested mid-transaction.
+        if self._local:
             transaction.tell([(self._home, [b"SHARDIS.PROBE", *self._local])])
         while True:
             answers = zip(list(self._windows), replies, strict=True)
@@ -57,7 +59,10 @@ class PatternKeys:
             replies = await transaction.look(self.requests())
 
     def settle(self, usages: list[bytes]) -> None:
-        """Copy access stats from the copies to the original keys, and delete expired originals."""
+        """Apply the copies' LRU or LFU data to the original keys, and delete expired originals.
+
+        `usages` has that data for each page, from the reply of the shard that ran the SORT.
+        """
         for (shard, keys), usage in zip(self._pages, usages, strict=True):
             self._transaction.tell(
                 [(shard, [b"SHARDIS.USED", bulk(usage)]), (shard, [b"SHARDIS.MEET", *keys])]

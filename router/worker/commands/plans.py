@@ -1,8 +1,8 @@
 """Runs a cross-shard command as a series of shard requests, called a plan.
 
-Each strategy in protocol/strategies.py has a plan. Batched commands copy their values to one shard
-instead. Plans handle what batches cannot: large values, and scripts or EXECs that run in the
-worker.
+Each strategy in protocol/strategies.py has a plan. Batched commands (router/worker/batching) copy
+their values to one shard instead. Plans handle what batches cannot: large values, and the
+commands of scripts or EXECs that run in the worker.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ async def validated(
 async def first_key(shards: Shards, keys: list[bytes], *, exists: bool) -> int:
     """Return the index of the first key whose existence matches `exists`, or `len(keys)`."""
     start = 0
-    if len(keys) > SEARCHED_KEYS_MAX:  # first find the run of keys that has it
+    if len(keys) > SEARCHED_KEYS_MAX:  # first narrow the search to one chunk of keys
         runs = [
             (at, shard, some)
             for at in range(0, len(keys), SEARCHED_KEYS_MAX)
@@ -178,7 +178,8 @@ async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
         [b"SHARDIS.STORE", target, b"rename_to"],
         [b"SHARDIS.DROP", source, b"rename_from"],
     )
-    if shards.context.coordinator.orders_events:  # this one goes between the target's events
+    # The target's shard publishes rename_from, as it must come between the target's events.
+    if shards.context.coordinator.orders_events:
         store, drop = [*store, source], [*drop[:2], b""]
     await shards.transaction.borrow(
         target, shards.of(target), value, shards.of(source), source, stores=True
@@ -268,7 +269,7 @@ async def read_group(shards: Shards, command: Command, args: list[bytes]) -> byt
     found = await shards.look(*([b"SHARDIS.LASTID", key, group] for key in keys))
     for at, (*_, key, id) in enumerate(calls):
         if is_error(found[at]) or (id != b">" and read_id(id) is None):
-            # On its own, this stream gives the error and reads nothing.
+            # Run the command on this stream alone, which returns the error and reads nothing.
             shards.touch(b"EXISTS", keys[:at])
             return await shards.run(shards.of(key), calls[at])
     replies = await shards.write(*calls)
@@ -276,7 +277,7 @@ async def read_group(shards: Shards, command: Command, args: list[bytes]) -> byt
 
 
 def option(args: list[bytes], name: bytes) -> bytes | None:
-    """The value of an option of XREAD or XREADGROUP."""
+    """Return the first value of the XREAD or XREADGROUP option `name`, or None if it is absent."""
     at = 1
     while at + 1 < len(args) and (word := args[at].upper()) != b"STREAMS":
         if word == name:

@@ -2,10 +2,11 @@
 
 Each other shard replaces some of its sources with partial results, in one round trip:
 
-- If the command has a Reduction, it *folds* its sources into one value. That value takes the name
-  of the first of them, and the others are dropped from the command.
-- It *trims* long sources of an intersection or a difference to the members of the *bound*, the
-  source that the result is a subset of: together if it can fold them, or else one by one.
+- If the command has a Reduction, the shard *folds* its sources into one value. That value takes
+  the name of the first of them, and the others are dropped from the command.
+- The result of an intersection or a difference is a subset of one source, called the *bound*.
+  The shard *trims* its long sources to the members of the bound. It trims them together if it
+  can fold them, and otherwise one by one.
 """
 
 from __future__ import annotations
@@ -24,15 +25,18 @@ from router.worker.transactions.scope import Shards
 
 LARGE_BYTES: Final = knob("large-operand-bytes", 64 << 10, lowest=32)
 REDUCED_BYTES_MIN: Final = 32 << 10
-"""The minimum total size of a shard's sources for a reduction. Less is cheaper to copy."""
+"""The minimum total size of a shard's sources for a reduction. Smaller ones are just copied."""
 KEY_COST_BYTES: Final = 2 << 10
 """The fixed cost of copying a key, in addition to its value."""
 LENT_BYTES_MAX: Final = 512 << 10
-"""The limit on the small values fetched in one round trip."""
+"""The limit on the total size of the values fetched in one round trip."""
 SCANNED_RATIO_MAX: Final = 8
-"""Scores that may be checked for each one that a fold spares from being copied."""
+"""The limit on the ratio of all sources' size to the size of the sources to fold.
+
+It applies to folds that must first scan all sources to check that their scores are integers.
+"""
 NARROWED_MEMBERS_MIN: Final = 256
-"""A shorter bound is sent as it is."""
+"""The smallest bound of a difference that is worth shrinking on its own shard before copying."""
 SAMPLE_MIN: Final = 64
 SAMPLE_MAX: Final = 1 << 15
 SAMPLE_GROWTH: Final = 8
@@ -97,13 +101,13 @@ class Sources:
         self.shards = shards
         self.strategy = strategy
         self.keys = keys
-        self.operands = operands  # with the destination
+        self.operands = operands  # also has the destination key
         self.reduction = reduction
         self.bound = keys[0]
         if strategy.selective is Selection.INTERSECTION:
             self.bound = min(keys, key=lambda key: operands[key].members)
-        self.dropped: set[int] = set()  # indexes in `keys`
-        self.folded: set[int] = set()  # sources that stand in for the dropped ones
+        self.dropped: set[int] = set()  # indexes in `keys` of the sources left out of the command
+        self.folded: set[int] = set()  # indexes of the sources that hold a folded value
         self.emptied: set[bytes] = set()  # keys whose partial results are empty
 
     async def reaches_limit(self) -> bool:
@@ -134,7 +138,7 @@ class Sources:
             remote.setdefault(operands[key].shard, []).append(at)
         beside_bound = [self.keys[at] for at in remote[operands[self.bound].shard]]
         remote.pop(home, None)
-        # The name of a key of home is free on all other shards.
+        # Borrow the name of a key on `home` for temporary results: no other shard has that key.
         local = (key for key, one in operands.items() if one.shard == home and key != self.bound)
         scratch = next(local, self.bound)
         partials = {shard: self._trims(some, scratch) for shard, some in remote.items()}
@@ -162,7 +166,7 @@ class Sources:
         spared = [self.keys[at] for at in sorted(self.dropped)]
         kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]
         missed = [key for key in kept if key in self.emptied or not self.operands[key].size]
-        del missed[misses:]  # it has failed before it looked these up
+        del missed[misses:]  # the command failed before it looked these up
         if found := [key for key in missed if key in self.emptied]:
             self.shards.transaction.tell([(home, [b"SHARDIS.UNMISS", b"%d" % len(found)])])
         self._count_lookups(spared + found)
@@ -192,13 +196,14 @@ class Sources:
             self.dropped.update(indexes[1:])
             if not subtracts:
                 return {keys[0]: [[b"SINTERSTORE", scratch, bound, *keys]]}
-            # The members that these sets remove from the bound are the bound minus what they leave.
+            # Compute bound - (bound - keys): the members that these sets remove from the bound.
             left = self._subtraction(scratch, keys)
             return {keys[0]: [left, self._subtraction(scratch, [scratch])]}
         keys = [k for k in keys if operands[k].members > long and operands[k].size >= LARGE_BYTES]
         if is_set:
             return {key: [[b"SINTERSTORE", scratch, bound, key]] for key in keys}
-        # The bound is shorter and so comes first, where infinity times 0 counts as 0.
+        # ZINTERSTORE starts with the shorter input, which is the bound. For that input, an infinite
+        # score times the weight 0 counts as 0.
         weights = b"WEIGHTS", b"0", b"1"
         return {key: [[b"ZINTERSTORE", scratch, b"2", bound, key, *weights]] for key in keys}
 
@@ -211,7 +216,8 @@ class Sources:
         """Copy the bound, the source that contains the whole result, to the shards in `targets`.
 
         `targets` maps each shard to one of its keys, used as a scratch name. `beside` lists the
-        sources on the bound's shard, which a large difference subtracts from the bound first.
+        sources on the bound's shard. For a difference with a large bound, they are subtracted from
+        the bound before it is copied.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]
@@ -221,7 +227,7 @@ class Sources:
         for to, scratch in targets.items():
             if to == shard:
                 continue
-            is_reusable = lent.startswith(b"$")  # the chunks of a large value come only once
+            is_reusable = lent.startswith(b"$")  # a large value's chunks can be read only once
             if narrows and not is_reusable:
                 step = shard, request(scratch, {bound: [self._subtraction(scratch, beside[1:])]})
                 (lent,) = results_of(*await transaction.run([step], QUIET | NO_TOUCH))

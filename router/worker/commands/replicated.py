@@ -18,8 +18,8 @@ async def write_as(
     Replicas get `whole` if the first write, which counts the changes, has changed anything. If
     `whole` is None, they get the individual writes.
 
-    Expired keys among `sources` are deleted first, so the transaction's time must not have changed
-    since they were read.
+    `sources` are the keys that the command has read. When `whole` is replicated, the expired ones
+    are deleted first, so the transaction's time must not have changed since they were read.
     """
     if whole is None or not shards.context.coordinator.replicated:
         return await write_in_order(shards, writes)
