@@ -1,7 +1,10 @@
 from sessions.core.session import Session
 
 def peek_appends(session: Session, count_max: int) -> tuple[list[tuple[int, list[bytes]]], int]:
-    """The ID and arguments of each, and their size in the input, where they stay."""
+    """Find up to `count_max` time series appends at the start of a session's unparsed input.
+
+    Return their (command ID, args) pairs, and their total size in bytes. They stay in the input.
+    """
 
 def skip_appends(session: Session, size: int) -> None:
-    """Remove them from the input, unless that was discarded while they ran."""
+    """Consume the `size` bytes that `peek_appends` found, unless the input was discarded since."""

@@ -10,7 +10,7 @@ class EnvelopeError(Exception):
 
 @final
 class Coordinator:
-    """Coordinates a worker's transactions whose parts are known in advance."""
+    """Coordinates transactions such as MSET, whose work on each shard is known in advance."""
 
     orders_all: bool  # every command has a position in the global order
     logged: bool  # the shards have AOFs
@@ -21,9 +21,9 @@ class Coordinator:
     unbatched: int
     commands: int
     orders_events: bool
-    open_max: int  # open transactions; further clients wait
-    part_bytes_max: int  # per shard; the host handles larger parts
-    reply_bytes_max: int  # expected reply bytes of all open transactions
+    open_max: int  # limit on open transactions; further clients wait
+    part_bytes_max: int  # limit on one shard's commands; larger ones take the slow path
+    reply_bytes_max: int  # limit on the expected reply bytes of all open transactions
     def __init__(self, batches: Dispatcher) -> None: ...
     @property
     def open(self) -> int: ...  # transactions in flight

@@ -13,7 +13,7 @@ class WorkerDispatcher(Dispatcher):
 
     batch_bytes_kept_max: int
     shard_bytes_max: int  # bytes in flight to a shard before its clients are paused
-    read_bytes_min: int  # acknowledge read replies to a shard in steps of this size
+    read_bytes_min: int  # a shard's replies are acknowledged each time this many bytes are read
     clock: Callable[[], int] | None  # nanoseconds; None uses the system clock
     open_slots: dict[int, int] | None  # migrating slot -> importing shard; None if there are none
     journal: Journal | None
@@ -51,7 +51,7 @@ class WorkerDispatcher(Dispatcher):
         self, shard: int, number: int, entries: bytes, since_ns: int = 0
     ) -> None: ...
     def send_turn(self, shard: int, id: int, ends: bool) -> None: ...
-    # For drivers in Python
+    # For Python code that drives the dispatcher
     def send_kept(self) -> None: ...
     def post(self) -> None: ...
     def wake(self, shard: int, bulk: bool) -> None: ...

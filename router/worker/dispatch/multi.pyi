@@ -1,2 +1,5 @@
-ALSO: int  # in place of a database: a key of a migrating slot is watched in a second shard
-LOST_WATCH: dict[tuple[int, bytes], int]  # an entry in a session's watches that marks one as lost
+# A pseudo database number in a session's watches. It marks the extra watch on the shard that is
+# importing the key's slot.
+ALSO: int
+# An entry in a session's watches. It means that a shard has lost a watch, so EXEC must fail.
+LOST_WATCH: dict[tuple[int, bytes], int]
