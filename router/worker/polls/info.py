@@ -49,19 +49,20 @@ class InfoView:
         self._has_stats = not WITHOUT_STATS.issuperset(self._remote)
         self._has_counts = self._has_stats or "keyspace" in chosen
         self._has_keyspace = "keyspace" in chosen
-        self._is_detailed = not DETAILED.isdisjoint(chosen)  # any command changes these
+        # Every command changes the detailed sections, such as commandstats.
+        self._is_detailed = not DETAILED.isdisjoint(chosen)
         self.has_status = "replication" in chosen
         self._replication = self._keyspace = b""
         self._template = self._build({}, {}) if not self._remote else Template((), {})
         self._collected_at = 0
-        self._complete_at = 0  # the stats cover all that this worker acknowledged until then
+        self._complete_at = 0  # the stats include all commands that this worker answered until then
         self._errors = self._health = self._other_calls = -1
 
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
-        """Whether `text()` can answer a client's INFO now, without a `refresh`.
+        """Return whether `text()` can answer a client's INFO without a `refresh`.
 
-        The client was last active before `active_at`, and the stats must include that activity.
-        `may_lag` allows slightly outdated stats.
+        The stats must include the client's own commands, which all finished before `active_at`.
+        `may_lag` allows slightly outdated stats otherwise. Times are monotonic nanoseconds.
         """
         if not self._are_stats_ready(now, active_at, may_lag):
             return False

@@ -1,4 +1,7 @@
-"""Builds INFO's Keyspace section, whose key counts never include only part of a transaction."""
+"""Builds INFO's Keyspace section from key counts that include only whole transactions.
+
+If the shards cannot be locked in time, it falls back to their latest published counts.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from router.worker.transactions.shard_client import ShardLost
 
 TITLE: Final = section_text("keyspace", "")
 WAIT_SECONDS_MAX: Final = 1.0
-"""INFO must answer when a shard or a transaction is stuck, as it is how that gets noticed."""
+"""How long to wait for the shards' locks. INFO must still answer when something is stuck."""
 
 
 class KeyspaceView:

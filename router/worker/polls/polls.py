@@ -1,4 +1,7 @@
-"""Answers INFO, ROLE and CONFIG GET at once if it can, and otherwise in batches."""
+"""Answers INFO, ROLE and CONFIG GET in a worker, from cached data if that is fresh enough.
+
+Otherwise, concurrent calls with the same arguments share one refresh.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,10 @@ from sessions.host.inline import answer_now, calls_of, requests_of
 EXACT_POLLS_MAX: Final = 16
 RAPID_NS: Final = 5_000_000
 QUIET_NS: Final = 50_000_000
-"""After a run of rapid polls, stats may be cached until there is a gap of this length."""
+"""The gap between INFO calls that turns stats caching off again.
+
+Caching starts after more than EXACT_POLLS_MAX consecutive calls that are less than RAPID_NS apart.
+"""
 TOPICS_MAX: Final = 64
 CACHED_ARGUMENT_BYTES_MAX: Final = 1024
 
@@ -49,7 +55,10 @@ class Topic:
 
 
 class Polls:
-    """Answers INFO, ROLE and CONFIG GET in the worker. For `counters`, see Sources."""
+    """Answers INFO, ROLE and CONFIG GET in the worker.
+
+    `counters` has the functions that read this worker's live stats, by name.
+    """
 
     def __init__(
         self,
@@ -71,8 +80,9 @@ class Polls:
         self._role_topic = Topic(None)
         self._topics: dict[tuple[bytes, ...], Topic] = {}
         self.hosted: set[int] = set()
-        """Slots of the sessions that have run another barrier since their last INFO."""
-        self._seen: dict[int, tuple[int, int, int]] = {}  # slot -> client, requests, `active_at`
+        """The `Session.slot` of each client that ran a slow-path command since its last INFO."""
+        # Session slot -> (client ID, `requests_of` the session, `active_at`) at its last INFO.
+        self._seen: dict[int, tuple[int, int, int]] = {}
         self._last_ns = self._count = 0  # time of the last INFO or reply; count of rapid polls
         self._may_lag = False
 
@@ -140,9 +150,10 @@ class Polls:
         return topic
 
     def _note(self, session: Session, now: int) -> int:
-        """Count an INFO call, and return an upper bound on when the client was last active.
+        """Count an INFO call, and return a time by which the client's other commands had finished.
 
-        A client is active when one of its commands leaves the worker. Return 0 if none ever has.
+        Only commands that left the worker, for a shard or the router, count. Return 0 if the client
+        has sent none.
         """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0

@@ -21,20 +21,20 @@ from replication.status import DRAIN_SECONDS_MAX, STATUS_SECONDS_MAX, LinkStatus
 from router.common.info import section_text
 
 LOOK_SECONDS: Final = 0.05
-"""Between two checks of whether the replicator is still worth waiting for."""
+"""The interval between checks of whether the replicator is stuck, while waiting for its reply."""
 ROUTER_LOOK_SECONDS: Final = 0.005
 ROUTER_LOOKS_MAX: Final = 50
 
 
 def facts_of(status: Status) -> object:
-    """Return the fields whose changes the replicator reports to the router."""
+    """Return the fields of `status` whose changes the replicator reports to the router."""
     return status.link.state, len(status.replicas), status.good_replicas
 
 
 class RoleView:
     """A worker's view of the server's replication role, read without asking the router.
 
-    Only `status` can wait, and only while a replicator process is running.
+    Only the `status` method may wait, and only while a replicator process is running.
     """
 
     def __init__(self, boot: Boot) -> None:
@@ -43,12 +43,12 @@ class RoleView:
         self._health = boot.health
         self._version = 0
         self._state: RoleState | None = None
-        self._reply = self._section = b""  # for the state's own status; empty: not rendered yet
+        self._reply = self._section = b""  # cached for `state.status`; empty until rendered
         self._link: ControlLink[GiveOrder] | None = None
         self._epoch = 0  # the linked replicator's epoch
         self._connecting = asyncio.Lock()
-        self._unheeded: object = None  # facts that the router has not taken up in time
-        self._last: Status | None = None  # that came over the link
+        self._unheeded: object = None  # the last `facts_of` that the router did not publish in time
+        self._last: Status | None = None  # the last status received from the replicator
 
     @property
     def state(self) -> RoleState | None:
@@ -79,8 +79,8 @@ class RoleView:
     async def status(self) -> Status:
         """Return the replication status, asking the replicator process if there is one.
 
-        Its offset covers all acknowledged writes, unless a process stalls. Raises OSError or
-        ControlFailure if the router has to answer instead.
+        The replication offset covers all acknowledged writes, unless a process is stuck. Raises
+        OSError or ControlFailure if the router has to answer instead.
         """
         before = self.state
         status = await self._ask(before) if before is not None and before.replicator else None

@@ -6,14 +6,19 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 
 Live = Mapping[str, tuple[Callable[[], int], int | None]]
-"""A counter, and its value when the text was rendered; with None the counter is the field.
+"""The INFO fields to update in each reply, as {pattern: (read counter, base value)}.
 
-The key is a regular expression without groups, for the line up to the field's digits.
+The pattern is a regular expression without groups, which matches the line up to the field's digits.
+The base is the counter's value when the text was rendered, and the counter's growth since then is
+added to the field. If the base is None, the counter's value replaces the field.
 """
 
 
 class Template:
-    """An INFO reply with gaps. `sections` are texts, or functions that return them."""
+    """An INFO reply with placeholders for the values that change between replies.
+
+    `sections` are texts, or functions that return them. `live` names the fields to update.
+    """
 
     def __init__(self, sections: Iterable[bytes | Callable[[], bytes]], live: Live) -> None:
         self._live = list(live.values())
