@@ -1,8 +1,8 @@
 """Detects the loss of a replica that relays clients to this server.
 
 A machine that fails does not close its connections. Blocked clients that were relayed through it
-would keep popping list elements that no one receives. Its replication link reveals the failure
-within seconds.
+would keep popping list elements that no one receives. The loss of that replica's replication
+link reveals the failure within seconds.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from collections.abc import Collection
 from typing import Final
 
 ABSENT_SECONDS: Final = 2.0
-"""Longer than a replica takes to reconnect."""
+"""A replica that is absent this long counts as lost. Reconnecting takes less time."""
 MEMBERS_MAX: Final = 1024
-"""Relay IDs are not authenticated."""
+"""The limit on tracked replicas, needed because relay IDs are not authenticated."""
 
 
 class RelayingMembers:

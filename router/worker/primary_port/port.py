@@ -29,14 +29,20 @@ from sessions.net.admission import TOO_MANY, address_of, keep_alive
 from sessions.net.connections import Connections
 
 PREAMBLE_SECONDS: Final = 5.0
-"""A peer that is silent for longer is a client. A relay that was merely slow tries again."""
+"""How long to wait for a relay's handshake before treating a silent peer as a direct client.
+
+A relay that was merely slow tries again.
+"""
 CONNECT_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.01
 DRAIN_SECONDS: Final = 2.0
 """How long a closing connection may take to deliver the replies to commands in flight."""
 LINK_DOWN_SECONDS: Final = 5.0
-"""Relays close after this long without a replication link or a newly accepted relay."""
+"""Relayed connections are closed after the replication link has been down this long.
+
+The time restarts whenever the primary accepts a new relayed connection.
+"""
 RELAY_KEEPALIVE_SECONDS: Final = 3
 """TCP keepalive for a relay without an ID, whose loss only the kernel can detect."""
 DISCARD_BYTES: Final = 65536
@@ -51,9 +57,9 @@ Route = Address | Literal["serve", "wait"]
 
 
 class PrimaryPort:
-    """One worker's connections on primary-port.
+    """Serves one worker's connections on primary-port, or relays them to the primary.
 
-    `role` returns what the router has last published.
+    `role` returns the replication role that the router last published, or None if there is none.
     """
 
     def __init__(
@@ -88,7 +94,7 @@ class PrimaryPort:
 
     @property
     def has_clients(self) -> bool:
-        """Whether any connections are waiting or being relayed. Sessions do not count."""
+        """Whether any connections are waiting or being relayed. Those served here do not count."""
         return bool(self._pump or self._waiting)
 
     def disconnect(self) -> None:
@@ -143,7 +149,8 @@ class PrimaryPort:
         if not role.is_settled or role.failover_state != "no-failover":
             return "wait"
         if role.primary is None:
-            # Sentinel's transaction that promotes a server ends with CLIENT KILL.
+            # Wait during an EXEC with admin commands: the one with which Sentinel promotes a server
+            # ends with CLIENT KILL.
             is_busy = self._clients.mode == EXCLUSIVE or self._guard.is_loading
             return "serve" if self._is_writable and not is_busy else "wait"
         link = role.status.link
@@ -236,7 +243,7 @@ class PrimaryPort:
         """
         deadline = time.monotonic() + self._settings["primary-port-timeout"]
         # A client that gives up waiting may retry elsewhere, so its commands must not run late.
-        # One that half-closes right after sending them, as netcat does, is served.
+        # A client that half-closes right after sending, as netcat does, is still served.
         patient_until = time.monotonic() + (0 if origin.hops else RETRY_SECONDS)
 
         def is_present() -> bool:
@@ -286,8 +293,8 @@ class PrimaryPort:
     ) -> bytes:
         """Ask the server at `route` to take this client, and start relaying if it accepts.
 
-        Return that server's handshake reply, or b"" if none arrives in time, the route changes or
-        the client leaves.
+        Return that server's handshake reply. Return b"" if none arrives by `deadline`, if the route
+        changes, or if `is_present` reports that the client has left.
         """
 
         def is_wanted() -> bool:
@@ -325,7 +332,7 @@ class PrimaryPort:
         With TLS, the handshake comes first, so that the client can read the error.
         """
         if self._settings["tls-port"]:
-            self._admission.release()  # the acceptor counts it again
+            self._admission.release()  # the TLS acceptor counts the connection again
             moved = socket.socket(fileno=client.detach())
             try:
                 self._connections.tls.take(moved, peer, refusal, partial(self._mark, origin))
@@ -343,13 +350,17 @@ class PrimaryPort:
             on_primary_port=True, relayed_for=relayed_for, relayed_by=origin.relay_id
         )
         self._members.add(origin.relay_id, time.monotonic())  # a TLS handshake takes time
-        if not self._is_writable:  # it changed during the TLS handshake
+        if not self._is_writable:  # the role changed during the TLS handshake
             session.abort()
 
     async def _read_line(
         self, source: socket.socket, deadline: float, is_wanted: Callable[[], bool]
     ) -> bytes:
-        """Read one line, leaving the rest unread. Return b"" if none arrives. Raises OSError."""
+        """Read and return one line from `source`, leaving the rest unread. Raises OSError.
+
+        Return b"" if the line is too long, or is incomplete at end of input, at `deadline`, or when
+        `is_wanted` returns False.
+        """
         line = b""
         while len(line) < preamble.LINE_BYTES_MAX:
             try:
@@ -369,7 +380,11 @@ class PrimaryPort:
     async def _sleep(
         self, deadline: float, watched: socket.socket | None = None, *, writable: bool = False
     ) -> None:
-        """Wait until the socket is ready or the route changes, for at most RETRY_SECONDS."""
+        """Wait until `deadline`, until the route changes, or until `watched` is readable.
+
+        With `writable`, wait for `watched` to be writable instead. Never wait longer than
+        RETRY_SECONDS.
+        """
         loop, woken = self._loop, asyncio.Event()
         timer = loop.call_later(min(deadline - time.monotonic(), RETRY_SECONDS), woken.set)
         self._sleepers.add(woken.set)

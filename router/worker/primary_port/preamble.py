@@ -16,7 +16,7 @@ import re
 from typing import Final, NamedTuple
 
 MARK: Final = b"\0"
-"""Neither a command nor a TLS record starts with this."""
+"""The first byte of the handshake. Neither a command nor a TLS record starts with it."""
 LINE_BYTES_MAX: Final = 256
 HOPS_MAX: Final = 8
 ACCEPTED: Final = b"+OK\r\n"
