@@ -28,13 +28,14 @@ from router.worker.transactions.shard_client import ShardAbsent
 
 READ_ONLY: Final = 2
 FUNCTION: Final = 4
-"""The interpreter's codes for how a script is identified."""
+"""Flags for `HostedScripts.evaluate`: the command is an _RO variant, or calls a function."""
 
 
 def begin_script(shards: Shards, declared: int) -> CallLog:
     """Prepare the transaction for a script outside EXEC, and return a new log for its calls.
 
-    No locks are taken yet: they are requested along with the script's first calls.
+    `declared` is how many keys the script may use before further ones count as undeclared. No locks
+    are taken yet: they are requested along with the script's first calls.
     """
     transaction = shards.transaction
     transaction.begin_block()
@@ -46,9 +47,9 @@ def begin_script(shards: Shards, declared: int) -> CallLog:
 
 
 class Attempt:
-    """Runs a script in the current transaction of `shards`, rerunning it after a wrong guess.
+    """Runs a script in the current transaction of `shards`, guessing the replies to its calls.
 
-    The guesses are of its calls' replies. Use this class only inside a fiber.
+    The script is rerun after a wrong guess. Use this class only inside a fiber (calls/fiber.py).
     """
 
     def __init__(self, shards: Shards, log: CallLog, scripts: HostedScripts) -> None:
@@ -65,7 +66,8 @@ class Attempt:
     ) -> list[bytes]:
         """Run one script for each argument list in `group`, and return the raw replies.
 
-        Raises Ungroup if they must run separately, and NeedsMore, CommandError, ShardLost.
+        `habits` has the script's usual reply to each command ID; see Guesser. Raises Ungroup if the
+        scripts must run in separate transactions. Also raises NeedsMore, CommandError, ShardLost.
         """
         shards, scripts = self.shards, self.scripts
         self.is_group = len(group) > 1
@@ -90,15 +92,16 @@ class Attempt:
                         scripts.functions.discard_run(group[0][1])
         except CommandError as error:
             if not self.is_group and not isinstance(error, ShardAbsent):
-                self.log.flush()  # it did not start, which may be due to a stale source
+                # The script did not start. Flush to check whether its cached source is stale.
+                self.log.flush()
             raise
         finally:
             if (undo := scripts.finish()) is not None:
                 if is_accepted:
-                    shards.on_abort.insert(0, undo)  # the last script's first
+                    shards.on_abort.insert(0, undo)  # undo scripts in reverse order
                 else:
                     undo()
-        if self.is_group and first_error(replies):  # it may have been killed
+        if self.is_group and first_error(replies):  # the error may come from SCRIPT KILL
             raise Ungroup
         self.log.on_report.append(scripts.reporter(shards.session, counted_error))
         shards.denied += scripts.denials
@@ -107,7 +110,8 @@ class Attempt:
     def _run_once(self, guesser: Guesser, group: list[list[bytes]], how: int) -> list[bytes]:
         """Evaluate the script once for each argument list in `group`, and return the replies.
 
-        If a reply from the shards was guessed wrongly, stop early, with b"" as the last item.
+        `how` has the READ_ONLY and FUNCTION flags. If a reply from the shards was guessed wrongly,
+        stop early, with b"" as the last item.
         """
         session, accounts = self.shards.session, self.shards.dispatcher.accounts
         guesser.begin_run()
@@ -146,7 +150,7 @@ class Attempt:
 
     def pause(self) -> None:
         """Let the worker serve its other clients."""
-        if self.scripts.is_busy:  # as in Redis, TIME advances only here
+        if self.scripts.is_busy:  # as in Redis, TIME advances only in a busy script
             self.session.now_us = self.shards.dispatcher.rounds.next_time(time.time_ns() // 1000)
         wait(asyncio.sleep(0))
 
@@ -165,10 +169,10 @@ class Attempt:
         """
         command, reply = self.table.by_id[id], Reply(resp)
         if command.name == "TIME" and not self.session.now_us:
-            if self.is_group:  # scripts use the time as a unique ID
+            if self.is_group:  # each script needs its own time, which it may use as a unique ID
                 raise Ungroup
             if not self.shards.transaction.is_granted:
-                self.log.flush()  # the locks decide the time
+                self.log.flush()  # take the locks, which fixes the transaction's time
             self.session.now_us = self.shards.read_time()
         self.session.resp = resp
         assert command.handler is not None

@@ -64,7 +64,10 @@ class Conversation:
         self.host.schedule_flush()
 
     async def ask(self, lines: bytes) -> list[bytes]:
-        """Send output, and return the next command, or [] on disconnect. Raises CommandError."""
+        """Send `lines` to the client, and return the args of its next debugger command.
+
+        Return [] if it has disconnected. Raises CommandError for malformed or excessive input.
+        """
         self.show(lines)
         while True:
             self.heard.clear()

@@ -22,13 +22,14 @@ class Declarations:
         self._host = host
         self._scripts = scripts
         self._waiting: set[Session] = set()
-        self._found: dict[Name, int | None] = {}  # only while their session is being resumed
+        # The flags found by a lookup. They are kept only while its session is being resumed.
+        self._found: dict[Name, int | None] = {}
 
     def of_block(self, session: Session, calls: list[list[bytes]]) -> int | None:
         """Return the combined flags of the scripts in `calls`; see `Barriers.declared_flags`.
 
         Return None if the shards must be asked first. The session is resumed once they have
-        answered.
+        replied.
         """
         names: set[Name] = set()
 

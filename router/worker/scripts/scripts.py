@@ -36,18 +36,20 @@ from router.worker.transactions.shard_client import ShardClient, ShardLost
 NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 INTERPRETERS_MAX: Final = 16  # concurrent scripts in this worker; others wait
 PROFILES_MAX: Final = 512
-SOURCE_BYTES_MAX: Final = 64 << 10  # that a profile keeps
+SOURCE_BYTES_MAX: Final = 64 << 10  # the longest source that a profile caches
 CONTENDED_BYTES_MAX: Final = 2 << 10  # limit on the contended key names in a profile
 CONTENDED_RUNS: Final = 16
 GROUP_SIZE_MAX: Final = 48
 GROUP_COST: Final = 1000, 512 << 10, 6 << 10
-"""The target maximum cost of a script group; see `CallLog.cost`."""
+"""The target limits for one script group: its calls, their bytes, and the bytes of its keys."""
 GROUP_ATTEMPTS_MAX: Final = 2
 GROUP_BACKOFF_RUNS: Final = 64
-TRIPS_MIN: Final = 2  # the calls and the commit
-TRIPS_DECAY: Final = 0.25  # per batch, so that a script with many gets another try eventually
+TRIPS_MIN: Final = 2  # one round trip for the calls, and one for the commit
+# Subtracted from `Profile.round_trips` after each batch, so that a script that needed many round
+# trips is eventually tried in the worker again.
+TRIPS_DECAY: Final = 0.25
 SETUP_COST: Final = 3
-"""The CPU time that a script takes here beyond its round trips and a batch's, in round trips."""
+"""The fixed extra CPU cost of running a script in the worker instead of a batch, in round trips."""
 # An interpreter that uses more memory than this drops its cached scripts when it goes idle.
 IDLE_BYTES_MAX: Final = knob("idle-interpreter-bytes", 32 << 20, lowest=0)
 
@@ -58,13 +60,13 @@ class Profile:
 
     source: bytes | None = None  # its text or library, which a shard must confirm
     needs_server: bool = False
-    contended: set[bytes] = field(default_factory=set)  # keys of attempts that met a lock conflict
-    contended_runs: int = 0  # executions left that lock them from the start
+    contended: set[bytes] = field(default_factory=set)  # keys of attempts that had a lock conflict
+    contended_runs: int = 0  # executions left that lock `contended` up front
     group_size: int = 1
-    backoff: int = 0  # executions left without a group
-    habits: dict[int, bytes | None] = field(default_factory=dict)  # see Guesser
+    backoff: int = 0  # executions left before grouping is tried again
+    habits: dict[int, bytes | None] = field(default_factory=dict)  # usual replies; see Guesser
     round_trips: float = TRIPS_MIN  # in its last execution in this worker
-    copy_cost: int = 0  # cost of its last unshared batch, in round trips
+    copy_cost: int = 0  # cost of copying its keys when last alone in a batch, in round trips
 
     @property
     def beats_copies(self) -> bool:
@@ -103,9 +105,9 @@ class ScriptHost:
         return self._profile(name_of(command, args)).beats_copies
 
     def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
-        """Record what it cost, in round trips, to copy this script's keys to one shard for a batch.
+        """Record the `cost` of copying a script's keys to one shard for a batch, in round trips.
 
-        Return whether the script is now probably cheaper to run in this worker.
+        Return whether the script is probably cheaper to run in this worker, given that cost.
         """
         profile = self._profile(name_of(command, args))
         profile.copy_cost = cost
@@ -152,7 +154,8 @@ class ScriptHost:
     ) -> list[bytes]:
         transact = partial(self._transact, shards, command, group, profile)
         if has_text(command):
-            text = group[0][1]  # one shard has to cache it: a lookup by digest asks all
+            # Caching the script on one shard is enough, because a lookup by digest asks all shards.
+            text = group[0][1]
             return await transact(text, ([b"SHARDIS.CACHE", text], lambda _: None))
         if (source := profile.source) is not None:
             check = [b"SHARDIS.SCRIPT", *name], partial(confirm_source, source)
@@ -315,7 +318,7 @@ def has_text(command: Command) -> bool:
 
 
 def name_of(command: Command, args: list[bytes]) -> tuple[bytes, bytes]:
-    """The arguments with which SHARDIS.SCRIPT looks a script or function up."""
+    """Return (b"EVALSHA", digest) or (b"FCALL", function name), as SHARDIS.SCRIPT takes them."""
     if has_text(command):
         return b"EVALSHA", hashlib.sha1(args[1]).hexdigest().encode()
     return b"FCALL" if command.name.startswith("FCALL") else b"EVALSHA", args[1].lower()
