@@ -1,7 +1,8 @@
-"""Tells all workers which time series a transaction may change the compaction state of.
+"""Warns all workers before a transaction changes the compaction state of a time series.
 
-Such a transaction changes compaction rules, or moves a series to a new bucket. Appends to an
-announced key then run as transactions too. See protocol/link_windows.pxd.
+Such a transaction changes compaction rules, or moves a series to a new bucket. It first
+*announces* the keys in shared memory. Appends to an announced key then run as transactions too.
+See protocol/link_windows.pxd.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ POLL_SECONDS: Final = 0.001
 
 
 def needs_announcement(needs: Needs) -> bool:
-    """Whether a transaction must call `announce` for linked time series before requesting locks.
+    """Return whether a transaction must call `announce` before it requests its locks.
 
-    A transaction that locks the whole server cannot restart, so it announces all keys.
+    A transaction that locks the whole server cannot restart, so it announces all keys if any time
+    series are linked by compaction rules.
     """
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 
@@ -30,7 +32,7 @@ def needs_announcement(needs: Needs) -> bool:
 async def announce(needs: Needs, host: Barriers) -> Announcement:
     """Make all workers run appends to the keys in `needs.announced` as transactions.
 
-    Wait until they have sent the commands that they had already routed, and return the
+    Wait until the workers have sent the commands that they had already routed. Return the
     announcement, which the caller must retract. Call this before locking.
     """
     announcement = Announcement(None if needs.mode == EXCLUSIVE else needs.announced)

@@ -52,9 +52,12 @@ ABSENT: Final = b"$0\r\n\r\n"
 SILENT: Final = b"SHARDIS.SILENT"
 FAILURES: Final = REFUSED, b"-%b\r\n" % LOADING
 KEY_BYTES_MAX: Final = knob("lock-key-bytes", 16 << 10, lowest=16)
-"""In a lock request, which holds up the main link. With more, whole shards are locked."""
+"""The limit on the key names in a transaction's lock requests. Above it, whole shards are locked.
+
+A larger request would delay other traffic on the main link.
+"""
 STAGED_BYTES_MIN: Final = 256 << 10
-"""A smaller value goes to the AOF in one step."""
+"""A copied value of at least this size is written to the AOF in pieces, before the commit."""
 PIECES_AT_ONCE: Final = 2
 LRU_TICK_MS: Final = 1000
 
@@ -66,9 +69,9 @@ class ClientGone(Unanswerable):
 class Transaction:
     """A cross-shard transaction whose requests can be awaited.
 
-    If a shard is unavailable, a request raises ShardAbsent provided that nothing has taken effect.
-    It raises ShardLost during the commit, and in an EXEC or a script (`begin_block`), whose
-    commands may have had effects outside the shards.
+    If a shard is unavailable and nothing has taken effect yet, a request raises ShardAbsent.
+    Otherwise it raises ShardLost. That applies during the commit, and also in an EXEC or a script
+    (`begin_block`), whose commands may have had effects outside the shards.
     """
 
     def __init__(
@@ -82,7 +85,8 @@ class Transaction:
     ) -> None:
         """Begin a transaction. `locks` is {shard: {key: is exclusive}}.
 
-        If `granted` is given, continue that native transaction, which already holds these locks.
+        `mode` is the shard-wide lock to take besides the key locks. If `granted` is given, continue
+        that native transaction, which already holds these locks.
         """
         self.context = context
         self.locks = locks
@@ -90,17 +94,17 @@ class Transaction:
         self.caller = caller
         self.flags = caller.flags
         self.is_granted, self._is_block = granted is not None, False
-        # For a request that needs memory: creates what `borrow` raises above maxmemory.
+        # If set, creates the exception that `borrow` raises when the server is above maxmemory.
         self.oom_error: Callable[[], Exception] | None = None
         self.locks_late = False  # set it before locking, if more keys may be added afterwards
-        self.position = 0  # in the global order, if `locks_late`
-        # A read that goes to the publisher with the locks, and a function that gets its reply.
+        self.position = 0  # its position in the global order; set only if `locks_late`
+        # A command to send to `publisher` with the lock request, and a callback for its reply.
         self.precheck: tuple[Command, Callable[[bytes], None]] | None = None
         self.on_granted: Callable[[], None] | None = None
         self.round_trips = 0
         self._has_large_copy = False
         self._borrowers: set[int] = set()
-        self._granted_ms: dict[int, int] = {}  # by shard
+        self._granted_ms: dict[int, int] = {}  # when each shard granted its locks
         self._answered: asyncio.Future[None] | None = None
         self._native = granted or native.Transaction(context.pool)
         self._native.keeps_locks = True
@@ -119,7 +123,7 @@ class Transaction:
 
     @property
     def time_ms(self) -> int:
-        """The time that all the transaction's commands see: that of the last lock grant."""
+        """The time that all the transaction's commands see, which is when it got its last lock."""
         return self._native.time_ms
 
     @property
@@ -128,9 +132,9 @@ class Transaction:
 
     @cached_property
     def publisher(self) -> int:
-        """The shard that publishes the transaction's messages and events.
+        """The shard that publishes the transaction's pub/sub messages and keyspace events.
 
-        If the transaction has no keys, an available shard is added to it.
+        If the transaction has no shards yet, an available one is added to it.
         """
         if not self.locks:
             dispatcher = self.context.dispatcher
@@ -184,6 +188,7 @@ class Transaction:
         """Run (shard, command) steps, and return their raw replies in order.
 
         The commands must be reads, unless `begin_undo` has made it possible to roll writes back.
+        `flags` are extra run flags (protocol/run_flags) for this request.
         """
         return in_order(steps, await self._request(by_shard(steps), self.flags | flags))
 
@@ -215,7 +220,8 @@ class Transaction:
         while True:
             for piece in await self.look([(source, [b"SHARDIS.PIECE", name])] * PIECES_AT_ONCE):
                 if piece == ABSENT:
-                    if needs_space:  # the size was an estimate, and others have written since
+                    # Reserve again: the size was an estimate, and other clients have written since.
+                    if needs_space:
                         await self._reserve_disk_space(to, key, size)
                     return
                 self.give(to, [b"SHARDIS.BORROW", key, bulk(piece)])
@@ -231,11 +237,16 @@ class Transaction:
                 raise CommandError(reply[1:-2])
 
     async def reserve(self, size: int, *, is_large: bool) -> None:
-        """Wait until the transit budget allows copying `size` more bytes."""
+        """Wait until transit-memory-budget allows copying `size` more bytes between shards.
+
+        Only a copy that `is_large` counts against the budget, unless it may grow a dataset that is
+        close to maxmemory. Above maxmemory, raise the exception from `oom_error`, if that is set.
+        """
         budget, grows = self.context.copy_budget, self.oom_error is not None
         if is_large and not self._has_large_copy:
             self._has_large_copy = True
-            budget.release(self)  # a reservation for small copies must not exempt it from waiting
+            # A holder of a reservation never waits, so drop the one made for small copies.
+            budget.release(self)
         if is_large or (grows and budget.is_near_oom):
             await budget.reserve(self, size, grows=grows)
         if self.oom_error is not None and self.context.dispatcher.is_full:
@@ -287,9 +298,9 @@ class Transaction:
     async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
         """Take the locks, run the transaction's first commands, and return their replies.
 
-        The transaction's time is known only after the last shard has granted its locks. Reads with
-        the QUIET flag are sent along with the lock requests, and are repeated on any shard that
-        granted its locks at an earlier time.
+        `parts` has the commands for each shard. The transaction's time is known only after the last
+        shard has granted its locks. Reads with the QUIET flag are sent along with the lock
+        requests, and are repeated on any shard that granted its locks at an earlier time.
         """
         early = parts if flags & QUIET else {}
         replies = await self._round_trip(early, partial(self._send, early, flags))
@@ -319,9 +330,9 @@ class Transaction:
     # Locks
 
     async def lock(self, send: Callable[[], object]) -> Replies:
-        """Take the locks, and return the replies to the commands that calling `send` queues.
+        """Take the locks, and return the replies to the commands that `send` queues behind them.
 
-        Each shard runs those commands as soon as it grants its locks, at its own time.
+        Each shard runs those commands as soon as it grants its locks, using its own current time.
         """
         return await self._round_trip((), send)
 
@@ -440,8 +451,9 @@ class Transaction:
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
         """Run the writes, commit them unless in undo mode, and return their replies.
 
-        The first step's shard leads the commit if it is the only writer, or if it uses values
-        copied from other shards, since it could not redo such writes after a crash.
+        The first step's shard is the *leader*, which commits before the others, in two cases: it is
+        the only writer, or it uses values copied from other shards. It could not redo writes that
+        use such copies after a crash.
         """
         parts = by_shard(steps)
         first = next(iter(parts), -1)
@@ -458,7 +470,7 @@ class Transaction:
         return in_order(steps, await self._commit(has_leader=leader >= 0))
 
     async def commit(self) -> None:
-        """Commit the commands that have run in undo mode."""
+        """Commit the writes that have run since `begin_undo`. Without that call, do nothing."""
         if self.flags & UNDO:
             self._native.stage_undo()
             await self._commit(has_leader=False)
@@ -488,7 +500,7 @@ class Transaction:
         table = self.context.table
         for shard, commands in parts.items():
             for args in commands:
-                id = table.lookup([args[args[0] == SILENT]])  # negative for a container
+                id = table.lookup([args[args[0] == SILENT]])  # negative if it has subcommands
                 if id >= 0 and not is_repeatable(table.table.by_id[id]):
                     self.forgo_redo(shard)
 

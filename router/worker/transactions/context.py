@@ -1,6 +1,6 @@
 """Holds the state shared by a worker's cross-shard transactions, such as commits in flight.
 
-That state also controls when transactions may start, and in which order.
+It also limits how many transactions are open at once, and how much data they copy.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class TransactionContext:
             ended.set_result(None)
 
     async def end_commits(self) -> bool:
-        """Wait for the commits that are in flight. Return whether any was left in doubt."""
+        """Wait for the commits in flight. Return whether a shard crash has left any in doubt."""
         if self.commits:
             await asyncio.wait(set(self.commits))
         debts = self.coordinator.debts

@@ -28,7 +28,7 @@ Call = tuple[Command, Args]
 WRITE: Final = b"SHARDIS.LINKED"
 READ: Final = b"SHARDIS.LINKED_RO"
 ONE: Final = b"*1\r\n"
-"""Precedes the reply to a TS.MADD of one sample."""
+"""The array header in the reply to a TS.MADD of one sample."""
 
 
 def follows_links(shards: Shards, command: Command, args: Args) -> bool:
@@ -88,7 +88,7 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
         replies = [(await _run(shards, WRITE, args)).removeprefix(ONE) for args in flat]
     else:
         replies = await _run_together(shards, flat, series)
-    # Only now, under the locks, is it certain which windows have moved.
+    # Check again under the locks: only here is it certain which series entered a new bucket.
     shards.needs.require_announced(moving_keys(shards.services.native_table, calls))
     rest, merged = iter(replies), []
     for (command, _), some in zip(calls, pieces, strict=True):
@@ -105,7 +105,8 @@ async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
     """Return the subset of `keys` that hold a time series.
 
     Return None if one of the keys is a compaction destination of another, because the order of the
-    appends then matters.
+    appends then matters. Raises NeedsMore if the destinations of an announced key are not locked
+    yet.
     """
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
@@ -120,12 +121,16 @@ async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
                 if key in moving:
                     destinations.update(names)
                     shards.needs.destinations[key] = names
-    shards.needs.require(dict.fromkeys(destinations, True))  # before any work is wasted
+    shards.needs.require(dict.fromkeys(destinations, True))  # retry before doing any work
     return series
 
 
 async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -> list[bytes]:
-    """Run appends, merging plain samples for existing series into TS.MADD. Return each reply."""
+    """Run appends together, apply their compaction writes, and return each append's raw reply.
+
+    `series` holds the keys that are known to be time series. Their samples are merged into one
+    TS.MADD per shard where possible.
+    """
     steps = _Steps(shards)
     places = [
         steps.merge([WRITE, args[1], b"0", b"TS.MADD"], args[1:])
@@ -139,7 +144,7 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
         reply, more = _parse(answer)
         replies.append(iter(items(reply)) if reply.startswith(b"*") else repeat(reply))
         outputs += more
-    if outputs and len(calls) == 1:  # there was no survey
+    if outputs and len(calls) == 1:  # `_survey` is skipped for a single append
         shards.needs.destinations[calls[0][1]] = outputs[::2]
     if outputs:
         await shards.transaction.write(await _deliveries(shards, outputs))
@@ -232,13 +237,13 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
         reply, more = _parse((await run(steps))[-1])
         if reply:
             break
-        # Exclusively for a write, which is likely to change them next.
+        # A write locks the linked keys exclusively, because it is likely to change them next.
         shards.needs.require(dict.fromkeys(more, wrapper == WRITE))
         await shards.locate(more)
         steps = [(shards.of(peer), [b"SHARDIS.LINKS", peer]) for peer in more]
         others.update(shard for shard, _ in steps)
         if wrapper == WRITE:
-            shards.expire(more)  # a replica counts an expired peer until it gets the DEL
+            shards.expire(more)  # a replica still sees an expired key until it gets the DEL
         for peer, links in zip(more, await transaction.look(steps), strict=True):
             given += peer, bulk(links)
     steps = await _deliveries(shards, more)

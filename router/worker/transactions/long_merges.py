@@ -19,7 +19,7 @@ INLINE_BYTES_MAX: Final = 64 << 10
 """Replies up to this total size, over all shards, are merged inline."""
 SLICE_SECONDS: Final = 0.003
 PAUSE_SECONDS: Final = 0.001
-"""Enough for a round trip to a shard, which takes more than one iteration of the event loop."""
+"""The pause between slices, long enough for other clients to make a round trip to a shard."""
 
 T = TypeVar("T")
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 class LongMerges:
     """Merges large replies in time slices.
 
-    Merges run one at a time. Interleaved, all would hold their memory and finish late.
+    Merges run one at a time. If they were interleaved, all would hold their memory and finish late.
     """
 
     def __init__(self) -> None:
@@ -40,8 +40,8 @@ class LongMerges:
     async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
         """Run `merge` in time slices, and return its result.
 
-        `merge` can be paused only where it calls a checkpoint. If `client` has disconnected, the
-        checkpoint raises instead.
+        `merge` can be paused only where it calls a checkpoint (protocol/checkpoints). If `client`
+        has disconnected, the checkpoint raises CommandError instead.
         """
         async with self._turn:
             fiber = greenlet(_in_slices)

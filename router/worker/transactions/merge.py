@@ -34,21 +34,21 @@ def integer(reply: bytes) -> int:
 
 
 def bulk(reply: bytes) -> bytes:
-    """The content of a bulk string. Raises ReplyError."""
+    """Return the content of a bulk string reply. Raises ReplyError."""
     if reply[:1] != b"$":
         raise ReplyError("expected a bulk string reply")
     return reply[reply.index(b"\n") + 1 : -2]
 
 
 def items(reply: bytes) -> list[bytes]:
-    """The raw elements of an array. Raises ReplyError."""
+    """Return the raw elements of an array reply, or [] for a null. Raises ReplyError."""
     return elements(reply) or []
 
 
 def bulks(reply: bytes) -> list[bytes]:
     """Parse an array of bulk strings."""
     lines = reply.split(b"\r\n")
-    if len(lines) == 2 * int(lines[0][1:]) + 2:  # none contains a line break
+    if len(lines) == 2 * int(lines[0][1:]) + 2:  # no element contains a line break
         return lines[2::2]
     return [bulk(item) for item in items(reply)]
 

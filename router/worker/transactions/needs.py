@@ -22,7 +22,10 @@ class NeedsMore(Exception):
 
 
 class LockConflict(NeedsMore):
-    """A lock requested mid-transaction has failed. Its keys are already in the `Needs`."""
+    """A lock requested mid-transaction was refused, so the transaction must be retried.
+
+    It carries no keys, because they have already been added to the transaction's `Needs`.
+    """
 
     def __init__(self) -> None:
         super().__init__({})
@@ -34,7 +37,7 @@ def is_script(command: Command) -> bool:
 
 def is_reversible(command: Command) -> bool:
     """Whether a rollback leaves no trace of a command, so that its EXEC or script can be rerun."""
-    if command.place is Place.FANOUT:  # not DEBUG or SCRIPT FLUSH
+    if command.place is Place.FANOUT:  # DEBUG and SCRIPT FLUSH have neither flag
         return F.READONLY in command.flags or F.WRITE in command.flags
     return command.name == "INFO" or (command.place is Place.SHARD and command.name != "MIGRATE")
 
@@ -50,13 +53,15 @@ class Needs:
 
     def __init__(self, keys: Mapping[bytes, bool] | None = None) -> None:
         self.keys = dict(keys or {})
-        self.mode = KEYS_ONLY  # otherwise all shards take part
-        self.shards: set[int] = set()  # that take part even without a key
-        self.announced: set[bytes] = set()  # see announcements.py
-        self.destinations: dict[bytes, list[bytes]] = {}  # found for announced keys; see links.py
+        self.mode = KEYS_ONLY  # the shard-wide lock; in other modes, all shards take part
+        self.shards: set[int] = set()  # shards that take part even without a key
+        self.announced: set[bytes] = set()  # time series keys; see announcements.py
+        # The compaction destinations found for announced keys; see links.py.
+        self.destinations: dict[bytes, list[bytes]] = {}
 
     def add(self, command: Command, keys: Sequence[bytes]) -> None:
-        # Even a write's sources: a reader could expire one, and log that DEL before the write.
+        # A write locks even its source keys exclusively. Otherwise a reader could expire one of
+        # them, and log that DEL before the write.
         writes = F.WRITE in command.flags or is_script(command)
         if command.place not in (Place.SHARD, Place.FANOUT) or F.PUBSUB in command.flags:
             if command.name == "CLIENT|TRACKING":  # it is sent to all shards
@@ -84,9 +89,10 @@ class Needs:
             raise NeedsMore(keys)
 
     def require_announced(self, keys: set[bytes]) -> None:
-        """Add time series keys to those that are announced to other workers before locking.
+        """Add time series `keys` to the set that is announced to other workers before locking.
 
-        Raises NeedsMore if any is new, so that the transaction restarts. See announcements.py.
+        Raises NeedsMore if a key was not announced yet, so that the transaction restarts. See
+        announcements.py.
         """
         is_missing = not keys <= self.announced
         self.announced |= keys

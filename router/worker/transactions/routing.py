@@ -20,9 +20,10 @@ from sessions.host.barriers import Rejected
 
 
 class LockedRoute:
-    """Checks a transaction's commands against the cluster view. Create it after locking.
+    """Checks a transaction's commands against the cluster's slot map. Create it after locking.
 
-    It keeps that moment's view, so a script cannot fail halfway.
+    It keeps the map from the moment of its creation, so a later change cannot fail a script
+    halfway.
     """
 
     def __init__(self, gate: Gate, shards: Shards) -> None:
@@ -54,7 +55,10 @@ class LockedRoute:
             raise Rejected(TRY_AGAIN)
 
     async def admit_script(self, id: int, args: list[bytes], *, in_exec: bool) -> None:
-        """Raise Rejected unless the script may start."""
+        """Raise Rejected unless this cluster node may run the script command `id` with `args`.
+
+        With `in_exec`, only record the script's slot, because `admit_exec` has checked its keys.
+        """
         request = self._gate.request([(id, args)], self._client)
         if request.keys:
             self._script_slot = key_slot(request.keys[0])
@@ -64,7 +68,10 @@ class LockedRoute:
     async def refuse_call(
         self, command: Command, args: list[bytes], *, crosses_slots: bool
     ) -> bytes | None:
-        """Return the error reply if the script may not call this command, otherwise None."""
+        """Return the error reply if the script may not call this command, otherwise None.
+
+        `crosses_slots` means that the script may use keys of several slots.
+        """
         request = self._gate.request([(command.id, args)], self._client)
         if refusal := await self._refusal(request):
             return b"-ERR %b\r\n" % script_error(refusal, command.name)

@@ -28,9 +28,12 @@ from sessions.core.session import Session
 from sessions.host.barriers import Barriers
 
 RETRIES_MAX: Final = 4
-"""With more keys each time. After that the whole server is locked."""
+"""How often a transaction may find that it needs more locks before it locks the whole server."""
 CONFLICTS_MAX: Final = 16
-"""The retry limit for failed late locks. A script may hit one for each of its keys."""
+"""The same limit for conflicts on locks requested mid-transaction.
+
+It is higher, because a script may have a conflict on each of its keys.
+"""
 
 T = TypeVar("T")
 
@@ -67,12 +70,12 @@ class Shards(Caller):
         self.flags = NO_TOUCH if session.no_touch else PLAIN
         self.count = len(self.shard_client.epochs)
         self.databases = int(self.settings["databases"])
-        # Set if the command blocks when it finds nothing.
+        # For a blocking command, the args to retry it with if it finds no data.
         self.retry_args: list[bytes] | None = None
         self.in_script = False
-        self.may_guess = True  # the replies to its scripts' calls
-        self.sequence = 0  # of the last command replicated whole
-        self.executed_ns = 0  # by shards and scripts; 0: unknown
+        self.may_guess = True  # whether the replies to a script's calls may be guessed
+        self.sequence = 0  # the last SHARDIS.PART number; these order writes for replicas
+        self.executed_ns = 0  # execution time in shards and scripts, or 0 if unknown
         self._has_renewed_time = self._was_granted = False
         self.begin(Needs())
 
@@ -82,9 +85,9 @@ class Shards(Caller):
         """Start a transaction, which the caller must release."""
         self.needs = needs
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
-        self.on_abort: list[Callable[[], None]] = []  # undo what a rollback does not
+        self.on_abort: list[Callable[[], None]] = []  # undo effects outside the shards
         self.time_us = 0  # see `read_time`
-        self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
+        self._homes: dict[tuple[int, bytes], int] = {}  # (database, key) -> shard; see `locate`
         locks = needs.by_shard(self.shard_client)
         self.transaction = Transaction(self.context, locks, needs.mode, self)
         return self.transaction
@@ -93,7 +96,8 @@ class Shards(Caller):
         """Run `body` in a transaction, and again with more locks while it raises NeedsMore."""
         async with self.context.semaphore:
             retries = conflicts = 0
-            while retries <= RETRIES_MAX + 1:  # a script may also start over without guesses
+            # One more retry is allowed, because a script may also restart with guessing turned off.
+            while retries <= RETRIES_MAX + 1:
                 notice = await announce(needs, self.host) if needs_announcement(needs) else None
                 try:
                     with self.begin(needs):
@@ -150,10 +154,11 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """Raise NeedsMore if a lock requested mid-transaction, at `asked_at`, took too long.
+        """Raise NeedsMore if a lock requested mid-transaction took too long to be granted.
 
-        The transaction's time is then stale, so it restarts and takes that lock up front. This
-        happens at most once per request.
+        `asked_at` is the event loop's time of the request. A long wait makes the transaction's time
+        stale, so it restarts and takes that lock up front. This happens at most once per client
+        request.
         """
         waited_ms = (self.host.loop.time() - asked_at) * 1000
         if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
@@ -161,9 +166,9 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def retry_on_oom(self) -> None:
-        """Roll back and retry this EXEC or script if a copy finds the server above maxmemory.
+        """Arrange to retry this EXEC or script if maxmemory is exceeded while it copies a value.
 
-        As in Redis, only the memory usage at its start may fail it.
+        It must not fail halfway: as in Redis, only the memory usage at its start may fail it.
         """
         if self.needs.mode != EXCLUSIVE:  # otherwise no other client can write
             self.transaction.oom_error = partial(NeedsMore, {})
@@ -176,7 +181,8 @@ class Shards(Caller):
         """
         if not is_reversible(command):
             if self.in_script:
-                self.needs.require(None)  # it may find more keys, and cannot restart for them
+                # The script may use more keys later, and could not restart to lock them.
+                self.needs.require(None)
             self.transaction.oom_error = None
             self.may_guess = False
             while self.denied:  # the command may be ACL LOG
@@ -279,11 +285,12 @@ class Shards(Caller):
         return await self.shard_client.call(shard, args, self)
 
     async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
-        """Run `args[i]` on each shard i. Return the first error, or else the first reply.
+        """Run `args[i]` on each shard i. Return the first error reply, or else the first reply.
 
-        Raises CommandError.
+        Raises CommandError if a shard is unavailable.
         """
-        if self.transaction.is_granted:  # without `require`, or a busy script would refuse itself
+        # Skip `require` under locks, or a busy script would get its own BUSY error.
+        if self.transaction.is_granted:
             return merge(Response.ALL_SUCCEEDED, await self.transaction.run(list(enumerate(args))))
         self.shard_client.require(range(self.count))
         replies = await asyncio.gather(*(self.run(shard, one) for shard, one in enumerate(args)))
@@ -298,7 +305,7 @@ class Shards(Caller):
     async def ask_router(self, args: list[bytes]) -> bytes:
         if self.transaction.is_block:
             return await self.host.ask_router(self.session, args, in_exec=True, resp=self.resp)
-        # The router may wait for all tasks on shards, so stop counting the one that asks it.
+        # The router may wait for all commands in flight, so stop counting this one.
         task = asyncio.current_task()
         assert task is not None
         self.services.barriers.discard(task)

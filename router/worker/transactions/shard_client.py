@@ -19,7 +19,7 @@ Commands = Sequence[Command]
 
 
 class ShardLost(Unanswerable):
-    """A shard died with a call unanswered; whether it was executed is unknown."""
+    """A shard died before it replied, so it is unknown whether it executed the request."""
 
 
 class ShardAbsent(CommandError):
@@ -53,11 +53,11 @@ class ShardClient:
     def __init__(self, host: Barriers, dispatcher: WorkerDispatcher) -> None:
         self.host = host
         self.dispatcher = dispatcher
-        self.epochs: list[int] = [0] * dispatcher.shard_count  # 0 if not linked
+        self.epochs: list[int] = [0] * dispatcher.shard_count  # process epochs; 0 if not linked
         self.ranges: list[tuple[int, int, int]] = []  # sorted slot ranges: first, last, shard
 
     def shard_of(self, key: bytes) -> int:
-        """The shard that a key belongs to."""
+        """Return the shard that owns a key's slot."""
         return self.dispatcher.shard_of(key_slot(key))
 
     def taker_of(self, key: bytes) -> int | None:
@@ -87,9 +87,9 @@ class ShardClient:
         return call.reply
 
     def unwatch(self, session: Session, shard: int) -> None:
-        """Drop a client's watches on a shard, before the client's next WATCH.
+        """Schedule dropping a client's watches on a shard, ahead of the client's next WATCH.
 
-        This is deferred, because the session may be parsing its input with the shared scanner.
+        This is deferred, because the session may be using the worker's shared RESP parser.
         """
         if shard >= 0:  # negative for LOST_WATCH
             self.dispatcher.unwatches.add((session.id, shard))

@@ -12,7 +12,8 @@ from sessions.host.barriers import Barriers
 class TrackingSync:
     """Keeps every shard informed of the invalidations that this worker's tracking clients need.
 
-    It sends `Trackers.wanted`, also to shards that have restarted.
+    It sends `Trackers.wanted`: whether any client uses tracking, and the BCAST prefixes. A shard
+    that has restarted gets them again.
     """
 
     def __init__(self, host: Barriers, shard_client: ShardClient) -> None:

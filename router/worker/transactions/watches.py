@@ -1,7 +1,7 @@
-"""Keeps WATCH working across a slot move.
+"""Keeps WATCH working across a slot migration.
 
 Before the slot changes owner, clients watch the moving keys in the target shard too. The source
-shard reports changes up to that switch, the target reports later ones, and EXEC asks both.
+shard reports changes up to the cutover, the target reports later ones, and EXEC asks both.
 """
 
 from __future__ import annotations
@@ -17,13 +17,17 @@ from router.worker.transactions.shard_client import Caller, ShardClient
 from sessions.host.clients import sessions_of
 
 COPY: Final = -3
-"""`Session.watched[COPY - shard, key]` says that this shard watches the key besides its owner."""
+"""The base of the pseudo database numbers that mark extra watches in `Session.watched`.
+
+An entry for (COPY - shard, key) means that `shard` watches the key in addition to its owner.
+"""
 
 
 async def watch_in_target(shards: ShardClient, slots: bytes, target: int) -> None:
-    """Also watch the moving keys in the target shard. Raises CommandError, ShardLost.
+    """Make clients watch their keys of migrating slots in the shard `target` too.
 
-    The slots must be paused, with nothing in flight.
+    `slots` is a mask with one byte per slot. Those slots must be paused, with nothing in flight.
+    Raises CommandError, ShardLost.
     """
     calls = []
     for session in sessions_of(shards.dispatcher):
