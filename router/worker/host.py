@@ -1,7 +1,8 @@
-"""Implements a worker's logic, other than parsing and routing, without sockets; see `Host`.
+"""Defines `Host`, the part of a worker that runs slow-path commands and needs no sockets.
 
-A worker process (router/worker/worker.py) adds listeners, ZeroMQ links and the control link. The
-simulation (tests/sim) adds in-memory links and a loop with simulated time. Both run this code.
+Parsing and routing are in the dispatcher. A worker process (router/worker/worker.py) adds
+listeners, ZeroMQ links and the control link. The simulation (tests/sim) adds in-memory links and
+a loop with simulated time. Both run this code.
 """
 
 from __future__ import annotations
@@ -51,9 +52,9 @@ from sessions.stats.disconnections import close_for_output
 INTERPRETER_BYTES_MAX = 1 << 30
 """The memory limit of one Lua interpreter."""
 SLOW_CLIENTS_MAX = 1024
-"""The number of clients remembered for the shards' slow log entries, which outlive them."""
+"""How many clients' addresses and names are kept for the shards' slow log entries."""
 LATE_FLUSH_SECONDS = 0.001
-"""The event loop's timer resolution."""
+"""The delay of `flush_later`, which is the event loop's timer resolution."""
 
 
 def joined(slots: Sequence[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
@@ -67,8 +68,9 @@ def joined(slots: Sequence[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
 
 
 class Host(Barriers):
-    """Implements a dispatcher's slow paths (sessions.core.dispatcher), and tracks the topology.
+    """Runs the commands that need the router or several shards, and tracks the shard topology.
 
+    The dispatcher (sessions.core.dispatcher) calls it for all that its fast path cannot handle.
     Subclasses handle client connections (`accept`, `connection_closed`) and links to shards
     (`connect`, `disconnect`).
     """
@@ -93,7 +95,9 @@ class Host(Barriers):
         self.dispatcher.debugs = True
         self.reactor = Reactor(self.dispatcher, self.accept)
         self.late_flush: asyncio.TimerHandle | None = None
-        self.barriers: set[asyncio.Task[None]] = set()  # at work on shards; also `Wait`s
+        # The tasks, and the `Wait`s of blocking commands, that have requests in flight on shards.
+        # Pauses and slot migrations wait for them.
+        self.barriers: set[asyncio.Task[None]] = set()
         self.clients = ClientControl(
             self.dispatcher, loop, self.schedule_flush, lambda: self.barriers
         )
@@ -162,7 +166,10 @@ class Host(Barriers):
         """Handle a client's disconnection."""
 
     def connect(self, shard: int, epoch: int) -> tuple[Any, Any]:
-        """Open and return the main and bulk links to a shard. `epoch` identifies its process."""
+        """Open and return two links to a shard: the main link, and the bulk link for large data.
+
+        `epoch` identifies the shard's current process.
+        """
         raise NotImplementedError
 
     def disconnect(self, link: Any) -> None:
@@ -198,7 +205,7 @@ class Host(Barriers):
             self.dispatcher.cluster.update(topology.slots, topology.shards, now_ms)
         ranges, self.shard_client.ranges = self.shard_client.ranges, joined(topology.slots)
         if self.shard_client.ranges != ranges:
-            self.batcher.hints.backoff.clear()  # what could not be batched may fit now
+            self.batcher.hints.backoff.clear()  # requests may be batchable under the new slot map
         for shard, epoch, up in topology.shards:
             if epochs[shard] and (not up or epochs[shard] != epoch):
                 epochs[shard] = 0
@@ -216,8 +223,9 @@ class Host(Barriers):
     def set_open_slots(self, states: Sequence[Sequence[int]]) -> None:
         """Record which slots are migrating between shards by CLUSTER SETSLOT.
 
-        Each state is (shard, slot, peer, is migrating). A slot counts as open once its source is
-        migrating it and its target is importing it.
+        Each state is (shard, slot, peer shard, flag). The flag is true for MIGRATING and false for
+        IMPORTING. A slot counts as open once its source is migrating it and its target is importing
+        it.
         """
         taken = {(node, slot): peer for node, slot, peer, gives in states if not gives}
         self.dispatcher.open_slots = {
@@ -229,13 +237,15 @@ class Host(Barriers):
             self.dispatcher.cluster.set_open(states)
 
     def link_broken(self, shard: int) -> None:
-        """Drop the links to a shard that sent a malformed message, until it is relinked."""
+        """Disconnect from a shard that sent a malformed message, until the router relinks it."""
         self.leave(shard)
 
     def leave(self, shard: int) -> None:
-        """Disconnect from a shard, and resolve the requests that it will now never answer."""
+        """Disconnect from a shard, and resolve the requests that are in flight to it."""
         self.blocked.lose(shard)
-        self.dispatcher.send_kept()  # a commit needs its position before a debt is noted for it
+        # Send the delayed batches first. A commit needs its position in the global order before its
+        # outcome is recorded for the dead shard's replacement.
+        self.dispatcher.send_kept()
         self.transactions.pool.shard_down(shard)
         for link in self.dispatcher.shard_down(shard):
             self.disconnect(link)
@@ -270,7 +280,7 @@ class Host(Barriers):
         self.shard_client.unwatch(session, shard)
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Start a command that needs more than this process and one shard."""
+        """Start a command that needs the router or several shards, while its session waits."""
         if self._is_linked(command, args):
             if not self.linked_appends.take(session, command, args):
                 self.run_alone(session, command, args)
@@ -343,13 +353,15 @@ class Host(Barriers):
             has_flushed = session.id in self.services.flushed
             self.services.flushed.discard(session.id)
         if has_flushed and self.control is not None:
-            # The router waits for all barriers before it saves, so stop counting this one.
+            # The router waits for all commands in flight before it saves, so stop counting this
+            # one.
             self.barriers.discard(cast("asyncio.Task[None]", asyncio.current_task()))
             with contextlib.suppress(ControlClosed, ControlFailure):
                 await self.control.request({"op": "save-flushed"})
         is_awaited = not (session.closed or session.run_flags & REPLY_OFF)
         if is_awaited and reply == OVERSIZE_REPLY and F.NO_MANDATORY_KEYS not in command.flags:
-            close_for_output(session)  # see protocol/oversize; a script may return any error
+            # See protocol/oversize.pxd. Scripts are exempt, as they may return any error text.
+            close_for_output(session)
         self.executed_ns[session] = shards.executed_ns
         return reply
 
@@ -391,7 +403,7 @@ class Host(Barriers):
     def wait_again(
         self, session: Session, command: Command, args: list[bytes], queued_ns: int
     ) -> None:
-        """Block a command in this worker, after the shard where it was blocked has handed it back.
+        """Take over a blocked command that a shard has handed back, and keep it blocked here.
 
         `queued_ns` is when it first blocked, so it keeps its place among the waiting clients.
         """

@@ -24,18 +24,19 @@ POLL_SECONDS: Final = 0.002
 
 
 def is_building(mask: int, needs: list[int]) -> bool:
-    """Whether an index or field that a query needs may still be being built.
+    """Return whether an index or field that a query needs may still be under construction.
 
-    `mask` is a Bloom filter of those being built. `needs` has the filter bits of each index or
-    field that the query uses.
+    `mask` is a Bloom filter of the indexes and fields being built. `needs` has the filter bits of
+    each index or field that the query uses.
     """
     return any(mask & bits == bits for bits in needs)
 
 
 class IndexBuilds:
-    """The search queries that wait for an index build.
+    """Delays search queries until their index is built or their TIMEOUT expires.
 
-    `release` resumes a session. Each session has at most one query here.
+    `release` is called to resume a delayed query's session. Each session has at most one delayed
+    query.
     """
 
     def __init__(
@@ -52,7 +53,7 @@ class IndexBuilds:
         }
         self._release = release
         self._held: dict[Session, tuple[list[int], float]] = {}
-        """The bits of each query's index and fields, and its deadline."""
+        """For each query: the Bloom filter bits of its index and fields, and its deadline."""
         self._overdue: dict[Session, list[int]] = {}
         self._is_polling = False
 
@@ -73,7 +74,7 @@ class IndexBuilds:
             if not is_building(mask, needs):
                 return False
             self._held[session] = needs, self._loop.time() + timeout_seconds(args)
-        except CommandError:  # the shards report it without building
+        except CommandError:  # an invalid query: the shards reject it without building the index
             return False
         if not self._is_polling:
             self._is_polling = True

@@ -1,6 +1,6 @@
-"""Follows changes of the cluster's state, and deletes the keys of slots that this node has lost.
+"""Applies changes of the cluster's state in a worker, and deletes the keys of lost slots.
 
-A worker does this with `cluster-member server`, which makes the whole server one cluster node.
+This is used with `cluster-member server`, which makes the whole server one cluster node.
 """
 
 from __future__ import annotations
@@ -63,9 +63,9 @@ class WorkerNode:
         return True
 
     async def _step(self, step: Callable[[], Awaitable[bool]]) -> bool:
-        """Run `step` and return its result, synchronized with slot moves like a client's command.
+        """Run `step` and return its result, keeping it from overlapping with a slot migration.
 
-        It waits for a move in progress, and a new move waits for it.
+        Like a client's command, it waits while slots are paused, and a new pause waits for it.
         """
 
         async def admitted() -> bool:

@@ -12,7 +12,7 @@ from router.worker.transactions.shard_client import ShardClient
 PROBE: Final = [b"SHARDIS.NOOP"]
 WINDOW_SECONDS: Final = 10
 WAIT_SECONDS_MAX: Final = 0.1
-"""INFO must answer while a shard is busy. A probe that takes longer stays in flight."""
+"""How long INFO waits for the probes, as a shard may be busy. Slower probes stay in flight."""
 
 
 class QueueProbe:

@@ -73,13 +73,13 @@ CRON_SECONDS = 0.1
 IDLE_CRON_SECONDS = 0.5
 HEAP_BLOCK_BYTES_MAX = 8 << 20
 LINGER_NS = 1_000_000
-"""How often to review the replies that wait for the rest of their pipeline."""
+"""How often to check on replies that are held back to be sent with the rest of their pipeline."""
 SHUTDOWN_POLL_SECONDS = 0.002
 LEAVE_POLL_SECONDS = 0.05
 LEAVE_GRACE_SECONDS = 1.0
-"""How long a departing worker's clients get to finish their commands."""
+"""How long the clients of a worker that is being removed get to finish their commands."""
 SLOT_SAMPLES_MAX = 128
-"""The limit for all workers together per cron period, which bounds the router's work."""
+"""The most key samples that all workers together send the router per cron period."""
 
 logger = logging.getLogger("shardis")
 
@@ -94,9 +94,9 @@ def keep_freed_buffers() -> None:
 
 
 class Worker(Host):
-    """A worker process: the host, its listeners, ZeroMQ links and the control link."""
+    """A worker process: adds listeners, ZeroMQ links to the shards and a router link to `Host`."""
 
-    polls: Polls | None = None  # None if the router answers polls
+    polls: Polls | None = None  # answers INFO, ROLE and CONFIG GET; None in the replicator
     primary_port: PrimaryPort | None = None
     holding: Holding | None = None
 
@@ -155,7 +155,7 @@ class Worker(Host):
         self.queue_probe = QueueProbe(self.shard_client)
         self.cron_paused = False  # DEBUG PAUSE-CRON
         self.leaving: asyncio.Task[None] | None = None
-        self.guard: Guard | None = None  # the replicator refuses nothing to its primary
+        self.guard: Guard | None = None  # None in the replicator, which accepts all commands
         if boot.index != REPLICATOR:
             self.holding = Holding(self, boot.health, index, self.settings)
             self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor, self.holding)
@@ -171,7 +171,7 @@ class Worker(Host):
                 self.guard.on_refresh = self.primary_port.refresh
 
     def _live_counters(self) -> dict[str, Callable[[], int]]:
-        """Return readers for the stats that INFO refreshes for each reply."""
+        """Return functions that read this worker's live INFO counters, by counter name."""
         admission, counts = self.connections.admission, self.dispatcher.counts
         traffic = "input_bytes", "output_bytes", "reads", "writes"
         return {
@@ -200,7 +200,8 @@ class Worker(Host):
         self.set_open_slots(self.settings.pop("open-slots", ()))
         for name in ("dropped-slots", "log-place", "saved-in"):  # only shards use these
             self.settings.pop(name, None)
-        self.connections.listen(self.boot.listeners)  # first: the control link may bring new ones
+        # Listen before connecting to the router, which may send new listeners.
+        self.connections.listen(self.boot.listeners)
         self.control = await ControlLink.connect(
             self.boot.control, self._on_control, lambda: os._exit(1)
         )
@@ -264,13 +265,16 @@ class Worker(Host):
         return scripts
 
     def _reconnect(self, shard: int, epoch: int, turn: int) -> None:
-        """Relink to a shard whose links were dropped, unless it has died since."""
+        """Reconnect to a shard whose links were dropped, unless it has died since.
+
+        `epoch` identifies the shard's process, and `turn` counts the reconnections to it.
+        """
         if self.shard_client.epochs[shard] == epoch and not self.dispatcher.is_up(shard):
             self.dispatcher.shard_up(shard, epoch, *self.connect(shard, epoch, turn))
             self.tracking.greet(shard)
 
     def _answers(self, shard: int, bulk: bool) -> None:
-        """Handle a shard link that has become readable."""
+        """Read the replies from a shard's main link, or from its link for large data if `bulk`."""
         self.dispatcher.wake(shard, bulk)
         self.reactor.collect()
 
@@ -445,7 +449,7 @@ class Worker(Host):
         while not at_once and self._has_unanswered():  # noqa: ASYNC110
             # Poll, because an event would add work to the hot path for a one-time wait.
             await asyncio.sleep(SHUTDOWN_POLL_SECONDS)
-        self.reactor.on_more = None  # there is no next iteration
+        self.reactor.on_more = None  # the event loop will not run again
         self.reactor.flush_sessions()
         self.loop.call_soon(os._exit, 0)
 
@@ -508,7 +512,7 @@ class Worker(Host):
         }
 
     def traffic(self) -> tuple[int, int]:
-        """Bytes received from the network, and sent to it."""
+        """Return the total (input, output) bytes of this worker's client connections."""
         return self.reactor.input_bytes, self.reactor.output_bytes
 
     def _cron(self) -> None:
