@@ -45,13 +45,17 @@ class Options:
         """Parse args[start:]. The last value of a repeated option wins. O(arguments)"""
 
 def word(argument: bytes) -> bytes:
-    """Normalize an argument for keyword comparison: ignore case, and truncate at a NUL."""
+    """Return an argument in upper case and truncated at any NUL, for comparison with keywords."""
 
 def as_is(argument: bytes) -> bytes:
     """Return the argument unchanged, for values that are validated after all options."""
 
 def int64(argument: bytes, error: bytes | None = None) -> int:
-    """Parse a strict 64-bit integer. On failure, raise `error` or the standard message."""
+    """Parse a strict 64-bit integer. Raises CommandError, with the message `error` if given."""
 
 def int32(argument: bytes, error: bytes | None = None) -> int:
-    """Parse a C int, such as a database number. An out-of-range number has its own error."""
+    """Parse a 32-bit integer, such as a database number.
+
+    Raises CommandError, with the message `error` if given. By default, an out-of-range number has a
+    different message from an invalid one.
+    """

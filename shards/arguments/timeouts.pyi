@@ -4,7 +4,7 @@ def timeout_index(command: Command, args: list[bytes]) -> int:
     """Return the index of a command's timeout argument, or 0 if it has none and cannot block."""
 
 def timeout_ms(argument: bytes, now_ms: int) -> int:
-    """Convert a timeout in seconds into a deadline in ms, or 0 for none.
+    """Parse a timeout in seconds, and return its deadline in ms, or 0 if the timeout is 0.
 
     Raises CommandError with Redis's messages.
     """
