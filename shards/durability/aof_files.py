@@ -29,7 +29,7 @@ class AofFiles:
         self.manifest = Manifest(str(values["appendfilename"]))
         self.has_base = False  # the files also hold the data from before logging began
         self.base_size = 0
-        self.older_size = 0  # the size of the files before the current one
+        self.older_size = 0  # the total size of the files before the current incr file
 
     @property
     def directory(self) -> Path:
@@ -55,7 +55,7 @@ class AofFiles:
 
     @property
     def owner(self) -> str:
-        """This shard's owner string, as the AOF manifest records it."""
+        """This shard's name in its manifest, such as "shard 1 of 3". Empty if unsharded."""
         return owner_of(self._index, self._shards, active_groups())
 
     async def link(self, target: Path, shards: int) -> None:
@@ -81,7 +81,10 @@ class AofFiles:
         self.manifest = manifest
 
     async def run(self, job: Callable[[Callable[[int], object]], object]) -> None:
-        """Run a job on the disk thread, and wait for it. Raises OSError."""
+        """Run a job on the disk thread, and wait for it. Raises OSError.
+
+        `job` is a `Disk` method with all arguments bound except its completion callback.
+        """
         done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         job(done.set_result)
         problem = await done

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from shards.keyspace.keyspace import Keyspace
 
 TAKEN_OVER: Final = b"#SHARDIS"
-"""Like any comment but a timestamp, it shows that Redis did not log the commands after it."""
+"""Marks where shardis began to append to an AOF from Redis, whose only comments are timestamps."""
 OWN_VERSIONS: Final = frozenset({b"7.2.6", b"7.4.0", REDIS_VERSION.encode()})
-"""The `redis-ver` of our own files, not all of which have another mark."""
+"""The `redis-ver` values that shardis has written. Some of its files have no `shardis-` field."""
 OWN_RDB_VERSION: Final = 11
-"""Without field TTLs. Redis 7.4 always writes 12."""
+"""The RDB version that shardis writes unless there are field TTLs. Redis 7.4 always writes 12."""
 VERSION: Final = re.compile(rb"(\d{1,3})\.(\d{1,2})\d?\.")
 
 

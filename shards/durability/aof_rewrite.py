@@ -1,6 +1,8 @@
 """Performs one shard's part of an AOF rewrite, which the control process directs step by step.
 
-The steps are `prepare`, `cut`, `begin_base`, `finish_base`, and `commit_base` or `discard_base`.
+`prepare` creates the next incr file, and `cut` switches to it at the snapshot point. `begin_base`
+and `finish_base` bracket the writing of the new base file. The rewrite then ends with `commit_base`
+or `discard_base`.
 """
 
 from __future__ import annotations
@@ -31,7 +33,10 @@ from shards.durability.aof_writer import AofWriter
 from shards.execution.call.runner import Runner
 
 PREPARED_SECONDS_MAX: Final = 30.0
-"""Without a cut by then, the rewrite has failed in another shard."""
+"""How long a prepared incr file keeps its reserved disk space.
+
+If the shard has not switched to the file by then, the rewrite has failed in another shard.
+"""
 UNFINISHED: Final = "temp-rewriteaof-bg-"
 """The name prefix of a base file until it is committed."""
 COMMANDS: Final = ".commands"
@@ -45,13 +50,13 @@ class AofRewrite:
         self, runner: Runner, values: dict[str, Any], files: AofFiles, writer: AofWriter
     ) -> None:
         self._runner, self._values, self._files, self._writer = runner, values, files, writer
-        self._next_root = files.root  # where the AOF moves to
+        self._next_root = files.root  # the AOF root directory after the rewrite
         self._next: tuple[int, Manifest] | None = None  # the prepared next incr file
         self._prepared_at = math.inf  # when it was prepared, while it has space reserved
         self._base = files.directory  # the base file being written
         self._rewritten = 0  # the first incr file that this base does not cover
         self._finished: Manifest | None = None  # the manifest to commit with this base
-        self._finishing = asyncio.Lock()  # held while these are created or deleted
+        self._finishing = asyncio.Lock()  # guards creating and deleting the base and its manifest
 
     @property
     def _moves(self) -> bool:
@@ -62,18 +67,19 @@ class AofRewrite:
         self._base = rename(self._base)
 
     async def prepare(self, log: bool, root: Path) -> None:
-        """Begin a rewrite: if `log` (the AOF is on), create and list the next incr file.
+        """Begin a rewrite. If the AOF is enabled (`log`), create the next incr file.
 
         `root` is the shards' common AOF directory. If it differs from the current one, the AOF
         moves there when the new base is committed. Until then, the old AOF refers to the new incr
         file through a symlink. Raises OSError.
         """
         files = self._files
-        if self._next is not None:  # left by a rewrite that was aborted before its cut
+        if self._next is not None:  # left by a rewrite that was aborted before its snapshot point
             release_preallocated(self._next[0])
             os.close(self._next[0])
             self._next = None
-        self._values["appendonly"] = log  # a shard that died before its first base has missed it
+        # A shard that restarted before it wrote its first base may have missed this setting.
+        self._values["appendonly"] = log
         self._next_root = root
         if not files.has_base:
             files.root = root
@@ -106,8 +112,8 @@ class AofRewrite:
     def _preallocate(self, descriptor: int) -> None:
         """Reserve disk space in the new incr file for the writes that will follow. Raises OSError.
 
-        A failure is ignored while writes are refused, because a rewrite may then be the only way to
-        free space.
+        A failure is ignored while clients' writes are refused with MISCONF, because a rewrite may
+        then be the only way to free space.
         """
         if problem := preallocate(descriptor):
             release_preallocated(descriptor)
@@ -148,9 +154,9 @@ class AofRewrite:
         return self._base
 
     async def finish_base(self) -> None:
-        """Write a pending manifest in which the finished base replaces all earlier files.
+        """Write a pending manifest in which the new base file replaces all earlier files.
 
-        Raises OSError.
+        The manifest takes effect in `commit_base`. Raises OSError.
         """
         files, writer = self._files, self._writer
         async with self._finishing:
@@ -165,7 +171,7 @@ class AofRewrite:
             part = manifest.new_base(is_rdb)
             manifest.retire_increments(self._rewritten)
             directory = files.directory_in(self._next_root)
-            if self._moves:  # files there are from earlier AOFs or failed moves
+            if self._moves:  # any files in the new directory are from earlier AOFs or failed moves
                 manifest.retire(manifests.read(directory, manifest.name))
                 history = manifest.history
                 manifest.history = [old for old in history if (directory / old.name).exists()]
@@ -195,18 +201,18 @@ class AofRewrite:
                 path.unlink()
 
     async def commit_base(self) -> None:
-        """Replace the current manifest with the one from `finish_base`. Raises OSError."""
+        """Install the manifest from `finish_base`, and delete obsolete files. Raises OSError."""
         files = self._files
         manifest, self._finished = self._finished, None
         assert manifest is not None, "another process has finished it"
         assert manifest.base is not None
-        if self._moves:  # the router has already installed it
+        if self._moves:  # the router has already installed the manifest
             files.root = self._next_root
         else:
             path = manifests.path_of(files.directory, manifest.name)
             try:
                 await files.run(partial(files.disk.rename, next_of(path), path))
-            except FileNotFoundError:  # the router installs it if the AOF is switched off just now
+            except FileNotFoundError:  # the router installs it if the AOF was just disabled
                 if manifests.read(files.directory, manifest.name).base != manifest.base:
                     raise
         files.manifest = manifest

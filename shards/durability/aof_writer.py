@@ -47,8 +47,9 @@ class AofWriter:
         board: AofBoard,
     ) -> None:
         self._runner, self._values, self._files, self._record = runner, values, files, record
-        # Schedules polling of the link with this number. It must not poll immediately, because
-        # replies are released while others are being sent, and during the cut.
+        # Called with a worker link's number to schedule a poll of that link. It must not poll
+        # immediately, because replies are released while others are being sent, and at the snapshot
+        # point of a rewrite.
         self._on_released = on_released
         self.log = Log(runner.keyspace, files.disk)
         self.log.publish_size(record.size)
@@ -77,11 +78,12 @@ class AofWriter:
         self._next_durable = 0, 0.0  # (position, time): the next value of `_durable_at`
 
     def switch(self, descriptor: int, size: int) -> None:
-        """Direct further AOF writes to `descriptor`, the manifest's last incr file.
+        """Direct further AOF writes to `descriptor`, which is the manifest's last incr file.
 
         `size` is the file's current size in bytes.
         """
-        self._record.begin_file(0)  # the switch still writes to the previous one
+        # Record no file during the switch, which still writes to the previous one.
+        self._record.begin_file(0)
         self.log.switch(descriptor, size)
         self._runner.context.settings.aof_file = object()
         self._runner.context.settings.reserve_aof = self._reserve
@@ -95,7 +97,8 @@ class AofWriter:
     def configure(self, changes: dict[str, Any]) -> None:
         if "appendfsync" in changes:
             if self.on:
-                self.log.settle_output()  # under `always`, this publishes what is written
+                # Under `always`, other shards learn of our writes only after this fsync.
+                self.log.settle_output()
             self.log.always = changes["appendfsync"] == "always"
             if self.log.always:
                 self.log.start_sync()
@@ -111,7 +114,7 @@ class AofWriter:
         return self.on and self.log.flush()
 
     def finish(self) -> None:
-        """Write and fsync everything, before the shard exits."""
+        """Write and fsync all buffered AOF data, before the shard exits or stops logging."""
         if self.on and not self.log.sync_now():
             logger.warning("Fail to fsync the AOF file on shutdown")
             if self._values["appendonly"]:  # otherwise the AOF is obsolete
@@ -133,7 +136,7 @@ class AofWriter:
     # Fsync
 
     def cron(self) -> None:
-        """Write the buffered AOF data, and start an fsync if due. Runs ten times a second."""
+        """Write the buffered AOF data, and start an fsync if due. Runs `hz` times a second."""
         now = time.monotonic()
         if self.log.synced >= self._next_durable[0]:
             self._durable_at = self._next_durable[1] or now
@@ -242,9 +245,10 @@ class AofWriter:
             logger.warning("Error writing to the AOF file: %s", os.strerror(problem))
 
     def _space_changed(self, problem: int) -> None:
-        """Record that the disk is full apart from the AOF's reserved space, or has room again.
+        """Record that the disk has become full, or has free space again.
 
-        `problem` is the errno, or 0 if there is room again.
+        `problem` is the errno, or 0 if there is free space. A full disk may still have the space
+        that the AOF reserved earlier.
         """
         if problem:
             self._log_error(problem)
@@ -255,7 +259,7 @@ class AofWriter:
             self.report_error()
 
     def _write_ended(self, problem: int) -> None:
-        """Record an AOF write failure with errno `problem`, or with 0, that writes work again.
+        """Record that an AOF write has failed with errno `problem`, or 0 if writes work again.
 
         A failure under `appendfsync always` exits the process.
         """
@@ -264,7 +268,7 @@ class AofWriter:
             self.write_error, self._record.has_gap = 0, False
             self.report_error()
             return
-        if not self.log.always:  # the replies go out all the same
+        if not self.log.always:  # clients still get replies for the unwritten changes
             self._record.has_gap = True
         self._log_error(problem)
         if self.write_error != problem:

@@ -69,7 +69,7 @@ class AppendOnly:
         board: AofBoard | None = None,
     ) -> None:
         self._runner, self._values, self._index, self._shards = runner, values, index, shards
-        self.ask = ask  # queries the router about other shards' AOFs; None if there are none
+        self.ask = ask  # queries the router about other shards' AOFs; None with one shard
         self._board, record = board or AofBoard(), record or AofRecord()
         self.files = files = AofFiles(values, directory, index, shards)
         self.writer = AofWriter(
@@ -77,23 +77,25 @@ class AppendOnly:
         )
         self.rewrite = AofRewrite(runner, values, files, self.writer)
         self.log, self.links = self.writer.log, self.writer.links
-        self.census: Census | None = None  # for the links
-        self.cut: Callable[..., Snapshot]  # shards.durability.saving.Saving.cut
+        self.census: Census | None = None  # publishes key counts before replies are sent
+        self.cut: Callable[..., Snapshot]  # creates a snapshot: see `Saving.cut`
         # Returns a shard's slots as a mask with one byte per slot, or None for all slots.
         self.slots_of: Callable[[int], bytes | None] = lambda shard: None
-        self.on_libraries: Callable[[list[bytes]], object] = lambda codes: None  # from a base file
+        # Receives the function libraries and search index definitions of a base file.
+        self.on_libraries: Callable[[list[bytes]], object] = lambda codes: None
         self.recovered = Recovered()
         self._loading: LogLoading | Resharding | None = None  # the load in progress
 
     def wrap(self, link: Link) -> LoggedLink:
-        """Wrap a worker's main link, so that its messages wait for the AOF."""
+        """Wrap the connection to a worker, so that replies wait until the AOF has their writes."""
         return LoggedLink(link, self.log, self.census)
 
     async def record_groups(self, groups: KeyGroups) -> None:
         """Record new key groups in the AOF manifest of a one-shard server. Raises OSError.
 
-        After shrinking to one shard, the AOF is still named as one of several. The AOFs of shards
-        that are added later must record the same key groups as this one.
+        Key groups are rules that give keys an implied hash tag by prefix. A server that has shrunk
+        to one shard keeps the multi-shard AOF layout. If it grows again, the manifests of all its
+        shards must record the same key groups.
         """
         files = self.files
         manifest = files.manifest.copy()
@@ -109,13 +111,14 @@ class AppendOnly:
     async def load(self, *, is_reload: bool = False) -> bool:
         """Replay the AOF, and return whether there was one. Raises LoadError.
 
-        `is_reload` skips the crash recovery that the shards otherwise perform together first.
+        With several shards, crash recovery first makes their AOFs consistent, unless `is_reload`.
         """
         files = self.files
         await self._reshard()
         files.manifest = read_manifest(files.directory, files.manifest.name)
         groups = active_groups() if self.ask is not None else groups_of(files.manifest)
-        owner = owner_of(self._index, self._shards, groups)  # a sole shard has all keys under any
+        # A single shard owns every key under any key groups, so it accepts those in the manifest.
+        owner = owner_of(self._index, self._shards, groups)
         if files.manifest.parts and files.manifest.owner != owner:
             logger.warning(
                 "The AOF files in %s belong to %s",

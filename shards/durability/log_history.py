@@ -1,8 +1,8 @@
 """Logs the AOF annotations that let recovery keep the shards' AOFs consistent with each other.
 
-There are two kinds. A generation header marks a point that all shards log together. The other kind
-records a crashed shard's part of a committed transaction, which `LogHistory.redo` runs after the
-shard restarts.
+There are two kinds. A generation header marks a point that all shards log together. A pending redo
+("debt") records a crashed shard's part of a committed transaction. `LogHistory.redo` runs that part
+after the shard restarts.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class LogHistory:
         self._log = log
         self._board = board
         self._index = index
-        self._header_end = 0  # a position of the log
+        self._header_end = 0  # the AOF position after the latest generation header
         self._is_guarded = False
         self.generation: Generation | None = None  # None if the AOF is off, or there is one shard
 
@@ -57,8 +57,9 @@ class LogHistory:
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
         """Log the header that starts an AOF generation, which all shards begin together.
 
-        If `generation` is None, mark the AOF as independent of other shards instead. That is needed
-        only after an earlier header; `was_sharded` says that the loaded files contain one.
+        If `generation` is None, mark the AOF as independent of other shards instead. The mark is
+        logged only if the AOF has an earlier header: one that this process logged, or one in the
+        loaded files (`was_sharded`).
         """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
@@ -77,7 +78,8 @@ class LogHistory:
     def guard_format(self) -> None:
         """Log a marker that makes older shardis versions refuse to load this AOF.
 
-        Does nothing if it is already logged, or while a live upgrade may still roll back.
+        Does nothing if the AOF has no generation, if the marker is already logged, or while a live
+        upgrade may still roll back.
         """
         if self.generation and not self._is_guarded and not self._board.may_roll_back:
             self._is_guarded = True
@@ -97,7 +99,8 @@ class LogHistory:
     def redo(self, runner: Runner, recovered: Recovered) -> None:
         """Run and log this shard's parts of committed transactions that it missed by crashing."""
         for debt in recovered.unpaid:
-            # Only the part seals this line, so the two are kept or lost together.
+            # Flush first, so that the #PAID line shares its sequence number with the redone writes.
+            # Recovery then keeps or discards both together.
             self._log.flush()
             self._log.annotate(b"#PAID %d" % debt.number)
             _redo(runner, debt, standalone(debt.number))

@@ -33,7 +33,7 @@ from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
 from shards.execution.call.runner import Runner
 
 LOAD_STEP_US: Final = 20_000
-"""How long a loading shard works between polls of its control link."""
+"""How long a loading shard works between checks for messages from the router."""
 GIVEN_BACK_BYTES: Final = knob("aof-unmap-bytes", 16 << 20, lowest=4096)
 """Mapped pages are released each time this many bytes have been read."""
 
@@ -59,9 +59,10 @@ def read_manifest(directory: Path, name: str) -> Manifest:
 
 
 def take_over_old_file(place: Path, directory: Path, manifest: Manifest) -> Manifest:
-    """Adopt a single-file AOF from Redis before 7.0 as the base, and return the manifest.
+    """Adopt a single-file AOF from Redis before 7.0 as the base file, and return the manifest.
 
-    Does nothing without such a file, and resumes an interrupted attempt. Raises LoadError.
+    The file is moved from the directory `place` into the AOF directory `directory`. An interrupted
+    attempt is resumed. Without such a file, `manifest` is returned unchanged. Raises LoadError.
     """
     name = manifest.name
     old = place / name
@@ -106,7 +107,8 @@ def replayable_sizes(paths: Sequence[Path]) -> list[int]:
 def _is_complete(first: Path) -> bool:
     """Whether an AOF's first file is known to be completely written.
 
-    A base is fsynced before it is used, as is the beginning of a single-file AOF.
+    A base file is fsynced before it is used. So is the beginning of a single-file AOF, so one that
+    contains only zeros was not left by a power failure.
     """
     if first.name.endswith(".incr.aof"):
         return False
@@ -116,6 +118,7 @@ def _is_complete(first: Path) -> bool:
 class LogLoading:
     """Loads the files of one AOF. `values` is the live configuration.
 
+    `on_libraries` receives the function libraries and search index definitions of an RDB base file.
     With `is_strict`, a command that fails makes the load fail.
     """
 
@@ -234,8 +237,8 @@ class LogLoading:
     def _step(self, replay: Replay) -> bool:
         """Replay the AOF for one time slice, and return True once the file is finished.
 
-        Scripts may write meanwhile even if clients may not, as on a read-only replica, because an
-        old AOF can contain scripts.
+        An old AOF can contain scripts. They may write during the slice even if clients may not, as
+        on a read-only replica.
         """
         self._serve_all_slots()
         scripts = self._runner.context.scripts
@@ -302,10 +305,10 @@ class LogLoading:
         await asyncio.sleep(0)
 
     def _truncate(self, part: Part, valid: int, in_multi: bool, is_last: bool) -> None:
-        """Cut a file that ends in an incomplete command or transaction back to `valid` bytes.
+        """Truncate a file to `valid` bytes, to remove an incomplete command or trailing zeros.
 
-        Raises LoadError instead unless `aof-load-truncated` is on and this is the last file with
-        data (`is_last`).
+        `in_multi` means that the file ends inside a transaction. Raises LoadError instead unless
+        `aof-load-truncated` is on and this is the last file with data (`is_last`).
         """
         if in_multi:
             logger.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", part.name)

@@ -41,8 +41,10 @@ class Recovered:
     generation: Generation | None = None
     is_released: bool = False  # the AOFs are in a format that does not record the slot map
     is_shortened: bool = False  # other shards depend on writes that this AOF has lost
-    unpaid: list[Debt] = field(default_factory=list)  # recorded in its own AOF
-    owed: list[Debt] = field(default_factory=list)  # to transactions of the present generation
+    # Transaction parts to redo, which recovery has recorded in this shard's own AOF.
+    unpaid: list[Debt] = field(default_factory=list)
+    # Transaction parts to redo, which workers have recorded during the current generation.
+    owed: list[Debt] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -50,11 +52,15 @@ class LogRecovery:
     root: Path
     index: int
     board: AofBoard
-    log_of: Callable[[int], tuple[Path, Manifest]]  # by shard; raises LoadError
+    # Returns a shard's AOF directory and manifest. Raises LoadError.
+    log_of: Callable[[int], tuple[Path, Manifest]]
     allow_torn: bool
 
     async def run(self, ask: Callable[[Recovering], Awaitable[Any]]) -> Recovered:
-        """Wait until this shard's AOF is repaired and fsynced. Raises LoadError."""
+        """Wait until this shard's AOF is repaired and fsynced. Raises LoadError.
+
+        `ask` sends a request to the router, which may tell this shard to repair all AOFs.
+        """
         answer = await ask({"op": "recover"})
         if "lead" in answer:
             answer = await ask(await _in_thread(self._recover_all, answer))
@@ -116,9 +122,9 @@ class LogRecovery:
 
 
 def _sync(logs: Iterable[ScannedLog]) -> None:
-    """Fsync the AOF files that a killed process may have left in the page cache.
+    """Fsync the AOF data that a killed process may have left in the page cache.
 
-    New writes will depend on their contents.
+    It must be durable first, because new writes will depend on it.
     """
     paths = []
     for log in logs:

@@ -1,4 +1,4 @@
-"""Paces a shard's snapshot, which runs at full speed when idle, and part of the time under load.
+"""Paces a shard's snapshot: full speed while the shard is idle, part of the time under load.
 
     pace = Pace(now, commands)
     step_us = pace.next_step_us(now, commands)     work on the snapshot for this long,
@@ -22,7 +22,7 @@ QUIET_STEP_US: Final = 1_000
 """The step length on a nearly idle shard, where steps run back to back."""
 SERVED_SECONDS: Final = 0.02
 SERVED_MIN: Final = 20
-"""The shard counts as busy with at least this many commands in SERVED_SECONDS."""
+"""The shard counts as busy if it runs at least this many commands in SERVED_SECONDS."""
 
 
 class Pace:

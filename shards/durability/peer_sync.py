@@ -24,9 +24,10 @@ NEVER_MS: Final = (1 << 63) - 1
 
 
 class PeerSync:
-    """Fsyncs other shards' overdue AOFs.
+    """Fsyncs the AOFs of other shards that are late with their own fsync.
 
-    `directory_of` gives a shard's AOF directory, and `name` is appendfilename.
+    `board` holds all shards' AOF positions and fsync deadlines in shared memory, and `index` is
+    this shard's. `directory_of` returns a shard's AOF directory, and `name` is appendfilename.
     """
 
     def __init__(

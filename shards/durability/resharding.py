@@ -3,10 +3,11 @@
 Key groups are rules that give keys an implied hash tag by prefix, so they affect which shard owns a
 key. The conversion ends before any client is served:
 
-1. All shards inspect the old AOFs, and the first resolves in-doubt transactions
+1. All shards inspect the old AOFs, and shard 0 resolves in-doubt transactions
    (persistence/aof/recovery).
-2. Each shard loads some of the old AOFs, one at a time, and writes one piece per new shard.
-3. Each shard merges its pieces into the base file of its new AOF.
+2. Each shard loads some of the old AOFs, one at a time, and splits each into one RDB file ("piece")
+   per new shard.
+3. Each shard merges the pieces meant for it into the base file of its new AOF.
 4. All new AOFs are committed at once (persistence/aof/log_layout).
 
 An old AOF is replayed whole in one process, because its commands may use keys that now belong to
@@ -48,7 +49,7 @@ from shards.migration.moving import ALL_SLOTS
 from shards.modules.definitions import restore_definitions
 
 STEP_US = 20_000
-"""How long to write a piece between polls of the control link."""
+"""How long a shard writes an RDB file between checks for messages from the router."""
 
 logger = logging.getLogger("shardis")
 
@@ -56,8 +57,8 @@ logger = logging.getLogger("shardis")
 def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own: bytes) -> int:
     """Delete the keys whose slot is not in the mask `own`, and return how many were deleted.
 
-    Slot migrations leave such keys behind. To compare with `own`, a key's slot is computed with the
-    key groups `groups`, which may differ from the active ones that the keyspace uses.
+    Slot migrations leave such keys behind. Slots are computed with the key groups (prefix rules) in
+    `groups`, which may differ from the active ones that the keyspace uses.
     """
     count, regrouped = 0, groups != active_groups()
     for database in range(databases):
@@ -72,7 +73,9 @@ def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own
 class Resharding:
     """Runs one shard's part in resharding the AOFs.
 
-    `numbers` holds the shard's index, the new shard count and the old shard count.
+    `numbers` holds the shard's index, the new shard count and the old shard count. `ask` sends a
+    request to the router, and is None if there is only one shard. `cut` creates a snapshot, and
+    `slots_of` returns a new shard's slot mask.
     """
 
     def __init__(
@@ -110,7 +113,7 @@ class Resharding:
                 "Shard count changed from %d to %d: resharding the AOF", self._before, self._shards
             )
         own_slots = self._runner.context.own_slots
-        self._runner.set_slots(None)  # an old log has keys of any slot
+        self._runner.set_slots(None)  # an old AOF may have keys of any slot
         try:
             await self._together("looked at")
             if self._index == 0:
@@ -195,7 +198,8 @@ class Resharding:
             await self._write(self._pieces / f"{old}-{shard}.rdb", slots)
         for database in range(int(self._values["databases"])):
             self._runner.keyspace.flush(database)
-        restore_definitions(self._runner.context, [], b"FLUSH")  # the next log creates them again
+        # Drop the functions and search indexes too. The next AOF creates them again.
+        restore_definitions(self._runner.context, [], b"FLUSH")
 
     def _drop_foreign(self, old: int) -> int:
         slots = read_slot_map(self._directory)

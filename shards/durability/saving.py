@@ -40,16 +40,19 @@ from shards.execution.batch.executor import Executor
 from shards.keyspace.keyspace import Keyspace
 
 UNSERVED_STEP_US: Final = 4_000
-"""The step length while no clients are being served."""
+"""The duration of a save or load step while no clients are being served."""
 WAITING_BYTES_MAX: Final = knob("save-waiting-bytes", 4 << 20, lowest=1024)
-"""The walk pauses while this many bytes are queued for the writer thread."""
+"""The keyspace walk pauses while this many bytes are queued for the writer thread."""
 LOOK_SECONDS: Final = 0.004
 DELAY_SLICE_US: Final = 100_000
-"""How often a change of rdb-key-save-delay is noticed."""
+"""The approximate longest sleep for rdb-key-save-delay, so that changes to it apply promptly."""
 EXPORT_BACKLOG_BYTES: Final = 256 << 20
-"""Copies of changed keys that may wait for a slow replica, or half the shard if that is more."""
+"""The limit on snapshot data queued for a slow replica, such as copies of changed keys.
+
+It is raised to half the shard's used memory if that is more.
+"""
 EXPORT_SPEEDUP: Final = 6
-"""A full sync gets more of a busy shard's time, as writes pile up for the replica meanwhile."""
+"""How many times longer a full sync's steps are on a busy shard, where writes pile up meanwhile."""
 
 logger = logging.getLogger("shardis")
 
@@ -73,7 +76,7 @@ class Saving:
         self.own_slots = own_slots  # the slots to load
         self.kept_slots = kept_slots  # the slots to save, including migrating and importing ones
         self.on_released = on_released  # called when paused commands may resume
-        # The pause is waiting for commands in flight.
+        # Called when a pause has to wait for commands in flight.
         self.on_late: Callable[[], object] = lambda: None
         self.flush_aof: Callable[[], object] = lambda: None
         self.ticket: Any = None
@@ -188,8 +191,8 @@ class Saving:
     ) -> dict[str, Any]:
         """Start writing a snapshot to `path` in the background. `saved` waits for the outcome.
 
-        With `keep` the shard stays paused; otherwise it resumes now. `is_base` marks an AOF base
-        file. Return the change counter, key count and slot ranges at the snapshot point.
+        With `keep` the shard stays paused; otherwise it resumes now. The other options are passed
+        to `cut`. Return the change counter, key count and slot ranges at the snapshot point.
         """
         assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
         changes = self.keyspace.changes
@@ -219,21 +222,24 @@ class Saving:
     ) -> list[tuple[int, int, int]]:
         """Start streaming a snapshot to the replicator's socket at `path`, and resume the shard.
 
-        `only_functions` leaves out all keys. Return (database, keys, keys with a TTL) for each
-        database that has keys to send, or [] if the socket cannot be opened.
+        `position` is the replication position to record. If it is None, the aux fields and
+        functions are left out. `only_functions` leaves out all keys.
+
+        Return (database, keys, keys with a TTL) for each database that has keys to send, or [] if
+        the socket cannot be opened.
         """
         keyspace = self.keyspace
         backlog_max = max(EXPORT_BACKLOG_BYTES, keyspace.used_memory // 2)
         try:
             file = SnapshotFile(path, False, False, backlog_max)
-        except OSError as error:  # the last replica has left since the cut
+        except OSError as error:  # the last replica has disconnected since the pause began
             self.task = asyncio.ensure_future(_failed(str(error)))
             self.release()
             return []
         slots = bytes(SLOTS) if only_functions else None
         self.snapshot = self.cut(file, slots=slots, position=position, only_keys=position is None)
         if only_functions:
-            self.snapshot.step(0)  # before a write makes it copy a key
+            self.snapshot.step(0)  # finish now, before a write makes the snapshot copy a key
         self.task = asyncio.ensure_future(self._write(self.snapshot, file, False))
         self.release()
         return [
@@ -252,11 +258,11 @@ class Saving:
         only_keys: bool = False,
         stamp: Sequence[tuple[bytes, bytes]] = (),
     ) -> Snapshot:
-        """Create a snapshot of the current data, with the configured options.
+        """Create a point-in-time snapshot of the data, which sends its RDB bytes to `write`.
 
-        is_base: it is an AOF base file (the aof-base aux field).
-        slots: a mask with one byte per slot; None saves every slot that has keys here.
-        only_keys: omit the aux fields and functions.
+        `slots` is a mask with one byte per slot; None saves every slot that may have keys here.
+        `only_keys` omits the aux fields and functions. Otherwise the aux fields include `is_base`
+        (the file is an AOF base), the replication `position`, and the extra fields in `stamp`.
         """
         definitions = [] if only_keys else self.libraries()
         aux = [
