@@ -13,7 +13,7 @@ from shards.execution.state.watches import Watches
 
 @final
 class Executor:
-    """The executor of one shard incarnation: owns the worker links and runs their batches."""
+    """Owns a shard process's connections to the workers, and runs their batches of commands."""
 
     epoch: int
     @property

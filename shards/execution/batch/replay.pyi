@@ -13,19 +13,28 @@ class ReplayError(Exception):
 class UnsupportedData(ReplayError): ...
 
 def run_part(runner: Runner, raw: bytes, number: int, database: int, time_ms: int) -> None:
-    """Run commands as this shard's part of a transaction, and log them as such. O(commands)"""
+    """Run and log the encoded commands `raw` as this shard's part of transaction `number`.
+
+    The commands see `time_ms` as the current time. O(commands)
+    """
 
 def run_followed(runner: Runner, raw: bytes, database: int, key: bytes) -> bool:
-    """Apply the source shard's writes to a hidden key that is being imported. O(commands)
+    """Apply `raw`, the source shard's writes to `key`, during a slot import. O(commands)
 
-    They are written to the AOF like a client's commands, but have no other side effects. Return
-    False if one fails, or if the key is gone and would be recreated with only part of its value.
+    The key is still hidden from clients. The writes are logged to the AOF like a client's commands,
+    but have no other side effects. Return False if one fails, or if the key is gone and would be
+    recreated with only part of its value.
     """
 
 def run_replicated(
     runner: Runner, raw: bytes | Assembly, is_ordered: bool
 ) -> tuple[bytes, list[bytes], list[bytes]]:
-    """Run commands from the primary; the exported replies, announcements and failures."""
+    """Run the encoded commands `raw` from the primary, and return three results.
+
+    The first is the joined replies of the commands annotated with `#>`. The second lists commands
+    that publish the resulting keyspace events and messages. It is filled only with `is_ordered`,
+    which publishes nothing itself. The third has the name and the error of each failed command.
+    """
 
 @final
 class Replay:
@@ -35,7 +44,7 @@ class Replay:
     offset: int  # the position of the next command
     valid: int  # the data before this offset is complete
     truncated: bool  # the data is truncated after `valid`
-    in_multi: bool  # the missing part is an EXEC
+    in_multi: bool  # the data ends inside MULTI, without its EXEC
     commands: int
     errors: int  # commands that returned an error
     first_error: bytes | None
@@ -44,4 +53,4 @@ class Replay:
     def step(self, budget_us: int) -> bool:
         """Replay for about `budget_us` (0: no limit). Return True when done. Raises ReplayError."""
     def close(self) -> None:
-        """Release the data."""
+        """Release the buffer `data`, so that the caller can unmap it."""

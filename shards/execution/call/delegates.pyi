@@ -7,7 +7,7 @@ from shards.execution.state.locks import Locks
 
 @final
 class Delegates:
-    """The delegations that one shard incarnation knows."""
+    """Serves the blocked cross-shard commands that workers have delegated to this shard."""
 
     def __new__(
         cls, runner: Runner, locks: Locks, blocking: Blocking, unregister: Callable[[int], None]

@@ -28,12 +28,16 @@ class Serving:
     def leave_slots(
         self, slots: bytes, moved: Callable[[int, Session], bytes] | None = None
     ) -> None:
-        """Unblock the clients waiting on slots that moved away. `slots` has one byte per slot."""
+        """Unblock the clients that wait on slots that have migrated. `slots` has one byte per slot.
+
+        Workers get their commands back to resubmit. Clients on the shard's own port get the error
+        that `moved(slot, session)` returns, or stay blocked if `moved` is None.
+        """
     @property
     def claim_waits(self) -> dict[tuple[int, bytes, bytes], object]: ...
     def is_awaited(self, database: int, name: bytes) -> bool: ...
     def retry_group_readers(self, database: int, name: bytes) -> None:
-        """Run every XREADGROUP that is blocked on a key again, though it has no new entry."""
+        """Retry every XREADGROUP blocked on the stream `name`, although it has no new entry."""
     def forget_link(self, link: int) -> None:
         """Drop the blocked commands of a worker that has exited. O(waiters)"""
     def register(
@@ -54,4 +58,4 @@ class Serving:
     def unregister(self, id: int) -> None: ...
     def pause(self, id: int, paused: bool) -> None: ...
     def take_answered(self) -> list[Session]:
-        """Return the shard port's sessions that were unblocked and can resume."""
+        """Return and clear the list of clients on the shard's own port that can resume."""

@@ -11,15 +11,17 @@ from shards.lane.handler import NativeLane
 
 @final
 class ShardScripts:
-    """Runs the Lua scripts of one shard incarnation."""
+    """Runs a shard's Lua scripts and functions."""
 
     busy_ms: int  # busy-reply-threshold
     accounts: Accounts | None  # the ACL users that scripts run as
     @property
     def functions(self) -> Any: ...  # lua.functions.Functions
     def discard_speculation(self, transaction_id: int, functions: list[bytes]) -> None: ...
-    def deferred(self, kind: type) -> Any: ...  # None if nothing can be rolled back
-    def functions_to_change(self) -> Any: ...  # the same, saved for a rollback
+    # Returns the undo log's instance of the class `kind`, or None if nothing can be rolled back.
+    def deferred(self, kind: type) -> Any: ...
+    # Returns `functions`, after saving the libraries if the transaction may be rolled back.
+    def functions_to_change(self) -> Any: ...
     def __init__(self, runner: Runner, bytes_max: int) -> None: ...
     # Runs a command in the router: (arguments, database, RESP version, client ID) -> raw reply.
     ask_router: Callable[[list[bytes], int, int, int], bytes] | None

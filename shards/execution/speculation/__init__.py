@@ -1,1 +1,1 @@
-"""Runs batches of cross-shard requests on trial, and turns their results into writes to commit."""
+"""Runs batches of cross-shard requests speculatively, and turns their results into writes."""

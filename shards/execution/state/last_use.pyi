@@ -2,7 +2,7 @@ from typing import final
 
 @final
 class LastUse:
-    """The position at which each key was last used."""
+    """Records when each key was last used, as a position in the order that all shards share."""
 
     def __init__(self, start: int) -> None: ...
     def note(self, hash: int, position: int) -> None: ...

@@ -40,7 +40,10 @@ class MemoryLimit:
 
 @final
 class TransitAccount:
-    """Growth of the keyspace inside `with account:` is exempt from maxmemory until `close`."""
+    """Exempts keys in transit, such as those of a slot import or a full sync, from maxmemory.
+
+    Memory that the keyspace gains inside `with account:` is not counted until `close`.
+    """
 
     @property
     def balance(self) -> int: ...
