@@ -1,1 +1,1 @@
-"""Forwards a command from the process that holds the client's connection to those that run it."""
+"""Forwards DEBUG from the process that holds the client's connection to those that run it."""

@@ -89,7 +89,7 @@ IN_ROUTER: Final = {
     b"RESHAPE": 3,
     b"SET-DISABLE-DENY-SCRIPTS": 3,
 }  # subcommand -> arity
-"""Subcommands that the router runs. Any not listed in this file run on all shards, with one OK."""
+"""Subcommands that the router runs. Those that this file does not name run on all shards."""
 
 
 class Targets(Protocol):
@@ -120,7 +120,7 @@ class Targets(Protocol):
         """Return a shard's slot mask, one byte per slot, or b"" if it owns them all."""
 
     async def ask_router(self, args: list[bytes]) -> bytes:
-        """Run an ADMIN command in the router and return its raw reply."""
+        """Run an admin command in the router and return its raw reply."""
 
 
 async def debug(shards: Targets, args: list[bytes]) -> bytes:
