@@ -6,7 +6,7 @@ from shards.lane.effects import Effects
 
 @final
 class Contract:
-    """Reports keys that a command has changed without before_change or changed naming them."""
+    """Detects commands that change a key without calling both `before_change` and `changed`."""
 
     report: Callable[[str], object] | None  # None: exit the process
 

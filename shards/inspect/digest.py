@@ -1,4 +1,4 @@
-"""Digests of keys and databases, for DEBUG DIGEST; see digest_parts.pyx."""
+"""Computes the digests of keys and databases for DEBUG DIGEST; see digest_parts.pyx."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ if TYPE_CHECKING:
 
 
 def of_value(ctx: Context, key: bytes, digest: bytes = EMPTY) -> bytes:
-    """Mix a key's value into `digest`. The key is in the current database. O(n)
+    """Return `digest` with the value of `key`, in the current database, mixed in. O(n)
 
-    Call this inside `unseen`, so that expired keys are included and no access is recorded.
+    Call this inside `with unseen(ctx)`, so that expired keys are included and no access is
+    recorded.
     """
     digest = mix_value(ctx, key, digest)
     if ctx.expire_ms(key) not in (None, -1):

@@ -1,4 +1,4 @@
-"""DEBUG DIGEST: one hash of the whole data set, the same as redis-server's for the same data."""
+"""Combines hashes for DEBUG DIGEST, which matches redis-server's digest for the same data."""
 
 EMPTY: bytes
 
@@ -6,10 +6,10 @@ def xor(first: bytes, second: bytes) -> bytes:
     """Combine two digests. The order does not matter."""
 
 def add(digest: bytes, data: bytes) -> bytes:
-    """Add an element of an unordered collection."""
+    """Return `digest` with `data` added as an element of an unordered collection."""
 
 def mix(digest: bytes, data: bytes) -> bytes:
-    """Add the next element of a sequence."""
+    """Return `digest` with `data` mixed in as the next element of a sequence."""
 
 def fold(databases: dict[int, bytes]) -> bytes:
     """Combine the digests of the non-empty databases into that of the dataset."""

@@ -32,7 +32,7 @@ def add(first: Figures, second: Figures) -> Figures:
 
 
 def pack(reply: Reply, tables: Iterable[Figures]) -> None:
-    """Encode statistics as a reply to another process; see `unpack`."""
+    """Write the statistics of `tables` to `reply`, for another process to `unpack`."""
     reply.bulks([b" ".join(b"%d" % number for number in (*one[:4], *one[4])) for one in tables])
 
 

@@ -1,4 +1,4 @@
-"""The internal layout of collections, for DEBUG. These functions do not touch the key."""
+"""Describes the internal layout of collections for DEBUG, without recording a key access."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from shards.keyspace.keyspace import Keyspace
 def quicklist_figures(
     keyspace: Keyspace, database: int, key: bytes
 ) -> tuple[int, int, int, int, int] | None:
-    """Return nodes, elements, fill, compress depth and uncompressed bytes. O(nodes)
+    """Return a quicklist's node count, element count, fill, compress depth and uncompressed size.
 
-    Return None if the value is not a quicklist.
+    Return None if the value is not a quicklist. O(nodes)
     """
 
 def listpack_lines(keyspace: Keyspace, database: int, key: bytes) -> list[str] | None:
@@ -26,8 +26,8 @@ def table_figures(
 ) -> tuple[Figures, Figures]:
     """Return the summed statistics of a database's slot tables, and of their rehashing targets.
 
-    Elements with the same home bucket count as a chain. Chains are counted only if `full`, which is
-    O(n).
+    `expiring` selects the tables of keys with a TTL. Elements with the same home bucket count as a
+    chain. Chains are counted only if `full`, which is O(n).
     """
 
 def dict_figures(keyspace: Keyspace, database: int, key: bytes, full: bool) -> Figures | None:

@@ -58,7 +58,7 @@ def _attribute(reply: Reply) -> None:
 def _push(reply: Reply) -> None:
     if reply.resp < 3:
         raise CommandError(b"ERR RESP2 is not supported by this command")
-    # Since 7.2 a push that is sent within a command comes after its reply.
+    # As in Redis 7.2 and later, a push sent during a command follows that command's reply.
     reply.bulk(b"Some real reply following the push reply")
     reply.push(2)
     reply.bulk(b"server-cpu-usage")
