@@ -1,4 +1,4 @@
-"""INCREX BYFLOAT's arithmetic, in C long double."""
+"""Implements the arithmetic of INCREX BYFLOAT, in C long double."""
 
 def parse_bounds(increment: bytes, low: bytes | None, high: bytes | None) -> None:
     """Validate the arguments of `add_bounded`. Raises CommandError."""
@@ -6,4 +6,9 @@ def parse_bounds(increment: bytes, low: bytes | None, high: bytes | None) -> Non
 def add_bounded(
     value: bytes | None, increment: bytes, low: bytes | None, high: bytes | None, saturate: bool
 ) -> tuple[bytes, bytes, bool]:
-    """Return the result, the increment applied, and whether to store it. Raises CommandError."""
+    """Add `increment` to `value` (None: 0), within the bounds `low` and `high`.
+
+    Return the result, the increment applied, and whether to store the result. A sum that is out of
+    bounds is clamped if `saturate` is set, and otherwise leaves the value unchanged. Raises
+    CommandError.
+    """

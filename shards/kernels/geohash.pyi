@@ -36,4 +36,7 @@ class Shape:
         """Return up to nine half-open score ranges that cover the shape."""
 
     def within(self, score: float) -> tuple[float, float, float] | None:
-        """Return a score's distance in metres, longitude and latitude, or None if outside."""
+        """Test whether the position that `score` encodes is inside the shape.
+
+        Return (metres from the centre, longitude, latitude) if it is, and None otherwise.
+        """
