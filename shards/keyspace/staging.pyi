@@ -4,7 +4,10 @@ from shards.keyspace.keyspace import Keyspace
 
 @final
 class Staging:
-    """Inside `with staging:` the keyspace shows a second set of databases; see staging.pyx."""
+    """Holds a second set of databases, into which a full sync is loaded; see staging.pyx.
+
+    Inside `with staging:`, the keyspace uses these databases instead of the live ones.
+    """
 
     def __init__(self, keyspace: Keyspace) -> None: ...
     def __enter__(self) -> None: ...
