@@ -39,7 +39,8 @@ class Settings:
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
     aof_file: object  # identifies the incr file that is being written; None without one
-    reserve_aof: Callable[[int], bytes] | None  # disk space in bytes; returns an error, or b""
+    # Reserves this many bytes of disk space for the AOF. Returns an error, or b"" on success.
+    reserve_aof: Callable[[int], bytes] | None
     request_sampler: object  # see Runner.sample_requests
     lazyfree_lazy_expire: bool
     lazyfree_lazy_server_del: bool
@@ -68,7 +69,7 @@ class Context:
     `database` arguments are logical numbers and default to the caller's database.
     """
 
-    now_ms: int  # one reading per command
+    now_ms: int  # the Unix time, read once per command
     random: Random
     database: int  # the caller's SELECTed database
     databases: int  # the number of databases
@@ -115,9 +116,9 @@ class Context:
         write: bool = False,
     ) -> bool: ...
     @property
-    def replaying(self) -> bool: ...  # the command is being replayed, so was accepted before
+    def replaying(self) -> bool: ...  # the command is being replayed, so it was accepted once
     def look(self, key: bytes) -> bool:
-        """Whether the key exists. Counts a hit or a miss, but sends no notification. O(1)"""
+        """Whether the key exists. Counts a hit or a miss, but sends no keymiss event. O(1)"""
     def meet(self, key: bytes) -> None:
         """Delete the key if it has expired, without touching it or counting a lookup. O(1)"""
     def read_string(self, key: bytes) -> bytes | None: ...
@@ -147,7 +148,8 @@ class Context:
         """Record a write: dirty count, WATCH, notification, propagation and blocked clients.
 
         `event` is the keyspace event (b"set", b"incrby", b"del", ...). An empty event is a change
-        that Redis counts and propagates but does not signal (XACK). A count of 0 does nothing.
+        that Redis counts and propagates but does not signal (XACK). `count` is added to the dirty
+        count; if it is 0, the call does nothing.
         """
 
     def notify(self, key: bytes, event: bytes, database: int | None = None) -> None:
@@ -157,9 +159,10 @@ class Context:
         """
 
     def need(self, keys: Iterable[bytes]) -> None:
-        """Raise NeedKeys for undeclared keys that are remote or unlocked. Call before reading.
+        """Request access to `keys`, which the command did not declare. Call before reading them.
 
-        The command is then run again from its start, and must not have changed anything yet.
+        Raises NeedKeys if any is on another shard or still has to be locked. The command is then
+        run again from its start, so it must not have changed anything yet.
         """
 
     def flush(self, database: int, lazily: bool = False) -> None:
@@ -172,9 +175,10 @@ class Context:
         """Exchange two databases, and signal the keys of both. The caller counts the change."""
 
     def propagate(self, args: list[bytes], database: int | None = None) -> None:
-        """Propagate `args` instead of the running command, which depends on randomness or time.
+        """Propagate `args` to the AOF and replicas instead of the running command.
 
-        Several calls propagate several commands, in order.
+        Use this if the command depends on randomness or time. Several calls propagate several
+        commands, in order.
         """
 
     def propagate_raw(self) -> None:

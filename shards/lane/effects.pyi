@@ -34,13 +34,13 @@ class Effects:
     def has_audience(self) -> bool: ...
     @property
     def replicates(self) -> bool:
-        """Whether records go to a replication stream."""
+        """Whether writes are propagated to a replication stream."""
 
     def only(self, audience: int) -> AbstractContextManager[None]:
         """Return a context that limits propagation to TO_AOF, TO_REPLICAS or neither (0)."""
 
     def set_audience(self, audience: int) -> None:
-        """Choose where the rest of the running transaction is propagated."""
+        """Limit the rest of the transaction's propagation to `audience`, as for `only`."""
 
     def set_lazy(self, *, expire: bool, eviction: bool, server_del: bool) -> None:
         """Choose which deletions are propagated as UNLINK."""
@@ -52,9 +52,10 @@ class Effects:
 
 @final
 class Gathering:
-    """Groups commands into one propagated record, although other commands run between them.
+    """Propagates several commands as one transaction, although other commands run between them.
 
-    Run each command inside `with`. `end` logs them all, and then sends what they published.
+    Run each command inside `with gathering:`. `end` logs them all, and then sends the pub/sub
+    messages that they published.
     """
 
     def __init__(self, keyspace: Keyspace, channels: Channels) -> None: ...
