@@ -8,14 +8,18 @@ BYTES_MAX: Final[int]
 
 @final
 class Following:
-    """Copies the large values among `changes`, and records the writes made to them meanwhile."""
+    """Copies large values during a slot migration, and records the writes made to them meanwhile.
+
+    The target replays those writes on its copy. A key whose writes are being recorded is
+    "followed".
+    """
 
     waiting_bytes: int  # the size of the commands waiting to be sent
     def __init__(self, changes: Changes, runner: Runner, bytes_max: int = ...) -> None: ...
     def close(self) -> None:
         """Stop following all keys. Idempotent."""
     def end(self) -> None:
-        """Give up on all followed keys, which must then be sent again in full."""
+        """Stop following all current keys, so that they are sent again in full."""
     def begin(self, database: int, key: bytes) -> bytes | Lent:
         """Start copying a value. Return a chunk reader, or the serialized value if it is small."""
     def copied(self) -> None:

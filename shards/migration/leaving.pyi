@@ -4,9 +4,9 @@ from shards.keyspace.keyspace import Keyspace
 
 @final
 class Changes:
-    """Tracks the changed keys in the watched slots, until `close`."""
+    """Tracks the keys that change in migrating slots, from `watch` until `close`."""
 
-    keys: dict[tuple[int, bytes], None]  # (database, key); the sender removes each as it goes
+    keys: dict[tuple[int, bytes], None]  # changed (database, key), each removed when it is sent
     apart: set[tuple[int, bytes]]  # large keys, whose changes following.pyx tracks instead
     is_void: bool  # a flush or swap has invalidated everything sent so far
     def __init__(self, keyspace: Keyspace) -> None: ...

@@ -4,7 +4,8 @@ The router (the control process) directs a move with the messages below, from
 router/control/topology/slot_migration. Quoted words are message fields, and -> marks the reply.
 
     source  slots-fit       -> how many of the listed slots, from the first, fit in "bytes"
-            slots-blocked   -> how many blocked commands the move would return to workers
+            slots-blocked   -> how many blocked commands the move would return to workers, and how
+                            many keys they wait for
             slots-leave     start tracking changes in these slots. "keys" is the approximate number
                             of keys per slots-read; 0 means as many as fit
             slots-read      write up to "bytes" of keys to shared memory (actors/ipc/passage): first
@@ -12,25 +13,26 @@ router/control/topology/slot_migration. Quoted words are message fields, and -> 
                             split, and each part but the last is marked "cut". With "seals", write
                             all remaining keys, then seal the slots: hide them and refuse their
                             commands. Does nothing after the deadline "until"
-            slots-awaited   -> all slots in which the clients blocked on these slots are waiting
-            slots-left      -> the slots with changed keys still to send; all if there are many keys
+            slots-awaited   -> the slots of all keys awaited by the clients blocked on these slots
+            slots-left      -> the slots with changed keys still to send; all migrating slots if
+                            there are many such keys
     target  slots-await     wait until old keys of these slots are deleted -> the number of keys
-                            that remain in them, which no move accounts for
+                            that unexpectedly remain in them. If that is 0, the import begins
             slots-put       store these keys, hidden from counts, scans and commands. With "sealed",
                             they are the last ones, and the slots are then served. "until" is as
                             above. With "indexed", reply once search has indexed the keys
                             -> how many bytes to send next time; 0 if the copy must start over
             slots-received  -> the memory that the imported keys use, which maxmemory ignores so far
             slots-charge    count that memory, after the source has discounted it (slots-credit)
-    both    slots-unseal    undo the seal: the source resumes serving the slots
+    both    slots-unseal    undo the seal: the source serves the slots again, the target hides them
             topology        assign the slots to the target; the source deletes their keys in the
                             background
             open-slots      mark these slots as open: their keys are migrating one by one
                             (router/control/topology/shard_ports/open_slots.py)
             slots-stay, slots-drop      abort the move
-            slots-size      like slots-await, but allowed at any time
+            slots-size      like slots-await, but never begins an import
             slots-count     -> the key count of each slot, four bytes each, in one or all databases
-            slots-have      -> which of these keys exist here, one byte each
+            slots-have      -> which of these keys exist in database 0 here, one byte each
 
 Keys are sent in the format of persistence/migration/transfer. A large value is sent in chunks, as
 it was when the first chunk was sent, followed by the commands that have changed it since
@@ -85,12 +87,14 @@ BYTES_AT_ONCE: Final = knob("move-message-bytes", 512 << 10, lowest=256)
 """The target size of the key data in one message."""
 PUT_SECONDS: Final = 0.003
 PUT_BYTES_MIN: Final = 32 << 10
-"""Messages shrink to what the target stores in that time. Sorted sets take it 30 times as long as
-they take the source."""
+"""Messages shrink to what the target can store in PUT_SECONDS, but not below this size.
+
+Storing a sorted set takes the target 30 times as long as serializing it takes the source.
+"""
 KEYS_AT_ONCE: Final = 128
 """The number of keys deleted in one step."""
 RETRY_SECONDS: Final = 0.001
-"""The retry delay while a transaction holds the whole shard."""
+"""The retry delay while a transaction has locked the whole shard."""
 HURRY_BYTES: Final = knob("move-hurry-bytes", 16 << 20, lowest=0)
 """With more command bytes than this queued behind a large value, its copy is not throttled."""
 WEIGHED_MAX: Final = knob("move-weighed-keys", 256, lowest=2)
@@ -109,7 +113,7 @@ class Kind(IntEnum):
     LAST = 2  # the large value is complete
     GIVEN_UP = 3  # the large value was overwritten, and will be sent again
     COMMANDS = 4  # commands that have changed a large value since it was copied
-    LOCAL_TTL = 5  # TIMES of a key that a writable replica has to expire by itself
+    LOCAL_TTL = 5  # expiry times (as TIMES) of a key that a writable replica expires itself
 
 
 def without(slots: bytes, others: bytes) -> bytes:
@@ -160,7 +164,7 @@ class Leaving:
         self.changes = Changes(runner.keyspace)
         self.following = Following(self.changes, runner)
         self.cargo = Cargo(runner.keyspace)
-        self.parts: deque[bytes] = deque()  # data taken from the cargo, split to fit the passage
+        self.parts: deque[bytes] = deque()  # serialized keys, split to fit the transfer buffer
         self.listed = False  # the initial copy is complete
         self.unfinished: tuple[int, bytes] | None = None  # the large key in flight
         self.sent_bytes = 0  # how much of it has been sent
@@ -218,14 +222,14 @@ class Leaving:
     def load(self, bytes_max: int, *, all_there_are: bool) -> None:
         """Serialize the next keys into `parts`, until about `bytes_max` bytes are ready. O(keys)
 
-        Also stop after one time slice or `keys_at_once` keys, unless `all_there_are` is set.
+        Unless `all_there_are` is set, also stop after one time slice or `keys_at_once` keys.
         """
         until = time.perf_counter() + STEP_SECONDS
         cargo = self.cargo
         keys, unfinished = cargo.keys, self.unfinished
         while next(self.steps):
             if self.unfinished not in (None, unfinished) and not all_there_are:
-                bytes_max = PUT_BYTES_MIN  # the target has yet to measure this value
+                bytes_max = PUT_BYTES_MIN  # the target's speed for this value is still unknown
             if cargo.size >= min(bytes_max, BYTES_AT_ONCE):
                 break
             is_enough = cargo.keys - keys >= self.keys_at_once or time.perf_counter() >= until
@@ -341,9 +345,9 @@ class Moving:
     the redirection error for a client on the shard's own port.
 
     At the cutover, the source stops serving the slots and the target starts, before the topology
-    changes. Each records this in `passage`, a shared memory buffer, and only then checks the
-    deadline against `clock`. So after the deadline, `passage` tells the router whether the cutover
-    happened.
+    changes. Each shard records its step in `passage`, a shared memory buffer, and only then checks
+    the deadline against `clock`. So after the deadline, `passage` tells the router whether the
+    cutover happened.
     """
 
     def __init__(
@@ -376,15 +380,16 @@ class Moving:
         self._place: Any = Place(runner.keyspace)
         self._parcel: Parcel | None = None  # the large value being received
         self._parcel_of = 0, b""  # its database and key
-        self._parts: list[bytes] = []  # parts of a message too long for the passage
+        self._parts: list[bytes] = []  # parts of a message too long for the transfer buffer
         self._local_ttls: dict[tuple[int, bytes], tuple[int, ...]] = {}  # for the incoming keys
         self._coming: list[int] = []  # the slots of `slots-await`
         self._arrived = False  # they are being served, ahead of the topology change
         self._hidden: set[int] = set()  # slots whose keys are not counted
         self._doomed: deque[int] = deque()  # hidden slots whose keys are queued for deletion
-        self._rest = (0, 0)  # where deletion resumes in the first of them
+        self._rest = (0, 0)  # where deletion resumes in the first slot of `_doomed`
         self._freed: asyncio.Event | None = None  # set whenever a slot has been emptied
-        self._exchanges = -1  # `Keyspace.exchanges` when the import began; -1: no import
+        # The number of flushes and swaps when the import began, or -1 if there is no import.
+        self._exchanges = -1
         self._incoming = TransitAccount(runner.memory_limit)  # keys that the source still counts
         self._garbage = TransitAccount(runner.memory_limit)  # the keys of `_doomed`
         self._tell_runner()
@@ -518,10 +523,10 @@ class Moving:
     # The source
 
     async def _fit(self, slots: list[int], room: int, indivisible_max: int) -> int:
-        """Return how many of `slots`, from the start, have keys that fit in `room` bytes in total.
+        """Return how many leading `slots` have keys that fit in `room` bytes in total.
 
         Also stop at a slot with a value that cannot be sent in parts of at most `indivisible_max`
-        bytes. O(their keys), yielding to the event loop in between.
+        bytes. O(keys in those slots), but yields to the event loop between time slices.
         """
         until = time.perf_counter() + STEP_SECONDS
         for count, slot in enumerate(slots):
@@ -578,7 +583,8 @@ class Moving:
         if leaving is None or leaving.changes.is_void or not leaving.is_done:
             return False
         locks = self._executor.locks
-        if locks.has_whole or locks.concerns_slots(leaving.slots):  # a port's EXEC locks all
+        # An EXEC on the shard's own port locks the whole shard.
+        if locks.has_whole or locks.concerns_slots(leaving.slots):
             return False
         self._note_sealed(True)
         if not self._is_in_time(message):
@@ -598,8 +604,8 @@ class Moving:
     def _let_go(self, slots: bytes, *, handed_over: bool = False) -> None:
         """Mark watched keys in the mask `slots` as changed, and end their client tracking.
 
-        `handed_over` means that workers' clients now watch those keys on the target shard too.
-        O(such keys)
+        `handed_over` means that the workers' clients already watch those keys on the target shard,
+        so only the watches of clients on the shard's own port are marked. O(such keys)
         """
         self._executor.watches.leave_slots(slots, handed_over=handed_over)
         self._executor.tracking.leave_slots(slots)
@@ -640,8 +646,8 @@ class Moving:
         self._local_ttls.clear()
         self._exchanges = -1
         await self.free(slots)
-        # Wait for any transaction that holds the whole shard: it could log a FLUSHALL after the
-        # imported keys.
+        # Wait for any transaction that has locked the whole shard: it could log a FLUSHALL after
+        # the imported keys.
         granted = asyncio.get_running_loop().create_future()
         ticket = self._executor.lock_keys({}, lambda _: granted.set_result(None))
         try:
@@ -685,7 +691,8 @@ class Moving:
             if not self._is_in_time(message):
                 self._note_sealed(False)
                 return False
-            self._executor.take_position()  # replicas get an expiry here after the source's writes
+            # Order this shard's next writes, such as expiries, after the source's for the replicas.
+            self._executor.take_position()
             self._show(self._coming)
             self._arrived = True
             self._tell_runner()
@@ -785,7 +792,7 @@ class Moving:
             self._hide(gone := named(lost))
         self._tell_runner()
         if gone:
-            if not was_sealed:  # or else their watches and tracking were released at the seal
+            if not was_sealed:  # otherwise their watches and tracking were released at the seal
                 self._let_go(lost)
             self._executor.serving.leave_slots(lost, self._moved)
             self._forget(gone)
