@@ -8,7 +8,7 @@ from shards.execution.batch.executor import Executor
 class LocalDispatcher(Dispatcher):
     """Executes commands in the shard's own executor, as a node of a cluster would."""
 
-    closing: int  # a slot whose key-by-key migration is being closed; -1: none
+    closing: int  # a migrating slot whose keys are moving back to its owner, or -1 if none
     gathers: bool  # the current command belongs to an unfinished `Gathering`
     on_granted: Callable[[], object] | None  # makes the executor check for more work
     def __init__(self, table: NativeTable, executor: Executor, node: int) -> None: ...

@@ -19,9 +19,10 @@ READ_BYTES_MIN: Final = 2 << 20
 
 
 class Hearing:
-    """The connections over which a shard's port receives pub/sub messages from all shards.
+    """Manages the connections over which a shard's port receives pub/sub messages from all shards.
 
-    The creator must set the callbacks `connect` and `disconnect`, which open and close one.
+    The creator must set the callbacks `connect` and `disconnect`, which open and close a
+    connection.
     """
 
     def __init__(self, host: Barriers, index: int) -> None:
@@ -54,7 +55,7 @@ class Hearing:
     # Links
 
     def up(self, shard: int, epoch: int, link: Any) -> None:
-        """Register the link to a shard that has come up."""
+        """Register the connection to a shard that has started. `epoch` counts its starts."""
         self.links[shard] = epoch, link
         self.unread[shard] = 0
         self.subscriptions.shard_up(shard, epoch > 1)

@@ -29,8 +29,9 @@ NULL = b"$-1\r\n"
 class LockedKeys:
     """Reads, locks and deletes the keys of one MIGRATE (a `Source` of sessions/cluster/targets).
 
-    Inside an EXEC, `record` collects the transaction's writes, and no keys are locked because the
-    EXEC has locked the whole shard. Otherwise `record` is None.
+    `call` runs a command on this shard, and `copy` is MIGRATE's COPY option. Inside an EXEC,
+    `record` collects the transaction's writes, and no keys are locked because the EXEC has locked
+    the whole shard. Otherwise `record` is None.
     """
 
     def __init__(
@@ -92,7 +93,10 @@ class Migrator:
         self.index = index
 
     async def migrate_keys(self, args: list[bytes], record: Gathering | None = None) -> bytes:
-        """Run MIGRATE and return its raw reply. Raises CommandError."""
+        """Run MIGRATE and return its raw reply. Raises CommandError.
+
+        Inside an EXEC, `record` collects the transaction's writes.
+        """
         migration = Migration.parse(args)
         if record is None and not migration.copy:
             reply = await self._move_inside(migration)

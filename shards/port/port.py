@@ -44,11 +44,11 @@ from shards.port.hearing import Hearing
 from shards.port.migration import Migrator
 
 LINK_PORT: Final = 0xFFFFFFFF
-"""The port's pseudo link number, among those of the workers (shards/execution/state/blocking)."""
+"""Stands for the port wherever a worker's link number is expected, as in blocking and tracking."""
 DATABASES: Final = 1
 """A cluster node has only database 0."""
 ROUNDS_MAX: Final = 8
-"""The most polling rounds in one tick, before the event loop and the workers' links get to run.
+"""The most times that the port polls its clients before it yields to the event loop.
 
 Replies are immediate here, so polling again is cheaper than a loop iteration.
 """
@@ -57,10 +57,10 @@ Replies are immediate here, so polling again is cheaper than a loop iteration.
 def without(
     ranges: Sequence[tuple[int, int, int]], dropped: bytes, node: int
 ) -> list[tuple[int, int, int]]:
-    """Return the (first, last, owner) slot ranges without the slots that `node` has dropped.
+    """Return the (first, last, owner) slot ranges without the slots that `node` has unassigned.
 
-    `dropped` has one byte per slot, which marks those removed with CLUSTER DELSLOTS or a related
-    command; see router/control/topology/shard_ports/slot_assignment.py. O(slots)
+    `dropped` has one byte per slot, and marks the slots that were removed with CLUSTER DELSLOTS or
+    a related command; see router/control/topology/shard_ports/slot_assignment.py. O(slots)
     """
     found = []
     for first, last, owner in ranges:
@@ -158,7 +158,7 @@ class ShardPort(Barriers):
         self.refresh()
 
     def _close_connections_to(self, port_offset: int) -> None:
-        """Close the connections that clients made to the ports at `port_offset`.
+        """Close the client connections to the plain and TLS ports at offset `port_offset`.
 
         This shard inherited them from a removed node, whose ports a new node now reuses. If they
         stayed open, clients would follow a MOVED to the new node on their old connection, forever.
@@ -181,7 +181,11 @@ class ShardPort(Barriers):
         self.install(self.topology)
 
     def set_open_slots(self, states: Sequence[Sequence[int]]) -> None:
-        """Apply CLUSTER SETSLOT: set the migrating and importing slots."""
+        """Apply CLUSTER SETSLOT: set the migrating and importing slots.
+
+        Each of `states` is (node, slot, other node, flag). The flag is true if the node is
+        migrating the slot, and false if it is importing it.
+        """
         self.cluster.set_open(states)
         gives = {(slot, node) for node, slot, peer, gives in states if gives and peer == self.index}
         self.dispatcher.set_open(
@@ -232,7 +236,7 @@ class ShardPort(Barriers):
     # WAIT and WAITAOF: without replicas, only a timeout, CLIENT UNBLOCK or a disconnect ends them
 
     def end_waiting(self, session: Session, reply: bytes) -> bool:
-        """Answer a client blocked in WAIT or WAITAOF. Return False if it is not blocked."""
+        """Send `reply` to a client blocked in WAIT or WAITAOF. Return False if it is in neither."""
         return self.acks.end(session, reply)
 
     def unblock(self, session: Session, error: bool) -> bool:
@@ -323,7 +327,7 @@ class ShardPort(Barriers):
 
 
 async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> bytes:
-    """Run an EXEC that includes commands for the router, and return its raw reply.
+    """Run an EXEC with commands that need other processes, and return its raw reply.
 
     The whole shard is locked meanwhile. Raises CommandError.
     """
@@ -396,7 +400,7 @@ class Node:
     def __init__(self, port: ShardPort, session: Session, record: Gathering | None = None) -> None:
         self.port = port
         self.session = session
-        self.record = record  # of the enclosing EXEC, if any
+        self.record = record  # collects the writes of the enclosing EXEC, if any
         self.settings = port.settings
         self.resp = session.resp
         self.databases = port.databases
