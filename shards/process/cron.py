@@ -26,7 +26,10 @@ EXPIRE_STEP_SECONDS = 0.001
 EXPIRE_SHARE = 1 / 3
 """The share of time that active expiry may use, as for redis-server's slow and fast cycles."""
 REINDEXING_COST = 32
-"""The cost of reindexing a hash, relative to deleting its expired field. Indexing pays it later."""
+"""The cost of reindexing a hash for search, relative to deleting its expired field.
+
+While indexing lags, the time budget for field expiry is divided by this.
+"""
 GARBAGE_INTERVAL_SECONDS = 5.0
 """How often Python's cycle collector runs; never inside a batch."""
 GARBAGE_SHARE = 1 / 2000
@@ -162,7 +165,7 @@ class Cron:
         unfinished = limit.keep()
         self.census.publish()
         self.executor.serve_waiters()  # send eviction notifications without waiting for a command
-        # A transaction that holds the whole shard blocks eviction, so retrying at once would spin.
+        # A lock on the whole shard blocks eviction, so retrying at once would spin.
         if unfinished and not self.executor.locks.has_whole:
             self.scheduler.serve_more()
             self.loop.call_soon(self._keep_memory_limit)
@@ -179,9 +182,11 @@ class Cron:
         """Run a step of active expiry: once per cron period, or faster while there is a backlog."""
         pause = 1 / max(1, self.settings.hz)
         self.executor.advance_clock()
-        self.executor.receive_deliveries()  # their worker may have stopped, and their keys expire
+        # Add the list elements that other shards have moved here. Their worker may have stopped,
+        # and their target keys may be about to expire.
+        self.executor.receive_deliveries()
         self.scheduler.serve_more()
-        # Time is frozen while a transaction holds the whole shard.
+        # Time is frozen while a transaction has locked the whole shard.
         frozen = self.paused or self.expire_from or self.executor.locks.has_whole
         if self.settings.active_expire and not frozen:
             budget = min(EXPIRE_STEP_SECONDS, pause * EXPIRE_SHARE)

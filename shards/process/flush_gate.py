@@ -1,4 +1,4 @@
-"""Holds replies after FLUSHALL until the empty snapshot is on disk."""
+"""Delays replies after FLUSHALL until the empty snapshot is on disk."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shards.process.router_client import RouterClient
 from shards.process.scheduler import Scheduler
 
 FLUSHED_SECONDS_MAX = 1.0
-"""The longest that replies are held for a slow disk after FLUSHALL."""
+"""The longest that replies wait for a slow disk after FLUSHALL."""
 
 
 class FlushGate:
@@ -44,7 +44,7 @@ class FlushGate:
         self.router = router
         self.runner = executor.runner
         self.keyspace = self.runner.keyspace
-        # Each waits for the snapshot after a FLUSHALL.
+        # One task per FLUSHALL that is waiting for its snapshot.
         self.flushes: set[asyncio.Task[None]] = set()
 
     def flushed(self) -> None:

@@ -18,7 +18,7 @@ SLICE_SECONDS: Final = 0.001
 GATHER_SECONDS: Final = 0.001
 """The delay before indexing a change, so that repeated changes to a key are indexed once."""
 EXPIRY_WAIT_SECONDS_MAX: Final = 1.0
-"""The longest wait for the next expiry. It follows the wall clock, which may jump."""
+"""The longest wait for the next key expiry. Expiry follows the wall clock, which may jump."""
 LOADING_SLICE_SECONDS: Final = 0.01
 IDLE_CHECK_SECONDS: Final = 0.25
 
@@ -40,7 +40,7 @@ class Indexing:
         self._checks_idle = False
         self._has_all_keys = False
         self.on_idle_indexes: Callable[[], object] = lambda: None
-        """The first shard calls this repeatedly while a TEMPORARY index is due there."""
+        """Called repeatedly on shard 0 while a TEMPORARY index has exceeded its idle time."""
         self._runner.context.on_search = self._adopt
 
     async def load(self, waits: Callable[[], bool]) -> None:

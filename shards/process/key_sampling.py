@@ -24,7 +24,8 @@ LATER_WALK_US: Final = 200
 class KeySampling:
     """Samples a shard's keys to find the largest, longest and busiest ones.
 
-    Sampling starts at the first request for statistics, which therefore gets only key counts.
+    Sampling starts at the first request for statistics, so that request gets only the key counts
+    and the results of one short keyspace walk.
     """
 
     def __init__(self, runner: Runner) -> None:

@@ -56,7 +56,8 @@ class ShardLinks:
         self._owner = os.lstat(boot.directory).st_uid
         self.links: dict[int, tuple[int, int]] = {}  # worker -> (its epoch, link number)
         self._bound: dict[int, tuple[SocketLink, SocketLink]] = {}  # by link number
-        self._deferred: dict[int, tuple[int, int]] = {}  # until "rebind": worker -> (epoch, turn)
+        # Workers to listen for once the socket directory is back: worker -> (epoch, reconnections).
+        self._deferred: dict[int, tuple[int, int]] = {}
 
     def answer(self, message: Links) -> Any:
         match message["op"]:
@@ -71,7 +72,7 @@ class ShardLinks:
         return None
 
     def await_members(self) -> None:
-        """After a shard restart, delay commands until all peers have resent their subscriptions.
+        """After a shard restart, delay commands until peers resend their pub/sub subscriptions.
 
         The delay is at most MEMBERS_SECONDS.
         """
@@ -131,10 +132,11 @@ class ShardLinks:
         link.close()
 
     def _link(self, worker: int, epoch: int, turn: int = 0) -> None:
-        """Listen for the worker process started as `epoch`, closing links to earlier processes.
+        """Listen for connections from a worker, and close the links to its earlier processes.
 
-        If that process already has links, they are kept, unless `turn` (a reconnection count) is
-        nonzero. Replacing links discards the messages in flight.
+        `epoch` is the worker's start count. If that process already has links, they are kept,
+        unless `turn` (a reconnection count) is nonzero. Replacing links discards the messages in
+        flight.
         """
         if known := self._epoch_of(worker):
             if known == epoch and not turn:
@@ -166,7 +168,7 @@ class ShardLinks:
         return (self.links.get(worker) or self._deferred.get(worker, (0, 0)))[0]
 
     def _bind(self, path: str) -> tuple[SocketLink, SocketLink] | None:
-        """Listen for a peer at the socket `path`, and return the main link and the bulk link.
+        """Listen for a peer at the socket `path`. Return the main link and the link for bulk data.
 
         Return None if the socket directory is gone or belongs to another user.
         """
@@ -197,13 +199,13 @@ class ShardLinks:
         self.scheduler.remove_links(*self._bound.pop(number))
         for link in self.executor.remove_links(number):
             link.close()
-        self.scheduler.serve_ready()  # requests may have waited for its rounds or locks
+        self.scheduler.serve_ready()  # requests may have waited for its batches or locks
 
     def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int, int]]:
         """Disconnect a dead worker, and return the transactions that it left open.
 
-        Each is a tuple of its ID, its number and its time in ms. First take over `parts`, the
-        unfinished requests recovered from the journal of that worker.
+        Each is (ID, commit number, time in ms), with a commit number of 0 if it has not committed.
+        First take over `parts`, the unfinished requests recovered from the worker's intent log.
         """
         self.executor.catch_up()
         self.executor.adopt(parts)

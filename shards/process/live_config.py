@@ -21,7 +21,10 @@ NEVER_MS = 10**9
 
 
 class LiveConfig:
-    """Applies CONFIG SET. It is the only writer of `settings` and `values` in a running shard."""
+    """Applies CONFIG SET to a running shard.
+
+    `values` holds all directives by name, and `settings` those that command handlers read.
+    """
 
     def __init__(
         self,

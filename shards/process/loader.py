@@ -62,9 +62,11 @@ class Loader:
         self.router = router
         self.slots_of = slots_of
         self.keyspace = self.runner.keyspace
-        self.saved_in: tuple[str, str] = self.values.pop("saved-in")  # the last snapshot
+        # The directory and file name of the last snapshot.
+        self.saved_in: tuple[str, str] = self.values.pop("saved-in")
         self.is_restored: bool = self.values.pop("restored", False)  # load an operator's file
-        self._is_first_load = boot.epoch == 1  # one restarted shard must not hold up the others
+        # Only the first load waits for search indexes: a restarted shard must not delay the others.
+        self._is_first_load = boot.epoch == 1
         # Decided at the fork: CONFIG SET appendonly does not change where the data is.
         pinned = self.values.pop("pinned-logs", {}).get(boot.index)
         self.from_aof = bool(pinned or self.values["appendonly"])
@@ -94,7 +96,7 @@ class Loader:
         return self._final_progress if self.loading is None else self.loading.progress()
 
     def expire_loaded(self) -> None:
-        """Delete the loaded keys that had already expired, now that replicas will get the DELs.
+        """Delete the loaded keys that had already expired, and propagate the DELs to replicas.
 
         Applies only when the server starts from a snapshot and resumes its replication stream.
         """
@@ -108,13 +110,14 @@ class Loader:
     async def join(self) -> bool:
         """Prepare a newly added shard: copy the functions and search indexes, and start its AOF.
 
-        Runs before the other shards learn of it. Return False if the AOF cannot be created.
+        Runs before the other shards learn of the new one. Return False if the AOF cannot be
+        created.
         """
         await self._fetch_libraries()
         if self.values["appendonly"]:
             try:
                 self.appendonly.begin()
-            except LoadError:  # logged
+            except LoadError:  # already logged
                 return False
         return True
 
@@ -135,7 +138,7 @@ class Loader:
         """Load the AOF or the latest snapshot. Exits the process on failure."""
         self.appendonly.rewrite.delete_unfinished()
         try:
-            if self.boot.epoch > 1 and not self.boot.snapshot:  # otherwise the router has
+            if self.boot.epoch > 1 and not self.boot.snapshot:  # otherwise the router validated
                 self._validate()
             if self.from_aof:
                 await self._load_log()
@@ -187,7 +190,8 @@ class Loader:
             logger.info("DB loaded from append only file: %.3f seconds", seconds)
         self._drop_foreign_keys()
         lacks_map = self.boot.epoch == 1 and self._lacks_slot_map()
-        if lacks_map or self.appendonly.recovered.is_released:  # write only if all have loaded
+        # Change the files only after all shards have loaded theirs.
+        if lacks_map or self.appendonly.recovered.is_released:
             await self.router.ask({"op": "together", "step": "loaded"})
         if lacks_map:
             if self.boot.index == 0:
@@ -196,7 +200,8 @@ class Loader:
         manifest = self.files.manifest
         self.appendonly.open()
         if manifest.owner and not manifest.dataset:
-            # Only the new header shows that a released AOF belongs with this version's slot maps.
+            # The AOF is from an older release. Only the new header shows that it belongs with the
+            # slot maps that this version writes, so make the header durable.
             await self.appendonly.writer.sync()
 
     def _lacks_slot_map(self) -> bool:
@@ -206,8 +211,8 @@ class Loader:
     async def _store_slot_map(self) -> None:
         """Write the current slot map to the AOF directory, even if no slot has ever moved.
 
-        Every archive of that directory then has a slot map, which overwrites a newer one when the
-        archive is unpacked in place.
+        Every backup of that directory then has a slot map. Otherwise, unpacking a backup over the
+        directory could leave a newer slot map in place.
         """
         topology, path = self.boot.topology, self.files.root / slot_files.SLOT_MAP
         text = slot_files.slot_map(layout.ranges_of(topology.slots, len(topology.shards)))
@@ -249,7 +254,7 @@ class Loader:
         handed_over = self.boot.snapshot
         slots = [*layout.ranges_of(self.boot.topology.slots, len(self.boot.topology.shards))]
         wanted = self.slots_of(self.boot.index)
-        if self.boot.epoch > 1:  # on first start, an open slot's owner loads all of its keys
+        if self.boot.epoch > 1:  # on first start, a migrating slot's owner loads all of its keys
             wanted = self.moving.kept
             slots[self.boot.index] = layout.ranges_in(wanted)
         sources = (

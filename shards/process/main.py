@@ -1,4 +1,4 @@
-"""The shard process: assembles its components on one uvloop and routes control messages."""
+"""Runs the shard process: assembles its components on one uvloop and routes control messages."""
 
 from __future__ import annotations
 
@@ -124,7 +124,8 @@ class ShardProcess:
             board=boot.status_board.aof_board,
         )
         self.executor.report_debts_to(self.appendonly.writer.history.log_debts)
-        self.paused = self.values.pop("client-pause", ("", 0.0))  # mode and end time at the fork
+        # The mode and end time of the CLIENT PAUSE in force at the fork.
+        self.paused = self.values.pop("client-pause", ("", 0.0))
         refusals = self.values.pop("refusals", NO_REFUSALS)
         self.monitored = bool(self.values.pop("monitored", False))
         self.held = self.values.pop("held-slots", None)  # slots paused for a migration
@@ -261,7 +262,7 @@ class ShardProcess:
     def run(self) -> None:
         try:
             fused = self.stats.fused_loop = FusedLoop(self.loop, self.scheduler)
-        except Unsupported:  # the workers log this
+        except Unsupported:  # the workers log the warning
             self.loop.add_reader(self.scheduler.fileno(), self.scheduler.tick)
         else:
             setting, was_active = int(self.values["spin-microseconds"]), self.scheduler.was_active
@@ -307,7 +308,7 @@ class ShardProcess:
         self.recording.loaded()
         if not self.paused[0]:
             self.loader.expire_loaded()
-        # Debug builds check effects from here on; loading adds keys without any.
+        # From here on, debug builds check that every write is reported. Loading reports none.
         self.contract = contract.watch(self.runner.context)
         self.runner.memory_limit.loaded()
         self.scripts.functions.limited = True
@@ -328,8 +329,8 @@ class ShardProcess:
     def _answer_outside(self, message: messages.ToChild) -> Any:
         """Handle a control message that arrives while no script is running, and return the reply.
 
-        First apply the list elements that other shards have moved here, since clients may already
-        have seen those moves complete.
+        First add the list elements that blocked commands such as BLMOVE have sent here from other
+        shards, since clients may already have seen those commands complete.
         """
         self.executor.receive_deliveries()
         return self._on_control(message)
@@ -446,7 +447,7 @@ class ShardProcess:
 
     def _resync(self, message: messages.SyncStep) -> int:
         if message["step"] == "stop-log":
-            self.appendonly.writer.stop()  # the router starts a new one
+            self.appendonly.writer.stop()  # the router starts a new AOF
         keys = self.replica.answer(message)
         if message["step"] == "commit":
             self.saving.loaded, self.saving.expired = self.replica.loaded, 0
@@ -468,7 +469,8 @@ class ShardProcess:
             self.appendonly.ask = self.router.ask if len(topology.shards) > 1 else None
             writer = self.appendonly.writer
             if writer.on and max(writer.history.shards, 1) < len(topology.shards):
-                self.router.report_aof_gap()  # a restart during the resize missed the generation
+                # This shard restarted during the resize and missed the new AOF generation.
+                self.router.report_aof_gap()
             self.config.share_tracking()
         if topology.slots != before.slots:
             self.moving.own(self._slots_of(self.boot.index))
@@ -483,7 +485,7 @@ class ShardProcess:
         return self.port.cluster.moved(slot, owner, session)
 
     def _load_scripts(self, texts: list[bytes], *, flush: bool) -> list[tuple[bytes, bytes]]:
-        """Cache these scripts on this shard, after emptying the script cache if `flush` is set.
+        """Cache the scripts `texts` on this shard, after emptying the cache if `flush` is set.
 
         This applies the SCRIPT LOAD and SCRIPT FLUSH that members of a replication group share.
         Return (digest, b"") for each script that was loaded, and (b"", error) for each that failed.
@@ -516,7 +518,11 @@ class ShardProcess:
         self._set_open_slots(states, closing)
 
     def _set_open_slots(self, states: Sequence[Sequence[int]], closing: int) -> None:
-        """Apply CLUSTER SETSLOT: set the slots that are migrating or importing key by key."""
+        """Apply CLUSTER SETSLOT: set the slots that are migrating or importing key by key.
+
+        `states` is as for `ShardPort.set_open_slots`. `closing` is a slot whose keys are moving
+        back to its owner, or -1.
+        """
         self.moving.open(
             {slot: bool(gives) for node, slot, _, gives in states if node == self.boot.index}
         )

@@ -17,7 +17,7 @@ from shards.keyspace.keyspace import Keyspace
 from shards.memory.heap import allocator_figures
 
 REST: Final = 50
-"""A measurement of the key tables is reused for this many times as long as it took."""
+"""A measurement of the key tables stays cached for this multiple of the time that it took."""
 
 
 class Index(NamedTuple):
@@ -75,7 +75,7 @@ class MemoryStats:
 
 
 def used_memory(executor: Executor) -> int:
-    """The shard's share of INFO's used_memory: its keys, search indexes and tracking table."""
+    """Return the shard's part of INFO's used_memory: keys, search indexes and tracking table."""
     runner = executor.runner
     tracked = int(executor.tracking.figures[-1])
     return runner.keyspace.used_memory + runner.memory_limit.search_bytes + tracked

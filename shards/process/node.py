@@ -30,10 +30,10 @@ logger = logging.getLogger("shardis")
 
 
 class ShardNode:
-    """Connects a shard to the cluster bus, which runs in the router.
+    """Connects a shard to the cluster bus process, by way of the router.
 
-    The bus subscribes to all of the shard's pub/sub messages, over a link like a worker's. So
-    messages for other nodes are treated like those for a worker: they wait for the AOF, are
+    The router subscribes to all of the shard's pub/sub messages, over a connection like a worker's.
+    So messages for other nodes are treated like those for a worker: they wait for the AOF, are
     withdrawn by a rollback, and are dropped if the router falls too far behind.
     """
 
@@ -81,9 +81,9 @@ class ShardNode:
         self._scheduler.serve_more()
 
     def _declares_writes(self, args: list[bytes]) -> bool:
-        """Whether the called script or function declares flags that omit no-writes.
+        """Whether the script or function that `args` calls has declared flags without no-writes.
 
-        False for an unknown script, or one without a shebang.
+        Return False for an unknown script, or one without a shebang.
         """
         return F.WRITE in command_flags([flags_of_call(args, self._scripts.flags_of)])
 

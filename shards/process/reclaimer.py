@@ -22,23 +22,26 @@ from shards.memory.heap import HeapSweep
 
 CHECK_SECONDS: Final = 1.0
 CHECKS_MIN: Final = 3
-"""Consecutive checks that must find excess slack: memory that is reused soon is better kept."""
+"""Consecutive checks that must find excess slack before a sweep; memory may be reused soon."""
 SLACK_BYTES_MIN: Final = 2 << 20
 SLACK_SHARE_MIN: Final = 1 / 16
-"""Slack is excessive once it has grown by both these bytes and this share of the data."""
+"""Slack is excessive once its growth exceeds both SLACK_BYTES_MIN and this share of the data."""
 RETRY_SECONDS: Final = 60.0
-"""Slack that survived a sweep is retried this often: a snapshot may have pinned it."""
+"""The interval between sweeps for slack that survived one: a snapshot may have pinned it."""
 SLICE_SECONDS: Final = 0.00025
 PAUSE_SECONDS: Final = 0.001
 """The work is done in slices, with a pause after each."""
 PASSES_MIN: Final = 4
-"""The first passes merge small gaps, which does not show as progress yet."""
+"""Defragmentation passes that need not show progress: the first ones only merge small gaps."""
 PASSES_MAX: Final = 16
 WASTE_SHARE_MIN: Final = 1 / 32
 PROGRESS_MIN: Final = 0.05
-"""Defragmentation ends when gaps are below this share of the data, or shrink by less in a pass."""
+"""Defragmentation ends when a pass shrinks the gaps by less than this share.
+
+It also ends when the gaps are at most WASTE_SHARE_MIN of the data.
+"""
 CPU_SHARE_MAX: Final = 0.05
-"""Defragmentation then rests until it has averaged this share of a core."""
+"""The next defragmentation waits until the last one has averaged this share of a core."""
 CHUNK_HEADER_BYTES: Final = 8
 
 

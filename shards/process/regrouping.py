@@ -25,7 +25,8 @@ DOCUMENTS_PER_STEP: Final = 5000
 class Regrouping:
     """Moves a shard's keys to their new slots when the key groups change.
 
-    A shard that is forked during a change has no work: it loads keys under the new rules.
+    `record_groups` writes the new key groups to the AOF manifest. A shard that is forked during a
+    change has nothing to move, because it loads its keys under the new rules.
     """
 
     def __init__(

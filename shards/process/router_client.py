@@ -63,7 +63,11 @@ class RouterClient:
         resp: int,
         client: int,
     ) -> bytes:
-        """Run an admin command in the router for a script, blocking until the reply arrives."""
+        """Run an admin command in the router for a script, and block until its raw reply arrives.
+
+        `on_request` handles the router's own requests meanwhile. `client` is the ID of the client
+        that runs the script.
+        """
         assert self.control is not None
         caller = Caller(id=client, name=b"", address="", database=database, resp=resp)
         caller |= {"user": b"default", "monitors": False, "exec": True, "script": True}

@@ -1,4 +1,4 @@
-"""The stats that a shard reports to the control process, and CONFIG RESETSTAT."""
+"""Reports a shard's stats to the control process, and applies CONFIG RESETSTAT."""
 
 from __future__ import annotations
 
