@@ -4,7 +4,7 @@ from shards.keyspace.keyspace import Keyspace
 
 @final
 class LocalExpiry:
-    """The keys with a TTL that a writable replica's own clients have written."""
+    """Expires the keys and hash fields to which a writable replica's own clients gave a TTL."""
 
     def __init__(self, keyspace: Keyspace) -> None: ...
     def __len__(self) -> int: ...

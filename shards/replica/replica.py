@@ -25,7 +25,7 @@ from shards.replica.operands import Operands
 LOAD_STEP_US = 4000
 
 Outcome = tuple[bytes, list[bytes], list[bytes]]
-"""The result of applying a part: exported replies, announcements and failures."""
+"""Replies, unpublished messages and failures of replicated commands; see `run_replicated`."""
 
 
 class ShardReplica:
@@ -64,7 +64,7 @@ class ShardReplica:
     def add_piece(self, offset: int, piece: bytes) -> None:
         """Buffer the chunk at `offset` of a large batch of replicated commands.
 
-        Offset 0 starts a new batch. Raises CommandError if the earlier chunks are gone.
+        Offset 0 starts a new batch. Raises CommandError unless exactly `offset` bytes are buffered.
         """
         if offset == 0:
             self._large_part = Assembly()
@@ -75,8 +75,8 @@ class ShardReplica:
     def apply_pieces(self, length: int, *, is_ordered: bool) -> Outcome:
         """Run the replicated commands that `add_piece` has buffered, and return their outcome.
 
-        With `is_ordered`, events and messages are returned instead of published. Raises
-        CommandError unless exactly `length` bytes are buffered.
+        With `is_ordered`, keyspace events and pub/sub messages are returned instead of published.
+        Raises CommandError unless exactly `length` bytes are buffered.
         """
         part, self._large_part = self._large_part, Assembly()
         if len(part) != length:
@@ -84,7 +84,9 @@ class ShardReplica:
         return run_replicated(self._runner, part, is_ordered)
 
     def stage(self, piece: bytes, *, is_last: bool) -> bool:
-        """Buffer a chunk of a full sync's RDB data, and after the last, load it into staging.
+        """Buffer a chunk of a full sync's RDB data. With `is_last`, load the buffered chunks.
+
+        The keys go into the staging databases, which clients cannot see until the sync commits.
 
         Return True if loading has paused inside a large value; call again with an empty last chunk
         to continue. Raises CommandError: LOADING if the sync was aborted, or an error for invalid
