@@ -1,4 +1,4 @@
-"""Helpers for the commands that recreate a collection in a rewritten AOF."""
+"""Helps to build the commands that recreate a collection in a rewritten AOF."""
 
 from __future__ import annotations
 
