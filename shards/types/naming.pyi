@@ -5,4 +5,7 @@ _T = TypeVar("_T")
 _Args = TypeVarTuple("_Args")
 
 def without_links(encode: Callable[[*_Args], _T], *args: *_Args) -> _T:
-    """Call a function that serializes values, which then leave out their links to other keys."""
+    """Return `encode(*args)`, with references to other keys left out of serialized values.
+
+    DUMP uses this to omit the compaction rules of a time series.
+    """

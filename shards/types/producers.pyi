@@ -1,4 +1,4 @@
-"""The reserved group of idempotent producers; see producers.pxd."""
+"""Defines the reserved consumer group that holds XADD IDMP state; see producers.pxd."""
 
 GROUP: bytes
 COUNTER_BASE: int

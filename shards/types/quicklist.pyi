@@ -1,3 +1,3 @@
-"""A quicklist for the tests; the native API is in quicklist.pxd."""
+"""Exposes the quicklist's invariant check to tests; the native API is in quicklist.pxd."""
 
 def check_quicklist(address: int) -> None: ...
