@@ -27,7 +27,7 @@ class ListView(View):
         """Pop up to `count` elements from either end, outermost first. O(count)"""
 
     def get(self, index: int) -> bytes | None:
-        """The element at an index, from the end if it is negative. O(nodes)"""
+        """Return the element at `index`, as in LINDEX, or None if it is out of range. O(nodes)"""
 
     def range(self, start: int, stop: int) -> list[bytes]:
         """Return the elements from `start` to `stop` inclusive, indexed as in LRANGE. O(result)"""

@@ -17,10 +17,13 @@ def read_id(argument: bytes) -> StreamId | None:
     """Parse `ms-sequence` or `ms` as a stream ID. Return None if it is invalid."""
 
 def strict_id(argument: bytes) -> StreamId:
-    """Like `read_id`, but raises CommandError."""
+    """Parse `ms-sequence` or `ms` as a stream ID. Raises CommandError if it is invalid."""
 
 def interval_start(argument: bytes) -> StreamId:
-    """Like `strict_id`, but also accepts `-`, `+`, and `(` before an ID to exclude."""
+    """Parse the start of an ID range, and return the first ID in it. Raises CommandError.
+
+    Besides an ID, this accepts `-`, `+`, and `(` before an ID to exclude that ID.
+    """
 
 @final
 class StreamView(View):
@@ -71,7 +74,10 @@ class StreamView(View):
     def reply_one(
         self, reply: Reply, low: StreamId = ..., high: StreamId = ..., *, reverse: bool = False
     ) -> bool:
-        """Write the first or last entry of a range. If it is empty, only return False."""
+        """Write the first entry in low..high to `reply`, or the last one if `reverse`.
+
+        Return False, and write nothing, if the range is empty.
+        """
 
     # Groups. O(log n), except for listings. An unknown entries_read is -1 or None.
     # `group_count` and `groups` leave out the reserved group of shards/types/producers.
@@ -85,7 +91,10 @@ class StreamView(View):
     def add_group(self, name: bytes, last_id: StreamId, entries_read: int = -1) -> bool: ...
     def set_group(self, name: bytes, last_id: StreamId, entries_read: int) -> None: ...
     def advance_group(self, name: bytes, id: StreamId) -> bool:
-        """Count an entry as read. Return False unless it is the group's next entry."""
+        """Mark the entry `id` as read by the group `name`, and return True.
+
+        Return False, and change nothing, unless it is the group's next entry.
+        """
 
     def remove_group(self, name: bytes) -> bool: ...
 
@@ -110,7 +119,11 @@ class StreamView(View):
         count: int = 0,
         idle_since_ms: int = ...,
     ) -> list[tuple[StreamId, bytes, int, int]]:
-        """List (id, consumer, delivered_ms, deliveries) for a group, or for one consumer."""
+        """List the pending entries in low..high of a group, or of one of its consumers.
+
+        Each is (id, consumer, delivered_ms, deliveries). Entries last delivered after
+        `idle_since_ms` are left out. At most `count` are returned, unless it is 0.
+        """
 
     def pending_at(self, group: bytes, id: StreamId) -> tuple[bytes, int, int] | None: ...
     def next_pending(self, group: bytes, id: StreamId) -> StreamId | None: ...  # at or after `id`
