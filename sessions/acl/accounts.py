@@ -2,9 +2,10 @@
 
 The router owns the users (router/acl), and sends every change to every process.
 
-A user is [number, name, enabled, nopass, [password hash, ...], [selector, ...], [channel, ...] or
-None], with selectors as for `Permissions.assign`. If the user has lost channels, the last item
-lists the remaining ones, and clients subscribed to any others are disconnected.
+The router sends each user as [number, name, enabled, nopass, password hashes, selectors, channels].
+The number identifies the user in all processes, and the selectors are as for `Permissions.assign`.
+`channels` is None unless the change revokes some of the user's channels. It then lists the channel
+patterns that remain, and clients subscribed to anything else are disconnected.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ SORT_DENIED: Final = b"ERR %b option of SORT denied due to insufficient ACL perm
 
 
 class Client(ClientInfo, Protocol):
-    """A session whose commands are checked."""
+    """The parts of a Session that the ACL checks use."""
 
     @property
     def permissions(self) -> Permissions: ...
@@ -64,8 +65,8 @@ class Account:
     permissions: Permissions
     enabled: bool = True
     nopass: bool = True
-    passwords: tuple[bytes, ...] = ()  # SHA-256 in hexadecimal
-    selectors: Sequence[CompiledSelector] = ((None, None, None, []),)  # as in `permissions`
+    passwords: tuple[bytes, ...] = ()  # SHA-256 hashes, in hexadecimal
+    selectors: Sequence[CompiledSelector] = ((None, None, None, []),)  # input to `permissions`
 
     def accepts(self, password: bytes) -> bool:
         """Whether this password authenticates the user. Hashes are compared in constant time."""
@@ -84,7 +85,8 @@ class Accounts:
         self.by_name: dict[bytes, Account] = {DEFAULT_USER: self.default}
         self.by_number: dict[int, Account] = {DEFAULT_NUMBER: self.default}
         self.denials = Denials()
-        self._logins: dict[int, tuple[int, int, bytes]] = {}  # by slot: client, user, password hash
+        # Session slot -> (client ID, user number, password hash).
+        self._logins: dict[int, tuple[int, int, bytes]] = {}
 
     @property
     def password_required(self) -> bool:
@@ -92,7 +94,10 @@ class Accounts:
         return not (self.default.nopass and self.default.enabled)
 
     def may_listen(self, session: ClientInfo, left: list[bytes]) -> bool:
-        """Whether the channel patterns in `left` permit all of a client's current subscriptions."""
+        """Whether the client's user may still have all of the client's current subscriptions.
+
+        `left` lists the channel patterns that the user is still allowed after an ACL change.
+        """
         if session.subscribed is None:
             return True
         allowed = Permissions(self.table, 0, b"")
@@ -133,21 +138,32 @@ class Accounts:
         return account.permissions
 
     def record_login(self, slot: int, client: int, user: int, password: bytes) -> None:
-        """Remember which password a session has used, for `is_revoked`."""
+        """Remember the hash of the password that a client logged in with, for `is_revoked`.
+
+        `slot` is the session's index in the dispatcher, `client` is the client ID, and `user` is
+        the user's number.
+        """
         if self.by_number[user].nopass:
             self._logins.pop(slot, None)
         else:
             self._logins[slot] = client, user, sha256(password).hexdigest().encode()
 
     def is_revoked(self, slot: int, client: int, user: int) -> bool:
-        """Whether a session logged in with a password that its user no longer accepts."""
+        """Whether a client logged in with a password that its user no longer accepts.
+
+        The arguments are as for `record_login`.
+        """
         login, account = self._logins.get(slot), self.by_number.get(user)
         if login is None or account is None or login[:2] != (client, user):
             return False
         return not account.nopass and login[2] not in account.passwords
 
     def refuse(self, session: Client, command: Command, verdict: int, subject: bytes) -> bytes:
-        """Log the denial of a client's command, and return the error reply."""
+        """Record a denied command in the ACL log, and return the error for the client.
+
+        `verdict` is one of the DENIED_* reasons, and `subject` is the denied key or channel, if
+        any.
+        """
         if verdict == DENIED_COMMAND:
             subject = command.name.lower().encode()
         context = MULTI if session.in_multi else TOPLEVEL
@@ -156,7 +172,7 @@ class Accounts:
         return denial(session.permissions, verdict, command)
 
     def refuse_queued(self, session: Client, command: Command, args: list[bytes]) -> bytes | None:
-        """Recheck a queued command at EXEC. Return the error if it is denied, or else None."""
+        """Recheck a queued command at EXEC. Return the error if the ACL denies it, or else None."""
         verdict, at = session.permissions.verdict(args)
         if verdict == PERMITTED:
             return sort_denial(session.permissions, args)
@@ -179,7 +195,11 @@ class Accounts:
     def refuse_waiting(
         self, number: int, args: list[bytes], client_id: int, session: ClientInfo | None
     ) -> bytes | None:
-        """Recheck a blocked command. Return the error if it is now denied, or else None."""
+        """Recheck a blocked command. Return the error if the ACL now denies it, or else None.
+
+        `number` identifies the user. `session` is None if the client is connected to another
+        process, and the ACL log then identifies the client by `client_id`.
+        """
         command = self.table.table.by_id[self.table.lookup(args)]
         account = self.by_number.get(number)
         if account is None:
@@ -206,7 +226,8 @@ class Accounts:
     ) -> bytes:
         """Log that the ACL denied a script's call of command `id`, and return the error message.
 
-        `caller` is the ID of the command that started the script, such as EVAL.
+        `caller` is the ID of the command that started the script, such as EVAL. `verdict` and
+        `subject` are as for `refuse`, and `client_id` and `session` as for `refuse_waiting`.
         """
         command = self.table.table.by_id[id]
         if verdict == DENIED_COMMAND:
@@ -217,7 +238,7 @@ class Accounts:
         return b"ACL failure in script: " + text
 
     def of(self, number: int) -> Permissions:
-        """Return the permissions of the user with this number. A deleted user has none."""
+        """Return the permissions of the user with this number. A deleted user may run nothing."""
         account = self.by_number.get(number)
         if account is not None:
             return account.permissions
@@ -227,7 +248,7 @@ class Accounts:
 
 
 def denial(permissions: Permissions, verdict: int, command: Command) -> bytes:
-    """The error reply for a command that a user may not run."""
+    """Return the NOPERM error for a denied command. `verdict` is one of the DENIED_* reasons."""
     if verdict == DENIED_KEY:
         return b"NOPERM No permissions to access a key"
     if verdict == DENIED_CHANNEL:
@@ -241,8 +262,9 @@ def denial(permissions: Permissions, verdict: int, command: Command) -> bytes:
 def sort_denial(permissions: Permissions, args: list[bytes]) -> bytes | None:
     """Return the error for a SORT whose BY or GET patterns the user may not use, or None.
 
-    The keys of such patterns depend on the data. Redis reports this denial in order with the syntax
-    errors, so an earlier syntax error is left for SORT to report.
+    Such patterns need read access to all keys, because the keys that they name depend on the data.
+    Redis reports whichever comes first in the arguments, this denial or a syntax error. So after a
+    syntax error this returns None, and SORT itself reports the error.
     """
     if args[0].upper() not in (b"SORT", b"SORT_RO") or permissions.may_read_any_key(args):
         return None

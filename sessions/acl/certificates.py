@@ -1,4 +1,4 @@
-"""tls-auth-clients-user: logs a client in as the ACL user that its certificate names."""
+"""Logs a client in as the ACL user that its TLS certificate names (tls-auth-clients-user)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ def log_in_by_certificate(
 ) -> None:
     """Log the session in as the first enabled user that its verified certificate names.
 
-    If no named user is enabled, only log the denial.
+    `field` is the value of tls-auth-clients-user, which says where the certificate has the names.
+    If it has names but none is an enabled user, record that in the ACL log and leave the session
+    unchanged.
     """
     names = [name.encode() for name in _names(certificate, field)]
     for name in names:
@@ -35,7 +37,11 @@ def log_in_by_certificate(
 
 
 def _names(certificate: Mapping[str, Any], field: str) -> list[str]:
-    """Every URI among the alternative names, or the subject's first common name."""
+    """Return the user names that a certificate offers.
+
+    If `field` is "URI", these are the URIs in subjectAltName. Otherwise the only one is the
+    subject's first common name.
+    """
     if field == "URI":
         return [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     subject = certificate.get("subject", ())

@@ -30,7 +30,7 @@ LUA: Final = "lua"
 SIMILAR_NS: Final = 60_000_000_000
 """Similar denials within this interval are merged into one entry."""
 LOOKED_AT: Final = 10
-"""The number of recent entries that a new one is compared with."""
+"""How many recent entries are searched for one that is similar to a new denial."""
 
 
 @dataclass(slots=True)
@@ -75,7 +75,10 @@ def add(entries: list[Denial], new: Denial, most: int) -> bool:
 
 
 class Denials:
-    """A process's unreported denials, oldest first, up to `entries_max` (acllog-max-len)."""
+    """Collects one process's ACL denials until the router fetches them, and counts them for INFO.
+
+    `entries` has the latest `entries_max` (acllog-max-len) of them, oldest first.
+    """
 
     def __init__(self) -> None:
         self.entries: list[Denial] = []
@@ -92,11 +95,13 @@ class Denials:
         client: ClientInfo | int,
         command: str | None = None,
     ) -> None:
-        """Record a denial. `client` is a client ID if the connection is in another process.
+        """Record a denial.
 
-        `command` overrides the client's last command in the entry.
+        `reason` is a key of REASONS. `context` and `subject` are as in `Denial`. `client` is the
+        session, or only its client ID if the connection is in another process. `command`, if given,
+        is shown as the client's last command.
         """
-        if isinstance(client, int):  # the router fills in the other fields
+        if isinstance(client, int):  # the router adds the other CLIENT LIST fields
             shown = b"id=%d cmd=%b user=%b" % (client, (command or "NULL").encode(), user)
         else:
             shown = client.describe(command)
@@ -112,7 +117,7 @@ class Denials:
         add(self.entries, new, self.entries_max)
 
     def hold(self) -> None:
-        """Buffer new denials in `held` until `settle`, so that they can still be discarded."""
+        """Buffer new denials in `held` until `settle` logs them, so a retry can discard them."""
         self.held = []
 
     def settle(self) -> None:

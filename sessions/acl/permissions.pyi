@@ -10,9 +10,11 @@ DENIED_CHANNEL: Final[int]
 CompiledSelector = tuple[
     bytes | None, list[tuple[bytes, int]] | None, list[bytes] | None, list[tuple[int, bytes]]
 ]
-"""A selector as a bitmap of command IDs, key patterns with their access, and channel patterns.
+"""What an ACL selector allows: (commands, keys, channels, first arguments).
 
-None means all. The last item lists additional allowed (command ID, first argument) pairs.
+Commands are a bitmap of command IDs, keys are (pattern, access flags) pairs, and channels are
+patterns. In these three, None allows everything. The last item lists (command ID, first argument)
+pairs that are allowed in addition, as by the rule +select|0.
 """
 
 class Permissions:
@@ -34,9 +36,16 @@ class Permissions:
         """Deny everything, because the user has been deleted."""
 
     def verdict(self, args: list[bytes]) -> tuple[int, int]:
-        """Check a known command. Return the verdict, and the index of the denied argument."""
+        """Check the command `args`, and return (verdict, index of the denied key or channel).
+
+        The verdict is PERMITTED or a DENIED_* reason. The index is 0 if no key or channel is
+        denied. Raises ValueError for an unknown command.
+        """
 
     def may_read_any_key(self, args: list[bytes]) -> bool:
-        """Whether one selector allows this command and reads of all keys, as SORT BY/GET needs."""
+        """Whether a single selector allows both the command `args` and reading every key.
+
+        SORT needs this for its BY and GET patterns.
+        """
 
     def permits_channel(self, channel: bytes, pattern: bool) -> bool: ...

@@ -1,6 +1,7 @@
-"""rename-command: maps the names that clients use to our command names.
+"""Implements rename-command, by mapping the names that clients use to the original command names.
 
-Both are in upper case. A name that has been renamed away or disabled maps to b"".
+All names are in upper case. The original name of a renamed or disabled command maps to b"", unless
+another command has taken that name.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ class RenameError(Exception):
 def renames_of(lines: Sequence[Sequence[str]], table: CommandTable) -> Renames:
     """Apply rename-command lines in order, and return {name that clients use: original name}.
 
-    Only changed names are included, and one that no longer works maps to b"". Raises RenameError.
+    Each line is (old name, new name). The result has only the names that have changed, and a name
+    that clients can no longer use maps to b"". Raises RenameError.
     """
     originals = {
         command.name: command.name
