@@ -1,1 +1,1 @@
-"""The cluster topology as clients see it, and connections to the targets of MIGRATE."""
+"""Describes the cluster topology to clients, redirects their requests, and sends MIGRATE's keys."""

@@ -1,12 +1,12 @@
 """Describes the cluster topology to clients when each shard is a node with its own port.
 
-The topology consists of the slot owners, and the nodes' addresses and states. Each process has its
-own `Cluster`: a worker for the main port, or a shard for its own port. The nodes are the shards, by
-index. Output uses Redis's formats, which the tests compare with a cluster of redis-servers.
+The topology consists of the slot owners, and the nodes' addresses and states. Every worker has a
+`Cluster` for the main port, and every shard has one for its own port. A node is identified by its
+shard's index. Output uses Redis's formats, which the tests compare with a cluster of redis-servers.
 
 All nodes are on one machine, so a node's address is `cluster-announce-ip`, or else the address that
-the client connected to. Announced ports follow the listening ones: a directive sets the main port,
-and shard i is at that port + 1 + i. TLS clients are given the TLS ports.
+the client connected to. A node's port is the main port plus `Node.port_offset`, which is 1 + i for
+shard i by default. The same offset applies to announced ports. TLS clients are given the TLS ports.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ PORT_MAX: Final = 65535
 LOOPBACK: Final = "127.0.0.1"
 DROPPED: Final = 1
 DROPPED_ANOTHERS: Final = 2
-"""The marks for a slot that a node has dropped: one of its own, or another node's.
+"""Values in the mask of slots that a node has marked as unassigned with CLUSTER DELSLOTS.
 
+DROPPED is for the node's own slots, and DROPPED_ANOTHERS for those of another node.
 See router/control/topology/shard_ports/slot_assignment.py.
 """
 
@@ -51,10 +52,13 @@ class Node:
 
 
 class Cluster:
-    """The nodes, their slots and their state. `settings` is the process's live configuration.
+    """One process's view of the cluster's nodes, with their slots and their state.
 
-    `myself` is the node that answers. On a shard's port (`is_node`), that is the shard. On the main
-    port it is the first node, because a client expects to find "myself" in the list.
+    `nodes` has the fields of a `Node` for each shard. `settings` is the live configuration.
+
+    `is_node` is true if this process answers as a cluster node, as on a shard's own port. `myself`
+    is the index of that node. On the main port it is the first node, because a client expects to
+    find "myself" in the list.
     """
 
     def __init__(
@@ -69,7 +73,7 @@ class Cluster:
         self.settings = settings
         self.myself = myself
         self.is_node = is_node
-        self.ranges: list[tuple[int, int, int]] = []  # (first, last, node), ascending
+        self.ranges: list[tuple[int, int, int]] = []  # (first slot, last slot, owner), sorted
         self.down_since_ms: dict[int, int] = {}
         # This node's CLUSTER SETSLOT states: (slot, peer, True if migrating or False if importing).
         self.open: list[tuple[int, int, bool]] = []
@@ -78,7 +82,7 @@ class Cluster:
     def of_server(cls, settings: Mapping[str, Any]) -> Cluster:
         """Create a Cluster without nodes, for `cluster-member server`.
 
-        In that mode the cluster bus keeps the topology instead.
+        In that mode the whole server is one node, and the cluster bus process keeps the topology.
         """
         return cls((), settings, is_node=True)
 
@@ -104,7 +108,10 @@ class Cluster:
         shards: Iterable[tuple[int, int, bool]],
         now_ms: int,
     ) -> None:
-        """Apply a topology: the slot ranges, and each shard's (index, epoch, up)."""
+        """Update the slot owners, and record which nodes are down.
+
+        `ranges` has (first slot, last slot, owner), and `shards` has (index, epoch, is up).
+        """
         self.ranges = sorted((first, last, shard) for first, last, shard in ranges)
         self.down_since_ms = {
             shard: since for shard, since in self.down_since_ms.items() if shard < len(self.nodes)
@@ -144,7 +151,7 @@ class Cluster:
         return found
 
     def slots_in_state(self, now_ms: int) -> dict[str, int]:
-        """How many slots are assigned, ok, pfail and fail."""
+        """Return the number of slots in each state: assigned, ok, pfail and fail."""
         counts = dict.fromkeys(("assigned", "ok", "pfail", "fail"), 0)
         for first, last, owner in self.ranges:
             state = "ok"
@@ -157,7 +164,7 @@ class Cluster:
     # Addresses
 
     def ip(self, reached: Reached) -> str:
-        """The IP address to announce to this client."""
+        """Return the IP address to announce to the client on the connection `reached`."""
         announced = str(self.settings["cluster-announce-ip"] or "")
         if announced:
             return announced
@@ -168,7 +175,7 @@ class Cluster:
             return self._bound()  # a unix socket has no address
 
     def _bound(self) -> str:
-        """Return the first specific IP in `bind`, for clients that did not connect over IP."""
+        """Return the first non-wildcard IP in `bind`, or else the loopback address."""
         for word in str(self.settings["bind"]).split():
             try:
                 address = ipaddress.ip_address(word.lstrip("-"))
@@ -179,17 +186,20 @@ class Cluster:
         return LOOPBACK
 
     def port(self, node: int, directive: str = "port") -> int:
-        """Return a node's announced "port" or "tls-port", or 0 if it has none."""
+        """Return a node's announced port, or 0 if none. `directive` is "port" or "tls-port"."""
         announced = int(self.settings[f"cluster-announce-{directive}"] or self.settings[directive])
         return announced and announced + self._port_offset(node)
 
     def port_for(self, node: int, reached: Reached) -> int:
-        """Return the node's port for the client's transport, or else its other port."""
+        """Return a node's TLS port for a TLS client, and its plain port for other clients.
+
+        If the node lacks that port, return the other one.
+        """
         plain, secure = self.port(node), self.port(node, "tls-port")
         return (secure or plain) if reached.transport == "tls" else (plain or secure)
 
     def bus_port(self, node: int) -> int:
-        """The port of the cluster bus. Nothing listens there in this version."""
+        """Return the cluster bus port to report for a node. Nothing listens on it."""
         for directive in ("cluster-announce-bus-port", "cluster-port"):
             if self.settings[directive]:
                 return int(self.settings[directive]) + self._port_offset(node)
@@ -203,7 +213,10 @@ class Cluster:
         return str(self.settings["cluster-announce-hostname"] or "")
 
     def endpoint(self, reached: Reached) -> str:
-        """Return the host for a redirection: an IP, a hostname ("?" if unset) or ""."""
+        """Return the host name or IP for redirections, by cluster-preferred-endpoint-type.
+
+        This is "?" if a hostname is preferred but not set, and "" for unknown-endpoint.
+        """
         match self.settings["cluster-preferred-endpoint-type"]:
             case "hostname":
                 return self.hostname() or "?"
@@ -221,7 +234,7 @@ class Cluster:
         return f"ASK {slot} {self.endpoint(reached)}:{self.port_for(target, reached)}".encode()
 
     def require_own(self, names: Iterable[bytes], reached: Reached) -> None:
-        """Raise CommandError unless these shard channels are in one slot that this node owns."""
+        """Raise CommandError unless the shard channels `names` are in one slot that we own."""
         if not self.nodes:  # see of_server
             return
         slots = {key_slot(name) for name in names}
@@ -237,7 +250,7 @@ class Cluster:
     # Formats
 
     def describe(self, node: int, reached: Reached, now_ms: int) -> str:
-        """A node's line of CLUSTER NODES, without the line end."""
+        """Return a node's line of CLUSTER NODES, without the line ending."""
         known = self.nodes[node]
         address = f"{self.ip(reached)}:{self.port_for(node, reached)}@{self.bus_port(node)}"
         if self.hostname():

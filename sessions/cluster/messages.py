@@ -10,5 +10,8 @@ from typing import Final
 BOOT_VIEW: Final = "cluster-view"
 """The key of the SharedView in a starting process's configuration."""
 BATCH_BYTES_MAX: Final = 48 << 20
-"""Limit on the pub/sub messages in one control message. A larger message is dropped."""
+"""The maximum total size of the pub/sub messages that a shard relays in one control message.
+
+A single pub/sub message that is larger is not sent to other nodes.
+"""
 MESSAGE_OVERHEAD_BYTES: Final = 32

@@ -13,7 +13,7 @@ from protocol.version import REPORTED
 from sessions.cluster.view import UNASSIGNED, ClusterView, NodeView, owner_code
 
 COMPARED_SLOTS: Final = 256
-"""Views are compared in blocks, because resharding changes one slot at a time."""
+"""Views are compared in blocks of this many slots, because usually few slots have changed."""
 NOBODY: Final = owner_code(UNASSIGNED)
 NO_CLUSTER: Final = ClusterView(0, [NodeView("", "", "", 0, 0)], NOBODY * SLOTS, -1, [], [], False)
 
@@ -40,16 +40,16 @@ def _script_errors_74(command: str) -> dict[bytes, bytes]:
 
 
 def script_error(refusal: bytes, command: str) -> bytes:
-    """Return the error that a script's call gets in place of the cluster error `refusal`.
+    """Return the error that a script's call of `command` gets for the cluster error `refusal`.
 
-    The returned bytes object is never freed.
+    The returned bytes object is never freed, so C code may keep a pointer to it.
     """
     errors = _script_errors_74(command) if REPORTED.has_74 else _SCRIPT_ERRORS
     return errors.get(refusal, SCRIPT_NOT_LOCAL)
 
 
 class SlotState(IntEnum):
-    """What this node serves in a slot. With UNDECIDED, each request must be checked separately."""
+    """Which commands this node serves in a slot. With UNDECIDED, ask `Routes.refusal` each time."""
 
     UNDECIDED = 0
     OWNED = 1  # serves everything
@@ -57,7 +57,7 @@ class SlotState(IntEnum):
 
 
 class Request(NamedTuple):
-    """A command or an EXEC block, reduced to what routing depends on."""
+    """The properties of a command, or of a MULTI/EXEC block, that decide which node serves it."""
 
     keys: Sequence[bytes]
     writes: bool = False
@@ -78,11 +78,11 @@ class Routes:
         self.importing = dict(view.importing)
 
     def is_open(self, slot: int) -> bool:
-        """Whether the slot is being migrated or imported, so that it matters which keys exist."""
+        """Whether the slot is migrating or importing, so routing depends on which keys exist."""
         return slot in self.migrating or slot in self.importing
 
     def states(self) -> bytes:
-        """The SlotState of each slot."""
+        """Return the SlotState of every slot, one byte each."""
         view = self.view
         if not view.ok:
             return bytes(SLOTS)
@@ -101,8 +101,8 @@ class Routes:
     def reassigned_since(self, before: ClusterView) -> bytes:
         """Return a mask with one byte per slot: 1 if the slot's owner in `before` has lost it.
 
-        Since Redis 7.4, if this replica has changed its primary, all slots that the new primary
-        does not own are marked too.
+        If this node is a replica and has switched to another primary, the mask also marks all slots
+        that the new primary does not own. That applies only if we report Redis 7.4 or later.
         """
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)
@@ -124,9 +124,9 @@ class Routes:
     ) -> bytes | None:
         """Return the redirection or error for a request, or None if this node may serve it. O(keys)
 
-        If `leased` is false, the node's lease has expired and the cluster counts as down. `exists`
-        tells whether a key is here. Without it, all keys are assumed to be, and the caller must ask
-        again with the keys locked.
+        `leased` is false if the lease that the cluster bus process renews has expired. The cluster
+        then counts as down. `exists` tells whether a key is on this node. Without it, all keys are
+        assumed to exist, and the caller must check again once it has locked the keys.
         """
         keys, view = request.keys, self.view
         if not keys:

@@ -1,18 +1,18 @@
 """Shares a cluster node's routing table (ClusterView) in memory, so that a change wakes no process.
 
 Contract
-1. Every publication is a whole view. A reader may skip any number of them, and a process that is
-   restarted needs nothing else.
-2. There is one writer at a time: the router while it applies an assignment (a change of role or
-   slots that the cluster bus has sent it), otherwise the bus process. A writer that dies halfway
-   leaves the previous view in force.
-3. When a slot changes owner, subscriptions to its channels end. A client can subscribe in another
-   node's slot only after ASKING, which sets `asked_for_channel[0]`. Until then, workers are not
-   woken when such a slot changes owner. A subscription that races with the change counts as made
-   after the change.
-4. While `deletions[0]` is not zero, keys are being deleted, and every view goes through the router,
-   which waits for the workers. One of them may be about to send an UNLINK that an older view
-   allowed.
+1. Each update is a complete view. A reader may skip any number of updates, and a restarted process
+   needs only the latest.
+2. There is one writer at a time. It is the router while it applies an assignment (a change of role
+   or slots that the cluster bus has sent it), and otherwise the bus process. If a writer dies
+   halfway, the previous view stays in force.
+3. When a slot changes owner, subscriptions to its shard channels end. A client can subscribe in
+   another node's slot only after ASKING, and doing so sets `asked_for_channel[0]`. Until that flag
+   is set, workers are not woken when a slot moves between other nodes. A subscription that races
+   with the change counts as made after the change.
+4. While `deletions[0]` is not zero, the keys of lost slots are being deleted, and a worker may be
+   about to send an UNLINK that an older view allowed. So every new view then goes through the
+   router, which waits for the workers.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class SharedView:
         self._cached = 0, NO_CLUSTER
         self.version = self._bulletin.version
         self.asked_for_channel = shared_words(1)
-        self.deletions = shared_words(1)  # deletions in progress; started only in an assignment
+        self.deletions = shared_words(1)  # how many are running; only an assignment starts one
 
     def publish(self, view: ClusterView) -> None:
         """Publish a view to all processes. O(slots + nodes)"""

@@ -5,9 +5,9 @@ Contract
 2. `migrate` implements the whole command. It reads the keys from a `Source`, which keeps them
    unchanged until it deletes exactly those that the target has acknowledged.
 3. A connection serves one command at a time. Up to IDLE_MAX idle ones are kept, for IDLE_SECONDS.
-4. All waiting goes through a `Waits`. `LoopWaits` lets the process keep serving. `BlockingWaits`
-   blocks it, for a script running in a shard. The coroutines here await nothing else, so
-   `finish_now` can run them to completion.
+4. All socket I/O goes through a `Waits` object. With `LoopWaits`, the process keeps serving other
+   clients. `BlockingWaits` blocks the process, and is for a script that runs in a shard. The
+   coroutines here then never suspend, so `finish_now` can run them without an event loop.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ IDLE_MAX: Final = 64
 TIMEOUT_MS: Final = 1000  # the default, if the given timeout is not positive
 TIMEOUT_MS_MAX: Final = 1 << 40
 PIECE_BYTES: Final = 64 * 1024
-"""The unit of sending. The timeout applies to each such chunk, and to each reply."""
+"""Data is sent in chunks of this size. MIGRATE's timeout applies to each chunk and each read."""
 LINE_BYTES_MAX: Final = 64 * 1024
 OPTIONS_AT: Final = 6
 
@@ -112,12 +112,15 @@ class Value:
     """A serialized key to send to the target."""
 
     key: bytes
-    expire_ms: int  # Unix time; 0: never
-    payload: bytes | memoryview  # as DUMP gives it
+    expire_ms: int  # Unix time in milliseconds, or 0 if the key has no TTL
+    payload: bytes | memoryview  # in DUMP's format
 
     @classmethod
     def of(cls, key: bytes, dumped: bytes) -> Value:
-        """Build a Value from the output of `dump_to_send` (persistence/rdb/dump). O(1)"""
+        """Build a Value from `dumped`: an 8-byte expiry time, followed by the DUMP payload. O(1)
+
+        This is the format of `dump_to_send` in persistence/rdb/dump.
+        """
         return cls(key, int.from_bytes(dumped[:8], "little"), memoryview(dumped)[8:])
 
 
@@ -125,7 +128,7 @@ class Source(Protocol):
     """Provides the keys that MIGRATE sends."""
 
     async def has_any(self, keys: Sequence[bytes]) -> bool:
-        """Whether any of the keys exists now. This does not count as an access."""
+        """Whether any of the keys exists. The check does not count as an access to them."""
 
     async def read(self, keys: Sequence[bytes], older: bool) -> list[Value]:
         """Serialize the keys that exist. With `older`, use a format that Redis 7.0 reads.
@@ -134,7 +137,7 @@ class Source(Protocol):
         """
 
     async def delete(self, keys: Sequence[bytes]) -> None:
-        """Delete the keys that the target has acknowledged, as one write propagated as DEL."""
+        """Delete the keys that the target has acknowledged, in one write that propagates as DEL."""
 
 
 class Waits(Protocol):
@@ -202,7 +205,10 @@ class BlockingWaits:
 
 
 def finish_now(command: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine to completion. It must never suspend, so it must use `BlockingWaits`."""
+    """Run the coroutine `command` to completion without an event loop, and return its result.
+
+    It must never suspend, so its I/O must use `BlockingWaits`.
+    """
     try:
         command.send(None)
     except StopIteration as done:
@@ -238,11 +244,11 @@ class Target:
         if tls is not None:
             tunnel = Tunnel(tls, self._send, self._receive)
             self._send, self._receive = tunnel.send, tunnel.receive
-        self.database = -1  # the selected database; -1: unknown
+        self.database = -1  # the selected database, or -1 if unknown
         self.older = False  # the target needs Redis 7.0's payload format
         self.idle_since = 0.0
         self.received = bytearray()
-        self.node: bytes | None = None  # its cluster node ID; b"": none, or not disclosed
+        self.node: bytes | None = None  # the cached result of `identify`
 
     async def send(self, requests: Sequence[bytes | memoryview], timeout_ms: int) -> None:
         """Send the requests. Raises Broken."""
@@ -267,7 +273,7 @@ class Target:
         return line.removesuffix(b"\r")
 
     async def identify(self, migration: Migration) -> bytes:
-        """Return the target's cluster node ID, or b"" if it has none. Raises Broken."""
+        """Return the target's cluster node ID, or b"" if CLUSTER MYID fails. Raises Broken."""
         if self.node is None:
             timeout_ms = migration.timeout_ms
             await self.send([*migration.greetings(), encode([b"CLUSTER", b"MYID"])], timeout_ms)
@@ -296,18 +302,22 @@ def pieces(parts: Sequence[bytes | memoryview]) -> Iterator[bytes | bytearray | 
 
 
 class Targets:
-    """One process's pool of connections to MIGRATE targets. `call_later` is the event loop's."""
+    """One process's pool of connections to MIGRATE targets.
+
+    `call_later` is the event loop's method of that name. It schedules the closing of idle
+    connections.
+    """
 
     def __init__(
         self, waits: Waits, call_later: Callable[[float, Callable[[], None]], Any]
     ) -> None:
         self.waits = waits
         self.call_later = call_later
-        self.tls: Callable[[], ssl.SSLContext | None] = lambda: None  # for a new connection
+        self.tls: Callable[[], ssl.SSLContext | None] = lambda: None  # None means plain TCP
         self.idle: list[Target] = []  # least recently used first
 
     def find(self, migration: Migration) -> Target | None:
-        """Return an idle connection to the target without taking it, or None. O(connections)"""
+        """Return an idle connection to the target, or None. It stays in the pool. O(connections)"""
         address = migration.host, migration.port
         return next((one for one in reversed(self.idle) if one.address == address), None)
 
@@ -371,7 +381,7 @@ class Targets:
 
 
 def port_number(text: bytes) -> int:
-    """Parse a port as C's atoi does."""
+    """Parse the leading digits of `text` as a port, like C's atoi. Return 0 if there are none."""
     digits = text.strip()
     end = 0
     while end < len(digits) and digits[end : end + 1].isdigit():
@@ -393,7 +403,10 @@ class Delivery:
         self.error = b""  # the first error that the target returned
 
     async def run(self, values: Sequence[Value]) -> None:
-        """Send the keys, and record the outcome of each. Raises Broken."""
+        """Send the keys, and record the outcome in `arrived` and `error`. Raises Broken.
+
+        Keys whose payload is too new for the target are sent again in Redis 7.0's format.
+        """
         target = self.target
         too_new = await self._exchange(values)
         if too_new:
@@ -402,7 +415,10 @@ class Delivery:
         target.database = -1 if self.error else self.migration.database
 
     async def _exchange(self, values: Sequence[Value]) -> list[bytes]:
-        """Send the keys once. Return those that must be resent in the older format."""
+        """Send the unexpired keys and read the replies.
+
+        Return the keys that must be sent again in the older payload format.
+        """
         target, migration = self.target, self.migration
         requests: list[bytes | memoryview] = []
         greetings = migration.greetings()

@@ -1,4 +1,4 @@
-"""TLS for MIGRATE's connections, when `tls-cluster` is on."""
+"""Wraps MIGRATE's connections in TLS, when `tls-cluster` is on."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ T = TypeVar("T")
 
 
 class Tunnel:
-    """A TLS client over plain send and receive functions, which take a timeout in milliseconds.
+    """A TLS client on top of the plain `send` and `receive` functions of a connection.
 
-    The first call performs the handshake. All failures are OSErrors.
+    Both functions take a timeout in milliseconds. The TLS handshake happens on first use. All
+    failures raise OSError.
     """
 
     def __init__(

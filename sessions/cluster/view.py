@@ -27,11 +27,16 @@ class NodeView(NamedTuple):
 
 
 class ClusterView(NamedTuple):
-    """All that is needed to serve or redirect a command. Nodes are named by index."""
+    """The cluster state that a node needs to serve or redirect a command.
+
+    The fields refer to nodes by their index in `nodes`.
+    """
 
     myself: int
     nodes: list[NodeView]
-    owners: str  # an owner_code per slot: str.translate is fast however fragmented they are
+    # One `owner_code` per slot. As a str, it can be mapped quickly with str.translate, however
+    # fragmented the slot ranges are.
+    owners: str
     primary: int  # the node that we replicate, or -1
     migrating: list[tuple[int, int]]  # slot, target
     importing: list[tuple[int, int]]  # slot, source
@@ -41,7 +46,7 @@ class ClusterView(NamedTuple):
         return ord(self.owners[slot]) - 1
 
     def is_shared(self) -> bool:
-        """Whether another node may hold some keys: it owns slots, or a slot is migrating to it.
+        """Whether another node may hold some keys, because it owns slots or is importing ours.
 
         On a replica, the slots of its own primary do not count.
         """
