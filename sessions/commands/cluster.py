@@ -1,9 +1,9 @@
 """Handles the cluster commands that a process can answer from its own copy of the topology.
 
-When each shard is a cluster node, the commands answer for that node on the shard's own port. On the
-main port, which serves all keys, they answer with the first node as "myself", so that cluster-aware
-clients can use it as a seed. READONLY and ASKING have an effect on the main port only with
-`cluster-member server`.
+When each shard is a cluster node, a shard's own port answers as that node. The main port, which
+serves all keys, answers with the first node as "myself", so that cluster-aware clients can use it
+as a seed. On the main port, READONLY and ASKING have an effect only with `cluster-member server`,
+where the whole server is one node.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def cluster_of(session: Session) -> Cluster:
 
 
 def node_of(cluster: Cluster, name: bytes) -> int:
-    """The index of the node with this id. Raises CommandError."""
+    """Return the index of the node whose ID is `name`. Raises CommandError if there is none."""
     if name not in cluster.by_id:
         raise CommandError(b"ERR Unknown node %s" % quoted(name))
     return cluster.by_id[name]

@@ -1,4 +1,4 @@
-"""Connection commands: PING, ECHO, SELECT, QUIT, RESET, AUTH and HELLO."""
+"""Handles PING, ECHO, SELECT, QUIT, RESET, AUTH, HELLO and ACL WHOAMI."""
 
 from __future__ import annotations
 
@@ -60,7 +60,8 @@ def ping(session: Session, args: list[bytes], reply: Reply) -> None:
     """Return PONG, or the given message. O(1)."""
     if len(args) > 2:
         raise wrong_count(b"ping")
-    if getattr(session, "subscribes", False) and session.resp == 2:  # scripts have no session
+    # In a script, `session` is a ScriptSession (lua/session.py), which never subscribes.
+    if getattr(session, "subscribes", False) and session.resp == 2:
         reply.array(2)
         reply.bulk(b"pong")
         reply.bulk(args[1] if len(args) == 2 else b"")
@@ -138,8 +139,8 @@ def acl_whoami(session: Session, args: list[bytes], reply: Reply) -> None:
 def hello(session: Session, args: list[bytes], reply: Reply) -> None:
     """Select the protocol version, and describe the server. O(1).
 
-    Everything is checked before anything is changed: a bad name leaves the protocol as it was.
-    Authentication comes before the other changes, as its failure ends the command.
+    All options are validated first, so an invalid client name leaves the protocol unchanged.
+    Authentication comes next, so that a wrong password changes nothing either.
     """
     version = session.resp
     if len(args) > 1:
@@ -191,7 +192,10 @@ def hello(session: Session, args: list[bytes], reply: Reply) -> None:
 
 
 def _authenticate(session: Session, user: bytes, password: bytes, word: bytes) -> None:
-    """Authenticate as a user, or raise. `word` is the command's name, for the ACL log."""
+    """Log the session in as `user`, or record the failure in the ACL log and raise CommandError.
+
+    `word` is the name of the command, AUTH or HELLO, as the client sent it.
+    """
     permissions = session.accounts.authenticate(user, password)
     if permissions is None:
         context = MULTI if session.in_multi else TOPLEVEL

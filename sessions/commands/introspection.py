@@ -1,4 +1,4 @@
-"""COMMAND and TIME, which a session answers without asking another process."""
+"""Handles COMMAND and TIME, which a session answers without asking another process."""
 
 from __future__ import annotations
 
@@ -219,7 +219,8 @@ def _filter(kind: bytes, value: bytes) -> Callable[[Command], bool]:
 def _called(session: Session, call: list[bytes]) -> Command | None:
     """Return the command or subcommand that the arguments `call` would run, or None if unknown.
 
-    A container such as CONFIG resolves by itself, but the spelling "config|get" does not.
+    A container such as CONFIG is returned itself if `call` has no subcommand. The spelling
+    "config|get" is unknown here, because a client cannot run it.
     """
     if b"|" in call[0]:
         return None

@@ -1,7 +1,7 @@
-"""The subscribe and unsubscribe commands. PUBLISH is in shards/commands.
+"""Handles the subscribe and unsubscribe commands. PUBLISH is in shards/commands/pubsub.py.
 
 The handlers update the session's subscriptions and write the confirmations. Their caller notifies
-the shards (`Subscriptions.announce`), and sends the reply once they have acknowledged.
+the shards (`Subscriptions.announce`), and sends the reply once the shards have acknowledged that.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""REPLCONF, with which a replica describes itself before it sends PSYNC."""
+"""Handles REPLCONF, with which a replica describes itself before it sends PSYNC."""
 
 from __future__ import annotations
 
@@ -24,22 +24,26 @@ NOT_A_FLAG: Final = b"ERR value is out of range, value must between 0 and 1"
 
 @dataclass(slots=True)
 class Handshake:
-    """A connection's replication options, as set by REPLCONF or by connecting to primary-port."""
+    """A connection's replication options, as set by REPLCONF.
+
+    It also records whether the client came through primary-port, where a replica relays its clients
+    to the primary.
+    """
 
     ip: str = ""
     port: int = 0
-    eof: bool = False  # it accepts an RDB of unknown length
+    eof: bool = False  # the replica accepts an RDB of unknown length
     psync2: bool = False
     sync: bool = False  # its acknowledgements count for min-sync-replicas
-    json_rules: bool = False  # it accepts a line with those of our primary before PSYNC's reply
+    json_rules: bool = False  # it accepts our primary's JSON flags before the reply to PSYNC
     rdb_only: bool = False
     only_functions: bool = False
-    is_backup: bool = False  # shardctl backup --follow
+    is_backup: bool = False  # the peer is `shardctl backup --follow`
     kind: str = "replica"  # its type in CLIENT LIST, once it is a replication link
     on_primary_port: bool = False
-    relayed_for: str = ""  # the client's address, as a relay claims it
-    relayed_by: str = ""  # that relay's ID
-    relay_id: str = ""  # a replica's own
+    relayed_for: str = ""  # a relayed client's address, as reported by the relaying replica
+    relayed_by: str = ""  # the relaying replica's `relay_id`
+    relay_id: str = ""  # the ID that this replica sends with the clients that it relays
 
     @property
     def is_replica(self) -> bool:
@@ -85,7 +89,7 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 if not RELAY_ID.fullmatch(value):
                     raise CommandError(SYNTAX)
                 handshake.relay_id = value.decode()
-            case b"shape":  # router/control/shape/following
+            case b"shape":  # the shard count and key groups: router/control/shape/following
                 reply.array(2)
                 reply.integer(cast("int", session.settings.get("shards", 1)))
                 reply.bulk(active_groups().encode().encode())

@@ -1,4 +1,7 @@
-"""SCRIPT DEBUG, which applies to the client's next script (router/worker/scripts/debugging)."""
+"""Handles SCRIPT DEBUG, which applies to the client's next script.
+
+The debugger is in router/worker/scripts/debugging.
+"""
 
 from __future__ import annotations
 

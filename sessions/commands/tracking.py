@@ -1,7 +1,7 @@
-"""CLIENT TRACKING and related commands, which configure client-side caching.
+"""Handles CLIENT TRACKING and related commands, which configure client-side caching.
 
-See sessions/push/tracking.pxd. The process that serves the session (its host) locates the REDIRECT
-client before the handler runs, and notifies the shards afterwards (sessions/host/barriers).
+See sessions/push/tracking.pxd. `Barriers.track` (sessions/host/barriers) locates the REDIRECT
+client before the handler runs, and notifies the shards afterwards.
 """
 
 from __future__ import annotations
@@ -54,7 +54,10 @@ OWN = F.NOSCRIPT | F.LOADING | F.STALE
 
 
 def redirections(args: Sequence[bytes]) -> list[int]:
-    """Return the IDs after REDIRECT in a CLIENT TRACKING, which the host must locate first."""
+    """Return the client IDs that follow REDIRECT in the arguments of a CLIENT TRACKING.
+
+    These clients must be located before the handler runs.
+    """
     numbers = (
         parse_int64(args[at + 1])
         for at in range(3, len(args) - 1)
@@ -188,7 +191,7 @@ def client_trackinginfo(session: Session, args: list[bytes], reply: Reply) -> No
 
 
 def redirection_of(session: Session) -> int:
-    """Return CLIENT GETREDIR's value: the target's ID, 0 without one, or -1 if not tracking."""
+    """Return the REDIRECT client's ID, 0 without a redirect, or -1 if tracking is off."""
     if session.tracker is None or "on" not in session.trackers.flags_of(session):
         return NOT_TRACKING
     return session.tracker.redirect

@@ -1,8 +1,8 @@
 """Handles the parts of MULTI, EXEC, DISCARD and WATCH that need only the client's session.
 
-The queue is in sessions/buffers/queue. The session runs MULTI and EXEC in Cython where it can. The
-process that serves the session (its host) handles WATCH, and any EXEC that one shard cannot run
-alone.
+The command queue is in sessions/buffers/queue, and sessions/core/multi has the fast paths. The
+process that serves the session (its host) handles WATCH, and any EXEC that a single shard cannot
+run.
 """
 
 from __future__ import annotations
