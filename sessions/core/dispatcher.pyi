@@ -7,12 +7,15 @@ from sessions.core.session import DispatcherBase, Session
 from sessions.stats.slowlog import Monitor
 
 SHARD_AWAY: int
-"""Slot state for `hold_slots`: the shard is restarting, so even publishing is paused."""
+"""Marks a slot in `hold_slots` whose shard is restarting. This pauses all pub/sub commands too."""
 WRITES_HELD: int
-"""Slot state for `hold_slots`: writes are paused, but reads are allowed."""
+"""Marks a slot in `hold_slots` whose writes are paused, while reads are allowed."""
 
 class Dispatcher(DispatcherBase):
-    """Routes the commands of one process's sessions. `host` implements the slow paths."""
+    """Routes the commands of one process's sessions.
+
+    Commands that need the router or several shards go to `host` (sessions/host/barriers).
+    """
 
     @property
     def sessions(self) -> list[Session | None]: ...
@@ -35,7 +38,14 @@ class Dispatcher(DispatcherBase):
         loads_async: bool = False,
         loads_briefly: bool = False,
     ) -> None:
-        """Refuse most commands while loading, and refuse writes with `writes` unless it is b""."""
+        """Set which commands the clients of this process are refused.
+
+        `loading` refuses commands without the LOADING flag, and `loads_async` those with
+        NO_ASYNC_LOADING. With `loads_briefly`, commands wait instead of getting a LOADING error.
+
+        `writes`, `data` and `ping` are the errors for writes, for commands without the STALE flag,
+        and for PING. b"" allows those commands.
+        """
     def disconnect_writers(self) -> int: ...
     def set_output_limits(self, limits: Iterable[Sequence[int]]) -> None: ...
     def disconnect_if_blocked(self, session: Session) -> None: ...

@@ -1,1 +1,1 @@
-"""Limits the replay of missed messages. It has no Python interface."""
+"""Limits which missed pub/sub messages a new subscriber is sent. It has no Python interface."""

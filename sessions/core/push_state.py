@@ -1,4 +1,4 @@
-"""The state that a session holds for CLIENT TRACKING and MONITOR."""
+"""Defines the state that a session keeps for CLIENT TRACKING and MONITOR."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 Send = Callable[[bytes], bool]
-"""Sends an invalidation's payload to the redirect target. Returns False if it has disconnected."""
+"""Sends an invalidation's payload to the REDIRECT target. Returns False if the target is gone."""
 
 
 class Tracker:

@@ -17,7 +17,7 @@ from sessions.stats.slowlog import Monitor
 
 @type_check_only
 class _Subscriptions(Protocol):
-    """The pub/sub registry that a host plugs in: sessions.push.subscriptions."""
+    """One process's pub/sub registry, which sessions.push.subscriptions implements."""
 
     gathers: bool
     def change(self, session: Session, word: bytes, names: list[bytes], reply: Reply) -> None: ...
@@ -37,7 +37,7 @@ class _Subscriptions(Protocol):
 
 @type_check_only
 class _Trackers(Protocol):
-    """The tracking registry that a host plugs in: sessions.push.tracking."""
+    """One process's CLIENT TRACKING registry, which sessions.push.tracking implements."""
 
     routes: dict[int, Send]
     def set(self, session: Session, flags: Iterable[str], tracker: Tracker) -> None: ...
@@ -57,12 +57,15 @@ class Session:
 
     These handlers run in the process that owns the connection, in request order, so their changes
     apply to later commands in the same pipeline.
+
+    An internal session has no client. The server uses it to send its own commands to the shards. A
+    barrier is a command that must finish before the client's next one starts.
     """
 
     @property
     def slot(self) -> int: ...  # its index in the dispatcher's session table
-    gathers_scripts: bool  # one shard could run the next script, but not the following ones
-    waits_for_keys: bool  # blocked on keys of several shards; set by `begin_waiting`
+    gathers_scripts: bool  # batch the next script with the pipelined scripts that follow it
+    waits_for_keys: bool  # blocked on keys of several shards, or in WAIT or WAITAOF
     def begin_waiting(self) -> None: ...
 
     id: int  # CLIENT ID, unique in the server
@@ -82,7 +85,7 @@ class Session:
     created_ms: int
 
     @property
-    def now_us(self) -> int: ...  # Unix epoch
+    def now_us(self) -> int: ...  # the current Unix time in microseconds
     @property
     def databases(self) -> int: ...
     @property
@@ -90,7 +93,7 @@ class Session:
     @property
     def cluster(self) -> Cluster | None: ...  # None: cluster mode is off
     def close_after_reply(self) -> None: ...
-    subscribed: _Subscribed | None  # None without subscriptions
+    subscribed: _Subscribed | None  # None before the first subscription, and after RESET
     @property
     def subscriptions(self) -> _Subscriptions | None: ...  # the process-wide registry
     @property
@@ -116,13 +119,16 @@ class Session:
     def take_queue(
         self,
     ) -> tuple[list[tuple[int, list[bytes]]], dict[tuple[int, bytes], int]]:
-        """End MULTI. Return the queued commands as (id, arguments), and the watched keys."""
+        """End MULTI and WATCH, and return the queued commands and the watched keys.
+
+        Each command is (command ID, arguments). The keys are in the format of `watched`.
+        """
     def run_inside(self, id: int, arguments: list[bytes]) -> bytes:
-        """Run a SESSION command inside EXEC, and return its raw reply."""
+        """Run the handler of command `id` on this session, as EXEC does. Return its raw reply."""
     # Client-side caching
     tracker: Tracker | None  # None if tracking was never enabled
     tracks: bool  # the keys that the next command reads are tracked
-    behalf: int  # internal sessions: the client that it runs for, or 0
+    behalf: int  # internal sessions: the ID of the client whose commands it runs, or 0
     @property
     def trackers(self) -> _Trackers: ...
     # SCRIPT DEBUG
@@ -130,15 +136,15 @@ class Session:
     def can_debug(self) -> bool: ...  # this process can debug scripts
     @property
     def debugs(self) -> int: ...  # the mode last set by `debug_scripts`
-    def debug_scripts(self, how: int) -> None: ...  # 0: off; 1: roll back changes; 2: keep them
-    reader: Any  # consumes input during a barrier, and is notified by `wake`; or None
+    def debug_scripts(self, how: int) -> None: ...  # 0: NO; 1: YES (roll back); 2: SYNC (commit)
+    reader: Any  # the script debugger or other input consumer during a barrier, or None
     def take_input(self) -> bytes: ...
     def release_pushes(self) -> None: ...
     def say(self, data: bytes) -> None: ...  # send data before the running barrier's reply
     # Replication
     handshake: Any  # sessions.commands.replication.Handshake, or None
     @property
-    def is_link(self) -> bool: ...  # to a replica or the primary
+    def is_link(self) -> bool: ...  # a replication connection to a replica or the primary
     def become_link(self) -> None: ...
     def touch(self) -> None: ...
     # MONITOR
@@ -164,7 +170,7 @@ class Session:
     def no_touch(self) -> bool: ...
     @no_touch.setter
     def no_touch(self, value: bool) -> None: ...
-    transaction: tuple[int, int, int] | None  # internal sessions: id, number, time in ms
+    transaction: tuple[int, int, int] | None  # internal sessions: (ID, number, time in ms)
     def set_replies(self, wanted: bool) -> None: ...  # CLIENT REPLY ON or OFF
     def skip_next_reply(self) -> None: ...
     def ask(self) -> None: ...  # ASKING: the next command may use an importing slot
@@ -185,7 +191,7 @@ class Session:
     @property
     def blocked(self) -> bool: ...  # the last command is blocked in a shard
     @property
-    def paused(self) -> bool: ...  # the next command is waiting for CLIENT PAUSE to end
+    def paused(self) -> bool: ...  # the next command waits for a client or slot pause to end
     @property
     def closing(self) -> bool: ...
     def describe(self, command: str | None = None) -> bytes: ...
@@ -194,7 +200,7 @@ class Session:
     def evict(self) -> None: ...  # disconnect because of maxmemory-clients
     def close_over_limit(self) -> bool: ...  # close if over the output buffer limit
 
-    # For hosts and for drivers in Python
+    # For the process that serves the session (its host), and for I/O drivers written in Python
     driver: Any
     run_flags: int  # envelope.RunFlag for the commands being parsed
     run_user: int  # internal sessions: the number of the ACL user to run as
@@ -211,7 +217,7 @@ class Session:
     def unanswered(self) -> int: ...
     transport: str  # "tcp", "tls" or "unix"; "" for internal sessions
     @property
-    def ended(self) -> bool: ...  # input has ended and all replies are sent: close it
+    def ended(self) -> bool: ...  # the session is finished, so close its connection
     def push(self, data: bytes) -> None: ...
     def forget_input(self) -> None: ...
     def put_back(self, data: bytes) -> None: ...  # return unexecuted commands to the input
