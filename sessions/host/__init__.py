@@ -1,1 +1,1 @@
-"""Provides what every process with clients needs: deferred commands, client limits and draining."""
+"""Provides what every process with clients needs: slow-path commands, pauses and draining."""

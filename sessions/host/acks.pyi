@@ -29,10 +29,17 @@ class Acks(WaitLink):
     def unblock(self, session: Session, error: bool) -> bool: ...
     def ensure_link(self) -> None: ...
     def report_confirmations(self, worker: int, on_confirmed: Callable[[bool], None]) -> None:
-        """The callback's argument says whether the lease or the number of replicas has changed."""
+        """Register `on_confirmed` for the replicator's min-sync-replicas notifications to `worker`.
+
+        Its argument is true if the lease or the number of replicas has changed, and false if
+        replicas have only confirmed more writes.
+        """
 
     def read_directly(self, poller: Poller) -> None:
-        """Bypass the event loop for the current link's input, if there is one."""
+        """Read the connection to the replicator through `poller`, bypassing the event loop.
+
+        Do nothing if there is no connection yet.
+        """
 
     def nudge(self) -> None:
-        """Have the replicator look for unconfirmed writes."""
+        """Wake the replicator, so that it looks for writes that no replica has confirmed yet."""

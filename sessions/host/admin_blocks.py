@@ -21,14 +21,15 @@ ABORTED: Final = b"EXECABORT Transaction discarded because of: "
 ABOUT_THE_CALLER: Final = frozenset({"WAIT", "WAITAOF"})
 """Admin commands that need no isolation, since they only report on the client's earlier writes.
 
-Some clients put one in every MULTI block.
+Some clients add such a command to every MULTI block.
 """
 
 
 class Grant(TypedDict):
-    """The router's answer to an EXEC that asks for exclusive use of the server.
+    """The router's reply to an EXEC that asks for exclusive use of the server.
 
-    If it is neither granted nor an error, the EXEC must go through admission again.
+    If `granted` is false and `error` is empty, the EXEC must repeat its admission checks (see
+    `Readmit`).
     """
 
     granted: bool
@@ -39,9 +40,10 @@ class Grant(TypedDict):
 async def isolated(
     router: ControlLink[ToRouter] | None, clients: ClientControl, session: Session
 ) -> AsyncIterator[None]:
-    """Keep other clients paused during the `with` block, if the EXEC's admin commands require it.
+    """Keep other clients paused during the `with` block, if the session's EXEC has admin commands.
 
-    Raises CommandError if the router refuses, or Readmit if the EXEC must be admitted again.
+    Raises CommandError if the router refuses, or Readmit if the EXEC must repeat its admission
+    checks.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:

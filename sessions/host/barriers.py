@@ -1,7 +1,7 @@
-"""Runs the commands that a client must wait for (barriers), and flushes output between ticks.
+"""Runs the commands that a process cannot answer by itself, while their clients wait.
 
-A barrier is a command that its process cannot answer immediately by itself, because it needs the
-router or several shards. Its session waits while `Barriers` runs it as a task. Each kind of process
+Such a command, called a barrier, needs the router or several shards. `Barriers` runs it in the
+background, and the client's next command starts only after it has finished. Each kind of process
 that serves sessions (a host; see sessions/core/dispatcher) subclasses `Barriers`.
 """
 
@@ -35,7 +35,7 @@ from sessions.push.redirects import WAIT_SECONDS_MAX, RedirectLinks
 logger = logging.getLogger("shardis")
 
 SYNCS = frozenset({"SYNC", "PSYNC"})
-"""The router accepts these by replying with the path of the replicator's socket."""
+"""The router accepts these commands by replying with the path of the replicator's socket."""
 
 NOT_INSIDE = b"-ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client\r\n"
 
@@ -53,7 +53,7 @@ class Rejected(CommandError):
 class Barriers:
     """Runs barrier commands: those that need the router or several shards, while the client waits.
 
-    Subclasses set `dispatcher`, `reactor`, `monitors` and `control`.
+    Subclasses set `dispatcher`, `reactor`, `clients`, `monitors` and `control`.
     """
 
     dispatcher: Dispatcher
@@ -61,7 +61,7 @@ class Barriers:
     clients: ClientControl
     monitors: Monitors
     control: ControlLink[ToRouter] | None = None  # to the router
-    node: int | None = None  # the shard whose own port this is
+    node: int | None = None  # the shard's index, if this process is a shard with its own port
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -69,7 +69,8 @@ class Barriers:
         self.targets = Targets(LoopWaits(loop), loop.call_later)  # MIGRATE's connections
         self.acks = Acks(loop, self._locate_replicator, lambda: self.reactor.flush_sessions())
         self.redirects = RedirectLinks(loop, self._redirections_broken, self.hear_shards)
-        self.executed_ns: dict[Session, int] = {}  # `ask_shards` may report its time here
+        # `ask_shards` may store a command's execution time here, excluding the time spent waiting.
+        self.executed_ns: dict[Session, int] = {}
         self.flush_due = False
 
     async def ask_router(
@@ -77,8 +78,8 @@ class Barriers:
     ) -> bytes:
         """Run an ADMIN command in the router, and return its raw reply.
 
-        `in_exec` means that an EXEC is running it, and holds its transaction's locks. `resp`
-        overrides the client's protocol version, as a script may.
+        `in_exec` means that the command is part of an EXEC that holds its locks. `resp`, unless 0,
+        overrides the client's protocol version, as a script can.
         """
         caller: Caller = {
             "id": session.id,
@@ -108,7 +109,8 @@ class Barriers:
     def begin_wait(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a WAIT, bypassing the router if possible.
 
-        The router is needed only to produce errors, and to locate the replicator process.
+        The router is needed only to produce errors, and to locate the replicator process, which
+        counts the replicas' acknowledgements.
         """
         if not session.settings.get("replicaof") and self.acks.bypass_router(session, args):
             self.dispatcher.count_call(session, command.id, 0, args, b"")
@@ -135,18 +137,21 @@ class Barriers:
         raise NotImplementedError
 
     def declared_flags(self, session: Session, calls: list[list[bytes]]) -> int | None:
-        """Return the combined flags that these scripts or functions declare.
+        """Return the combined command flags of the scripts or functions that `calls` invoke.
 
-        WRITE and DENYOOM are set if any declares them, and STALE if all do. Return None if a lookup
-        is needed first: the caller postpones the session, which is resumed afterwards.
+        Each call is the arguments of an EVAL, EVALSHA or FCALL. WRITE and DENYOOM are set if they
+        apply to any script, and STALE if it applies to all.
+
+        Return None if a script must be looked up first. The caller then pauses the session, which
+        is resumed after the lookup.
         """
         raise NotImplementedError
 
     def only_reads(self, args: list[bytes]) -> bool:
         """Whether an EVAL, EVALSHA or FCALL calls a script that declares no-writes.
 
-        This is asked while writes are paused. If the script must be looked up first, the answer is
-        False, and the paused clients are checked again once it is known.
+        This is called while writes are paused. If the script must be looked up first, return False.
+        The paused clients are checked again if it then turns out to be read-only.
         """
         raise NotImplementedError
 
@@ -182,7 +187,7 @@ class Barriers:
         self, session: Session, command: Command, args: list[bytes]
     ) -> bytes:
         """Like `subscribe`, but inside an EXEC. Returns the raw reply."""
-        if command.name == "SSUBSCRIBE":  # as in Redis, the others are allowed
+        if command.name == "SSUBSCRIBE":  # as in Redis, other pub/sub commands are allowed
             return NOT_INSIDE
         subscriptions = self.dispatcher.subscriptions
         reply = session.run_inside(command.id, args)
@@ -254,7 +259,7 @@ class Barriers:
         self.schedule_flush()
 
     def resubmit(self, session: Session, args: list[bytes]) -> None:
-        """Put an unexecuted command back in the input, to be admitted and routed again."""
+        """Put an unexecuted command back in the session's input, to be checked and routed again."""
         aliases = {name: alias for alias, name in (session.renames or {}).items()}
         session.put_back(encode([aliases.get(args[0].upper(), args[0]), *args[1:]]))
         if session.run_flags & REPLY_OFF:
@@ -299,7 +304,8 @@ class Barriers:
     ) -> bytes:
         """Run CLIENT TRACKING, and return its raw reply once the shards have been updated.
 
-        If `tell` is given, it is called to update the shards instead of `tell_wanted`.
+        The shards are updated only if this process's clients need different invalidations than
+        before. `tell` does that if it is given, and `tell_wanted` otherwise.
         """
         trackers = self.dispatcher.trackers
         routes = {client: await self.route_to(client, session.id) for client in redirections(args)}
@@ -313,10 +319,10 @@ class Barriers:
         return reply
 
     async def hear_shards(self) -> None:
-        """Wait for all messages that earlier requests made the shards send to this process."""
+        """Wait until all invalidations that the shards have sent so far have arrived here."""
 
     async def _receive_invalidations(self, session: Session) -> None:
-        """Wait up to WAIT_SECONDS_MAX for a client's pending invalidations.
+        """Wait up to WAIT_SECONDS_MAX for a client's pending invalidations, before answering PING.
 
         The limit keeps PING usable as a liveness check when a process is slow.
         """
@@ -340,9 +346,10 @@ class Barriers:
         raise NotImplementedError
 
     async def route_to(self, client: int, origin: int) -> Send | None:
-        """Return a function that sends invalidations for client `origin` to its REDIRECT `client`.
+        """Return a function that sends invalidations to the REDIRECT target with ID `client`.
 
-        Return None if `client` does not exist or cannot be reached.
+        `origin` is the ID of the tracking client. Return None if the target does not exist or
+        cannot be reached.
         """
         trackers = self.dispatcher.trackers
         for target in sessions_of(self.dispatcher):
@@ -354,7 +361,10 @@ class Barriers:
         return None if link is None else partial(link.add, client, origin)
 
     async def find_client(self, client: int) -> str | None:
-        """Return the invalidation socket of a client in another process, or None if unknown."""
+        """Ask the router for the Unix socket that accepts redirected invalidations for `client`.
+
+        Return the socket's path, or None if no process has a client with this ID.
+        """
         assert self.control is not None
         path: str | None = await self.control.request({"op": "find-client", "id": client})
         return path
@@ -367,9 +377,10 @@ class Barriers:
         self.schedule_flush()
 
     def schedule_flush(self) -> None:
-        """Schedule one flush of queued output, at the end of this event loop iteration.
+        """Schedule one flush of the sessions' queued output, as soon as the event loop is free.
 
-        This is for output that was queued outside the reactor's own cycle.
+        Call this after queuing output from a task or callback. The reactor flushes by itself only
+        when it handles socket events.
         """
         if not self.flush_due:
             self.flush_due = True

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 POLL_SECONDS: Final = 0.001
 EXCLUSIVE: Final = "exclusive"
-"""The pause while an EXEC with admin commands runs: router/control/clients/admin_blocks."""
+"""The pause mode while an EXEC with admin commands runs (router/control/clients/admin_blocks)."""
 FENCE: Final = "fence"
-"""Like "write", but PUBLISH is not paused."""
+"""A pause mode like "write", except that PUBLISH is allowed."""
 PAUSE_MODES: Final = ("", FENCE, "write", "all", EXCLUSIVE)  # each forbids more than the last
 DESCRIBING_SECONDS: Final = 0.003
 """The time slice for building CLIENT LIST, after which other work gets to run."""
@@ -42,9 +42,9 @@ FACTS: Final[dict[str, Callable[[Session], Any]]] = {
 
 
 class Readmit(Exception):
-    """A command has not started, and must go through the admission checks again.
+    """A command has not started, and must repeat the admission checks that precede every command.
 
-    The conditions under which it was admitted, such as a client pause, may have changed.
+    The conditions that it passed may have changed. For example, a client pause may have begun.
     """
 
 
@@ -63,9 +63,9 @@ def sessions_of(dispatcher: Dispatcher) -> Iterator[Session]:
 async def describe_clients(
     dispatcher: Dispatcher, kind: str | None = None, ids: Iterable[int] | None = None
 ) -> list[list[Any]]:
-    """Return [id, CLIENT LIST line] for each client, filtered by kind or IDs. O(clients).
+    """Return [id, CLIENT LIST line] for each client, filtered by type (`kind`) or IDs. O(clients).
 
-    It yields to the event loop regularly.
+    Yield to the event loop every DESCRIBING_SECONDS, so that other clients are still served.
     """
     wanted = None if ids is None else frozenset(ids)
     found = [
@@ -122,7 +122,10 @@ def _matches(session: Session, filters: dict[str, Any], caller: int) -> bool:
 
 
 def send_here(trackers: Trackers, target: Session, payload: bytes | None) -> bool:
-    """Deliver a redirected invalidation to a local client. Return False if it has closed."""
+    """Deliver a redirected invalidation to the local client `target`, unless it has disconnected.
+
+    A `payload` of None invalidates all keys. Return whether the invalidation was delivered.
+    """
     if target.closed:
         return False
     if payload is None:  # all keys
@@ -134,8 +137,8 @@ def send_here(trackers: Trackers, target: Session, payload: bytes | None) -> boo
 class ClientControl:
     """Handles the router's messages about this process's clients, such as list, kill and pause.
 
-    `flush` sends output that was queued outside the reactor. `barriers` returns the tasks that are
-    currently running client commands on other processes.
+    `flush` sends the sessions' queued output. `barriers` returns the tasks that are running
+    commands on the shards, which a pause must wait for.
     """
 
     def __init__(
@@ -149,21 +152,21 @@ class ClientControl:
         self.loop = loop
         self.flush = flush
         self.barriers = barriers
-        self.has_batches = False  # batches are in flight, and may hand commands to tasks
-        self.settling = 0  # while not 0, no command may join a batch
+        self.has_batches = False  # cross-shard batches are in flight, and may start tasks
+        self.settling = 0  # `settle` calls waiting for batches; no command may join one meanwhile
         self.mode = ""  # the current pause mode
         self._pauses_ended = 0
-        self.admin_blocks: set[Any] = set()  # the tasks that wait for the router's permission
+        self.admin_blocks: set[Any] = set()  # EXEC tasks waiting for an EXCLUSIVE pause
         self._before_block: tuple[str, list[Session], frozenset[Session]] = "", [], frozenset()
         self.timer: asyncio.TimerHandle | None = None
         self.redirect_listener = RedirectListener(loop, self._deliver_redirected)
         self.found: dict[int, Session] = {}  # caches `find`
         # (EVALSHA or FCALL, script) -> whether it declares no-writes. Cached for the current pause.
         self.readers: dict[tuple[bytes, bytes], bool] = {}
-        # While slots are held for a migration, new multi-shard commands wait for this event.
+        # While slots are paused for a migration, new multi-shard commands wait for this event.
         self.released: asyncio.Event | None = None
         self.held: bytes | None = None
-        self.begun: frozenset[Any] = frozenset()  # exempt tasks, which started before the hold
+        self.begun: frozenset[Any] = frozenset()  # tasks that predate `hold`, and may continue
         self.waiting: set[Any] = set()  # the tasks waiting for `released`
         self.heard: asyncio.Event | None = None  # see `_hear_shards`
         self.on_held: Callable[[bytes | None], None] = lambda slots: None
@@ -225,7 +228,7 @@ class ClientControl:
         return broken
 
     def find(self, client: int) -> Session | None:
-        """Find a client by ID. O(clients) the first time, and O(1) after that."""
+        """Return the session with this client ID, or None. O(1) if cached, else O(clients)."""
         found = self.found.get(client)
         if found is not None and found.id == client and not found.closed:
             return found
@@ -245,9 +248,10 @@ class ClientControl:
         return done
 
     def set_pause(self, mode: str, until: float) -> None:
-        """Pause the commands that `mode` selects until `until` (time.monotonic), or unpause for "".
+        """Pause the commands that `mode` selects until the time `until` (time.monotonic).
 
-        `mode` is one of PAUSE_MODES. A local timer ends the pause, without the router.
+        `mode` is one of PAUSE_MODES, and "" ends the pause. A local timer also ends it at `until`,
+        without a message from the router.
         """
         if self.timer is not None:
             self.timer.cancel()
@@ -270,10 +274,10 @@ class ClientControl:
         self.flush()
 
     def _still_paused(self) -> frozenset[Session]:
-        """Return the sessions that stay paused when an EXEC with admin commands ends its own pause.
+        """Return the sessions that must stay paused when an EXCLUSIVE pause ends.
 
-        They were postponed by an earlier pause that is still in force. As in Redis, a postponed
-        command is not retried, or even refused, until its pause is relaxed.
+        These were already postponed by an earlier pause that is still in force. As in Redis, a
+        postponed command is not retried, or even refused, until its pause is relaxed.
         """
         mode, queue, sessions = self._before_block
         self._before_block = "", [], frozenset()
@@ -291,7 +295,11 @@ class ClientControl:
         return {"paused_clients": sum(one.paused for one in self._before_block[2])}
 
     async def _pause(self, message: Pause) -> None:
-        """Start a pause and wait for commands in flight, since +OK promises no further changes."""
+        """Apply a pause from the router, and wait for the commands in flight unless "at_once".
+
+        The wait is needed because the reply to CLIENT PAUSE promises that the data has stopped
+        changing.
+        """
         self.set_pause(message["mode"], message["until"])
         if message["mode"] and not message.get("at_once"):
             await self.settle(ignored=self.admin_blocks if message.get("for_block") else ())
@@ -299,7 +307,10 @@ class ClientControl:
     # Slot migration
 
     def hold(self, slots: bytes | None) -> None:
-        """Postpone commands that may need keys in the slot mask `slots`. None resumes them."""
+        """Pause the commands that may need keys in the given slots, or resume them if None.
+
+        `slots` has one byte per slot, which is non-zero if the slot is paused.
+        """
         released, self.released = self.released, None
         self.held = slots
         only_writes = holds_only_writes(slots)
@@ -317,17 +328,20 @@ class ClientControl:
         return slots is None or holds_only_writes(slots) or await self.settle(shard)
 
     async def admit(self) -> None:
-        """Wait until a multi-shard command may start, which is when no slots are paused for a move.
+        """Wait until a multi-shard command may start, which is when `hold` pauses no slots.
 
-        Raises Readmit if clients were paused meanwhile, because that pause (see `settle`) did not
-        wait for this command.
+        Raises Readmit if the command had to wait and a client pause was in force meanwhile. Such a
+        pause does not wait for this command (see `settle`), so the command must be checked again.
         """
         pauses_ended = self._pauses_ended
         if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):
             raise Readmit
 
     async def slots_released(self) -> bool:
-        """Wait until `hold` no longer pauses any slots. Return whether this task had to wait."""
+        """Wait until `hold` no longer pauses any slots. Return whether this task had to wait.
+
+        A task that was already running when the slots were paused does not wait.
+        """
         task = asyncio.current_task()
         while self.released is not None and task not in self.begun:
             self.waiting.add(task)
@@ -337,17 +351,19 @@ class ClientControl:
         return has_waited
 
     async def _leave(self, shard: int) -> None:
-        while self.dispatcher.is_awaited(shard):  # noqa: ASYNC110 - as above
+        while self.dispatcher.is_awaited(shard):  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
 
     async def settle(self, shard: int = -1, ignored: Container[Any] = ()) -> bool:
         """Wait until all running commands have finished, except those blocked on keys. Return True.
 
-        Do not wait for the tasks in `ignored`, or, if `shard` is given, for commands that run only
-        on other shards.
+        Do not wait for the tasks in `ignored`. If `shard` is not -1, do not wait for commands that
+        run only on other shards either.
         """
-        if self.released is None:  # otherwise what a shard returns has to wait in `admit`
-            await self._all_answered(shard)  # a returned script or EXEC continues in this process
+        # A shard may hand a script or an EXEC back to this process, which continues it as a task.
+        # So wait for the shards first, unless slots are paused: such a task then waits in `admit`.
+        if self.released is None:
+            await self._all_answered(shard)
         self.settling += 1
         try:
             while self.has_batches:
@@ -357,7 +373,7 @@ class ClientControl:
         barriers = [task for task in self.barriers() if task not in ignored]
         await self._all_answered(shard)
         while any(task in self.barriers() and task not in self.waiting for task in barriers):
-            await self._hear_shards()  # a command that blocks on keys stops being a barrier
+            await self._hear_shards()  # a task leaves `barriers` when its command blocks on keys
         return True
 
     async def _all_answered(self, shard: int) -> None:

@@ -4,8 +4,8 @@ A connection is closed right after a reply, so its client notices before it send
 already read are answered. Later ones are never executed, so they are safe to retry on another
 connection.
 
-Clients that are in a transaction, blocked or subscribed get a grace period. After it, the
-transaction is discarded, and a blocked command ends without taking anything. Replicas stay until
+Clients that are in a transaction, blocked or subscribed get a grace period. After that, the
+transaction is discarded, and a blocked command ends without consuming any data. Replicas stay until
 the process exits, so that they get the last writes.
 """
 
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 LOOK_SECONDS: Final = 0.002
 REST: Final = 9
-"""Sleep this many times as long as each scan takes, so that remaining clients are still served."""
+"""After each scan of the clients, sleep this many times its duration, so that they are served."""
 QUIET_SECONDS: Final = 0.1
-"""After this long, idle clients are closed without waiting for a reply to close after."""
+"""How long to wait for an idle client's next command, in order to close it right after a reply."""
 FAREWELL_SECONDS: Final = 1.0
 """The extra time for clients that are slow to read their last replies."""
 
@@ -41,14 +41,15 @@ async def drain(
     alone: bool,
     pipelining: Callable[[], Container[Session]] = set,
 ) -> dict[str, float]:
-    """Stop accepting connections, and return when no client is left.
+    """Stop accepting connections, and close each client between two commands.
 
-    In the result, "since" is when accepting stopped (time.monotonic), and "late" counts the clients
-    that had to be cut off.
+    Return when no client is left, or FAREWELL_SECONDS after the grace period. In the result,
+    "since" is when accepting stopped (time.monotonic), and "late" counts the clients that were
+    still busy when their grace period ended.
 
-    `alone` means that no other process accepts connections. This one then keeps accepting during
-    the grace period of its blocked and subscribed clients. `pipelining` returns the sessions that
-    have unanswered commands outside their input buffer.
+    `alone` means that no other process accepts connections. This process then keeps accepting
+    during the grace period of its blocked and subscribed clients. `pipelining` returns the sessions
+    whose pipelined commands are in a cross-shard batch, and may still be put back in their input.
     """
     dispatcher = connections.dispatcher
     deadline = time.monotonic() + grace_seconds
@@ -58,7 +59,8 @@ async def drain(
     connections.listen(())
     since = now = time.monotonic()
     quiet = now + QUIET_SECONDS
-    # Blocked and subscribed clients have had their time. A transaction may have just begun.
+    # If we kept accepting, blocked and subscribed clients have used up their grace period. Other
+    # clients get a new one, because they may have just begun a transaction.
     lasting_until, deadline = deadline, max(deadline, now + grace_seconds if alone else 0.0)
     late = 0
     while (now := time.monotonic()) < deadline + FAREWELL_SECONDS:
@@ -94,7 +96,7 @@ def _any_lasts(connections: Connections) -> bool:
 
 
 def _lasts(session: Session) -> bool:
-    """Whether the client is blocked, subscribed or monitoring, which may last forever."""
+    """Whether the client is blocked, subscribed or in MONITOR, and so may never finish."""
     return (
         session.blocked
         or session.waits_for_keys
@@ -116,7 +118,10 @@ def _is_between(session: Session) -> bool:
 
 
 def _is_new(session: Session) -> bool:
-    """Whether the client has just connected, perhaps to retry an unanswered request."""
+    """Whether the client has just connected and sent no command yet.
+
+    It may have reconnected in order to retry an unanswered request.
+    """
     age_seconds = time.time() - session.created_ms / 1000
     return session.last_command_name == "NULL" and 0 <= age_seconds < QUIET_SECONDS
 

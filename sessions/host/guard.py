@@ -1,6 +1,7 @@
 """Decides which commands a process refuses, based on the router's orders and the server's health.
 
-The health check works without the router. See actors/ipc/health.
+A fault is a period in which the server is unhealthy, for example because a shard is down. Faults
+are detected without the router; see actors/ipc/health.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from sessions.net.reactor import Reactor
 
 NO_REFUSALS: Final = {"loading": False, "writes": b""}
 LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
-"""These take precedence over a fault, because they tell the client more."""
+"""These errors are not replaced by a fault's error, because they tell the client more."""
 FENCING_ERRORS: Final = (*LASTING_ERRORS, NO_REPLICAS, UNCONFIRMED, STUCK, b"NOPRIMARY")
 DISMISS_SECONDS: Final = 5
-"""During a fault, a primary disconnects the clients that use its data this often."""
+"""The interval at which a replicated server disconnects its active clients during a fault."""
 AFTER_WRITES: Final = frozenset({"EXEC", "WAIT", "WAITAOF"})
 DATA_FLAGS: Final = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
 
@@ -39,9 +40,9 @@ class Scripts(Protocol):
 
 
 def _needs_primary(session: Session) -> bool:
-    """Whether a client is actively using the dataset.
+    """Whether a client is active, and its last command used the dataset.
 
-    Reads and WAIT count, because they can follow a refused write.
+    Reads and WAIT count too, because a client may send them right after a refused write.
     """
     name = session.last_command_name.upper()
     is_active = session.idle_seconds <= DISMISS_SECONDS or session.blocked or session.unanswered
@@ -51,10 +52,10 @@ def _needs_primary(session: Session) -> bool:
 
 
 def _awaits_pushes(session: Session) -> bool:
-    """Whether a client only waits for pushes, so that it would never notice a failover.
+    """Whether a client relies on push messages, which would stop unnoticed after a failover.
 
-    This covers subscribers and client-side caches, but not sentinels, which announce the new
-    primary to each other here.
+    This covers subscribers and tracking clients. It excludes sentinels, which use this server's
+    pub/sub to announce the new primary to each other.
     """
     if session.tracker is not None and "on" in session.trackers.flags_of(session):
         return True
@@ -67,10 +68,10 @@ def _has_just_read(session: Session) -> bool:
 
 
 class Guard:
-    """Makes a process refuse commands when the router orders that, or the server is unhealthy.
+    """Makes a process refuse commands when the router says so, or when the server is unhealthy.
 
-    This applies to its scripts, and to its clients if it has a `reactor`. `settings` is the live
-    configuration.
+    The refusals apply to the process's `scripts`, and to its clients if it has a `reactor`.
+    `settings` is the live configuration. `holding` adds the refusals of min-sync-replicas.
     """
 
     def __init__(
@@ -137,7 +138,8 @@ class Guard:
             dispatcher.set_refusals(**refusals)
         if faults != self._faults:
             self._faults, self._dismiss_at = faults, time.monotonic() + DISMISS_SECONDS
-            # These writes may still be executed, so an error would be as wrong as a late OK.
+            # Writes in flight may still run, and may be lost in a failover. So neither an error
+            # nor a late OK would be a correct reply.
             if count := dispatcher.disconnect_writers():
                 logger.warning("Disconnected %d clients whose writes were in flight", count)
             if fault:  # paused writes get the error now, instead of waiting through the failover

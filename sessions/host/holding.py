@@ -1,7 +1,7 @@
-"""Decides when a worker holds replies until a replica confirms the writes (min-sync-replicas).
+"""Decides when a worker delays replies until a replica confirms the writes (min-sync-replicas).
 
-It also decides how long the replies may be held, and which commands the worker refuses.
-sessions/net/held does the holding, and actors/ipc/confirmations describes the protocol.
+It also decides how long the replies may be held back, and which commands the worker refuses.
+sessions/net/held holds them back, and actors/ipc/confirmations describes the protocol.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
     from sessions.host.barriers import Barriers
 
 WATCH_SECONDS: Final = 0.05
-"""How often held replies are checked without a wake-up from the replicator, which may be down."""
+"""The polling interval for held replies, in case the replicator is down and sends no wake-up."""
 
 logger = logging.getLogger("shardis")
 
 
 class Holding:
-    """Holds a worker's replies until replicas confirm the writes, for min-sync-replicas.
+    """Holds back a worker's replies until replicas confirm the writes, for min-sync-replicas.
 
-    `settings` is the live configuration. The owner must set `on_change` to a callback that calls
-    `refresh` and updates which commands are refused.
+    `worker` is the worker's index, and `settings` is the live configuration. The caller must set
+    `on_change` to a callback that calls `refresh` and updates which commands are refused.
     """
 
     def __init__(
@@ -83,7 +83,8 @@ class Holding:
             host.acks.ensure_link()
             host.acks.read_directly(host.reactor)
         if is_wanted and is_primary and not replies.is_on:
-            # After CONFIG SET, commands wait for the first lease instead of being refused.
+            # After CONFIG SET, commands wait for the replicas' first confirmation (which grants the
+            # lease) instead of being refused.
             self._grace_until_us = self._board.now_us() + self._timeout_us if was_primary else 0
             replies.turn_on()
             host.reactor.held = replies
@@ -98,7 +99,7 @@ class Holding:
             logger.warning("Disconnected %d clients whose replies no replica confirmed", count)
         if not (is_wanted and is_primary):
             replies.turn_off()
-            if replies.is_empty and was_empty:  # the last ones have been flushed
+            if replies.is_empty and was_empty:  # the last held replies have been flushed
                 host.reactor.held = None
         if not was_empty:
             host.schedule_flush()
@@ -110,7 +111,10 @@ class Holding:
         self.replies.release()
 
     def _abandon(self, *, in_flight: bool) -> None:
-        """Disconnect the clients with held replies, as another server may be taking over."""
+        """Disconnect the clients with held replies, because another server may be taking over.
+
+        With `in_flight`, also disconnect those whose pending replies could reveal unconfirmed data.
+        """
         if count := self.replies.abandon(in_flight=in_flight):
             logger.warning("Disconnected %d clients with unconfirmed replies", count)
             self._host.schedule_flush()
