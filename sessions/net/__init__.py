@@ -1,1 +1,1 @@
-"""Socket I/O for sessions: accepting connections, the epoll reactor and TLS."""
+"""Implements socket I/O for sessions: accepting connections, the epoll reactor and TLS."""

@@ -47,9 +47,10 @@ TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 
 
 class Admission:
-    """Connection admission for one process. `settings` is its live configuration.
+    """Admits or rejects the new client connections of one process.
 
-    `connect` counts a connection and returns the server-wide total; `disconnect` undoes that.
+    `settings` is the live configuration. `connect` counts a connection and returns the server-wide
+    total, and `disconnect` undoes that.
     """
 
     def __init__(
@@ -71,9 +72,10 @@ class Admission:
         self._next_client_id = next_client_id
 
     def accept(self, connection: socket.socket, peer: Any) -> tuple[int, str, str] | None:
-        """Admit a plain connection. Return its client ID and addresses, or None if rejected.
+        """Admit a non-TLS connection, and return (client ID, peer address, local address).
 
-        Raises OSError, before counting the connection, if the peer has already disconnected.
+        If the connection is rejected, send it the error and return None. Raises OSError, before
+        counting the connection, if the peer has already disconnected.
         """
         refusal = self.admit(connection)
         if refusal is None:
@@ -87,9 +89,10 @@ class Admission:
         return None
 
     def admit(self, connection: socket.socket, *, is_main_port: bool = True) -> bytes | None:
-        """Count a new connection towards maxclients and return None, or return the error if full.
+        """Count a new connection towards maxclients. Return None, or the error if there is no room.
 
-        Raises OSError.
+        With `is_main_port`, the connection may use the places reserved beyond maxclients
+        (sessions/net/reserve). This also enables TCP keepalive. Raises OSError.
         """
         keep_alive(connection, int(self.settings["tcp-keepalive"]))
         if self._connect() > self.settings["maxclients"] and not (
@@ -101,7 +104,10 @@ class Admission:
         return None
 
     def evict_from_reserve(self, sessions: Iterable[Session | None]) -> None:
-        """Close connections admitted beyond maxclients, except those of replicas and sentinels."""
+        """Close the clients admitted beyond maxclients that are not replicas or sentinels.
+
+        They first get some time to identify themselves; see `Reserve.intruders`.
+        """
         if not self._reserve.is_used:
             return
         has_room = self._connect() - 1 <= self.settings["maxclients"]
@@ -114,13 +120,16 @@ class Admission:
             session.close_after_reply()
 
     def release(self) -> None:
-        """Uncount a connection that was admitted, but closed before it was registered."""
+        """Undo `admit` for a connection that will not be registered."""
         self._disconnect()
 
     def refusal(
         self, connection: socket.socket, peer: Any, *, is_relayed: bool = False
     ) -> bytes | None:
-        """Return the protected-mode error for a remote peer, or None if it may connect."""
+        """Return the protected-mode error for a peer, or None if it may connect.
+
+        `is_relayed` means that a replica forwards the connection, so it does not count as local.
+        """
         if (
             self.settings["protected-mode"]
             and self.accounts.default.nopass

@@ -1,16 +1,16 @@
 """Gives each new connection to the worker that has the fewest.
 
 All workers watch the same listeners, and the kernel wakes one of them. That worker accepts only
-its own share. It leaves the rest in the listen queue and rings the doorbell (a datagram socket) of
-the workers that have fewer connections. If one does not answer in time, it is passed over until it
-runs again.
+its own share. It leaves the rest in the listen queue, and wakes the workers that have fewer
+connections through their doorbells (datagram sockets). A worker that does not respond in time is
+skipped until it runs again.
 
 Descriptors never move between processes. A connection is either in the listen queue, which the
 router keeps open, or with the worker that serves it.
 
-Passing an accepted descriptor would strand the connection if the receiver stopped. SO_REUSEPORT
-ignores load, gives a stopped worker its full share, and does not cover Unix sockets. Accepting in
-the router would make new clients wait for administrative commands.
+The alternatives are worse. Passing an accepted descriptor would strand the connection if the
+receiver stopped. SO_REUSEPORT ignores load, gives a stopped worker its full share, and does not
+cover Unix sockets. Accepting in the router would make new clients wait for administrative commands.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from actors.ipc.accept_board import CLOSED, OPEN, STARTING, AcceptBoard
 from sessions.net.reactor import ACCEPT_BATCH, Reactor
 
 PATIENCE_NS: Final = {OPEN: 100_000_000, STARTING: 1_000_000_000}
-"""How long a connection waits for the worker that should take it."""
+"""How long a woken worker has to respond before it is skipped, by the worker's state."""
 RECHECK_SECONDS: Final = 0.02
 """How often a worker checks on the connections that it left to others."""
 REQUEUE_INTERVAL_NS: Final = 10_000_000
@@ -58,8 +58,9 @@ class Watched:
     def queue_length(self, workers: int) -> int:
         """Return the number of connections waiting to be accepted.
 
-        Unix sockets do not report it, so the estimate grows while the queue stays non-empty.
-        Otherwise a burst would be accepted one at a time, at the pace of the slowest worker.
+        Unix sockets do not report that number. For them, return an estimate that grows with the
+        number of `workers` and for as long as the queue stays non-empty. Otherwise a burst would be
+        accepted one connection at a time, at the pace of the slowest worker.
         """
         if not self.poll.poll(0):
             return 0
@@ -77,10 +78,10 @@ class Churn:
     """Lets a worker whose connections are short-lived accept a few more than its fair share.
 
     Exact balancing gains nothing for such connections, and costs a wake-up each. Every accepted
-    connection uses up one unit of the allowance, and only a closed connection restores one.
+    connection uses up one unit of `credit`, and only a closed connection restores one.
     """
 
-    load: int = 0  # after the last accept
+    load: int = 0  # the worker's connection count after the last accept
     turnovers: int = 0  # recent accepts that followed a close
     turned_ns: int = 0
     credit: int = 0
@@ -103,7 +104,8 @@ class Churn:
 class Balancer:
     """Accepts this worker's fair share of new connections.
 
-    `loads()` returns the connection counts of all workers.
+    `index` is this worker's index, and `loads()` returns the connection counts of all workers. The
+    workers' wake-up sockets are in `directory`.
     """
 
     def __init__(
@@ -129,7 +131,10 @@ class Balancer:
         self._bell = self._open_bell()
 
     def listen(self, listeners: Mapping[socket.socket, Take]) -> None:
-        """Accept from these listeners only. The caller closes the previous ones."""
+        """Accept from these listeners only. The caller closes the previous ones.
+
+        Each listener maps to the `take` callback for its new connections, as in `Reactor.listen`.
+        """
         for watched in self._watched:
             self._reactor.unwatch(watched.listener.fileno())
         self._watched = [Watched(one, take, select.poll()) for one, take in listeners.items()]
@@ -187,8 +192,8 @@ class Balancer:
                     break
                 self._churn.accepted()
             except OSError:  # out of descriptors
-                self._states[self._index] = CLOSED  # until the next poll
-                if not watched.poll.poll(0):  # accept fails before it looks at the queue
+                self._states[self._index] = CLOSED  # `poll` reopens it
+                if not watched.poll.poll(0):  # accept() fails even if the queue is empty
                     break
                 if others := self._available(loads):
                     self._leave_to(others[:1], watched)
@@ -214,9 +219,9 @@ class Balancer:
     def _leave_to(self, workers: list[int], watched: Watched) -> None:
         self._ring(workers)
         self._recheck_after(RECHECK_SECONDS)
-        # The kernel wakes idle workers in the order in which they registered. Moving to the back
-        # lets short-lived connections reach a worker that will take them without a detour.
-        # Registering reports the waiting connection again, hence the rate limit.
+        # The kernel wakes idle workers in the order in which they registered the listener. We
+        # register again, so that later connections can go straight to another worker. This is
+        # rate-limited, because each registration reports the waiting connection again.
         now = self._clock_ns()
         if now - watched.requeued_ns >= REQUEUE_INTERVAL_NS:
             watched.requeued_ns = now
@@ -243,7 +248,7 @@ class Balancer:
         bell = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         path = self._bell_path(self._index)
         with contextlib.suppress(OSError):
-            os.unlink(path)  # the previous incarnation's
+            os.unlink(path)  # left by this worker's previous process
         with contextlib.suppress(OSError):  # `poll` tries again
             bell.bind(path)
         self._reactor.watch(bell.fileno(), select.EPOLLIN, self._on_bell)

@@ -1,6 +1,6 @@
-"""Manages client connections, both for workers and for shards that have their own port.
+"""Manages the client connections of a worker, a sentinel, or a shard that has its own port.
 
-Workers and shards use different command dispatchers and reactors (socket event loops).
+Each of these processes brings its own command dispatcher and reactor (socket event loop).
 `Connections` adds the common parts: listening sockets, TLS, client directives, idle timeouts and
 stats.
 """
@@ -36,7 +36,10 @@ CLIENT_LIMIT_MIN: Final = 128 << 10
 
 
 class Connections:
-    """The clients of one process. `settings` is its live configuration, updated by the caller."""
+    """Manages one process's listening sockets and client connections.
+
+    `settings` is the live configuration, which the caller keeps up to date.
+    """
 
     def __init__(
         self,
@@ -77,7 +80,10 @@ class Connections:
             listener.close()
 
     def take_over(self, channel: socket.socket | None, kinds: Sequence[str]) -> None:
-        """Receive new listening sockets from the router. Raises OSError, ValueError."""
+        """Replace the listening sockets with those that the router has sent over `channel`.
+
+        `kinds` has the kind of each one, such as "tls". Raises OSError, ValueError.
+        """
         assert channel is not None
         self.listen(receive_listeners(channel, kinds))
 
@@ -103,7 +109,7 @@ class Connections:
         return max(limit, CLIENT_LIMIT_MIN) if limit else 0
 
     def apply_tls(self, changes: Mapping[str, Any]) -> None:
-        """Reload the TLS directives and certificate files for new connections."""
+        """Rebuild the TLS context for new connections, if it is missing or `changes` affects it."""
         if not self.settings["tls-port"]:
             self.tls.context, self._retry_tls_at = None, math.inf
         elif self.tls.context is None or not tls_context.DIRECTIVES.isdisjoint(changes):
@@ -137,7 +143,7 @@ class Connections:
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()
 
-    # Figures
+    # Stats
 
     def statistics(self) -> dict[str, Any]:
         """Return the client stats, in the form that the router merges for INFO."""

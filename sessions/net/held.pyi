@@ -10,16 +10,17 @@ SENTINEL_CHANNEL: Final[bytes]
 
 @final
 class HeldReplies:
-    """`on_held` is called when output is held while `is_watched` is false. It then becomes true.
+    """Holds back a worker's client output until replicas confirm the writes (min-sync-replicas).
 
+    When output is held while `is_watched` is false, it sets `is_watched` and calls `on_held`.
     `nudge` tells the replicator that a shard has made progress.
     """
 
     is_watched: bool
     session_bytes_max: int
     bytes_max: int
-    waits: int  # stretches that were released
-    wait_us: int  # their total time
+    waits: int  # how many chunks of output were held and then released
+    wait_us: int  # the total time for which those chunks were held
     timeouts: int
     def __init__(
         self,
@@ -39,17 +40,23 @@ class HeldReplies:
     def is_empty(self) -> bool: ...
     @property
     def is_confirmed(self) -> bool:
-        """Whether any reply could be sent now."""
+        """Whether all writes so far are confirmed, so that a new reply would not be held."""
 
     def turn_on(self) -> None: ...
     def turn_off(self) -> None: ...
     def release(self) -> None:
-        """Free the confirmed output, or abandon all in a new generation. The caller flushes."""
+        """Release the output whose writes are confirmed. The caller must flush the sessions.
+
+        If the dataset may have lost writes (its generation has changed), abandon all held output.
+        """
 
     def expire(self, timeout_us: int) -> int:
-        """Disconnect the clients whose output has waited so long. Returns their number."""
+        """Disconnect clients whose output has been held for `timeout_us`. Return their number."""
 
     def abandon(self, *, in_flight: bool) -> int:
-        """Disconnect the clients with held output, and optionally those that await data."""
+        """Disconnect the clients with held output, and return how many were disconnected.
+
+        With `in_flight`, also disconnect those whose pending replies could reveal the dataset.
+        """
 
     def check(self) -> None: ...

@@ -1,8 +1,8 @@
 """Runs the remaining commands of a client whose connection has been reset.
 
-Redis executes all that it has read before it writes a reply. Here a command may have to wait for
-the router or for another client's EXEC, and meanwhile the write of an earlier reply may find the
-connection closed.
+Redis executes all the commands that it has read before it writes any reply. Here a command may have
+to wait for the router or for another client's EXEC. Meanwhile, writing an earlier reply may reveal
+that the connection is closed, and the waiting commands must still run.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from sessions.net.tls_stream import TlsStream
 ACCEPT_BATCH: int
 
 class Reactor(Poller):
-    """TCP, TLS and Unix connections of one process, in an epoll set of their own."""
+    """Serves one process's TCP, TLS and Unix socket connections from a separate epoll set."""
 
     unread: UnreadInput | None
     held: HeldReplies | None
@@ -22,7 +22,7 @@ class Reactor(Poller):
     cycle_ns: int
     cycle_ns_max: int
     writes: int
-    rounds_max: int  # rounds per tick while clients are busy
+    rounds_max: int  # the most epoll passes per tick while many clients are ready
     def __init__(
         self,
         dispatcher: Dispatcher,
@@ -45,7 +45,7 @@ class Reactor(Poller):
     linger_ns: int
     on_more: Callable[[], object] | None
     before_output: Callable[[], object] | None  # called before clients are written to
-    hearers_max: int  # subscribers written to per turn
+    hearers_max: int  # how many subscribers are written to before other work gets to run
     def flush_lingering(self) -> None: ...
     def flush_sessions(self) -> None: ...
     def lend(self, session: Session) -> None: ...

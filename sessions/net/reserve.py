@@ -1,10 +1,10 @@
 """Reserves connections beyond maxclients for replicas and sentinels.
 
-Without their connections, a group (a primary with its replicas and sentinels) takes no writes. They
-look like ordinary clients until they identify themselves. So any client of the main port may take a
-reserved connection, but is disconnected unless it soon identifies itself as a replica or sentinel.
-The time allowed is also enough for a health check, an INFO from another server of the group, or an
-operator's CONFIG SET.
+A group (a primary with its replicas and sentinels) accepts no writes unless its members can connect
+to each other. But they look like ordinary clients until they identify themselves. So any client of
+the main port may take a reserved connection, and is disconnected unless it soon identifies itself
+as a replica or sentinel. The time allowed is also enough for a health check, an INFO from another
+server of the group, or an operator's CONFIG SET.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 PROBATION_SECONDS: Final = 3.0
 CROWDED_PROBATION_SECONDS: Final = 0.25
-"""While the reserve is full, so that idle clients cannot keep members out."""
+"""The grace period while the reserve is full, so idle clients cannot lock out group members."""
 CLIENT_FLAGS: Final = F.WRITE | F.READONLY | F.MAY_REPLICATE | F.NO_MANDATORY_KEYS
 
 
@@ -31,9 +31,9 @@ class Reserve:
     """One process's reserved connections beyond maxclients."""
 
     def __init__(self) -> None:
-        self._entering: WeakSet[socket.socket] = WeakSet()  # these have no session yet
-        self._held: set[int] = set()  # by client ID
-        self._unproven: dict[int, float] = {}  # client ID -> admission time
+        self._entering: WeakSet[socket.socket] = WeakSet()  # admitted, but no session yet
+        self._held: set[int] = set()  # the IDs of the clients that use the reserve
+        self._unproven: dict[int, float] = {}  # unidentified client's ID -> admission time
 
     @property
     def _is_full(self) -> bool:
@@ -62,8 +62,9 @@ class Reserve:
     def intruders(self, sessions: Iterable[Session | None], *, has_room: bool) -> list[Session]:
         """Return the sessions to close among those admitted beyond maxclients.
 
-        Replicas and sentinels may stay. Others are returned once their grace period ends or they
-        run a data command. If `has_room`, all become ordinary clients and none is returned.
+        Replicas and sentinels may stay. Other clients are returned once their grace period ends or
+        they run a data command. `has_room` means that the server is within maxclients again. All of
+        them then become ordinary clients, and none is returned.
         """
         if has_room:
             self._held.clear()

@@ -13,21 +13,23 @@ from actors.system.scheduling import has_spare_cpus
 from sessions.net.fused_loop import FusedLoop
 
 AUTOMATIC: Final = -1
-"""As the value of spin-microseconds."""
+"""The value of spin-microseconds that lets the server choose the busy-poll time."""
 AUTOMATIC_MICROSECONDS: Final = 200
-"""Enough for a round trip to a client in the same data center."""
+"""The automatic busy-poll time, which covers a round trip to a client in the same data center."""
 AUTOMATIC_CPUS_MIN: Final = 4
-"""With fewer, the kernel's networking and local clients would lose too large a share."""
+"""With fewer CPUs, busy-polling would take too much from kernel networking and local clients."""
 REVIEW_SECONDS: Final = 10.0
-"""A container's CPUs and quota can change while it runs."""
+"""How often to recompute the busy-poll time, because a container's CPUs and quota can change."""
 
 
 def spin_microseconds(setting: int, cpus: int, quota: float, processes: int, peers: int) -> int:
     """Return how many microseconds to busy-poll before sleeping, or 0 if no CPU is spare.
 
-    `setting` is the configured time, or AUTOMATIC. `peers` of the `processes` share this process's
-    CPU list. The CPU `quota` also covers the router and all threads, and exceeding it stalls the
-    whole server.
+    `setting` is the configured time, or AUTOMATIC. The server has `cpus` CPUs for its `processes`
+    workers and shards, of which `peers` share this process's CPU affinity list.
+
+    `quota` is the container's CPU quota. AUTOMATIC leaves one CPU of it for the router and the
+    background threads, because exceeding the quota stalls the whole server.
     """
     if setting != AUTOMATIC:
         return setting if has_spare_cpus(min(cpus, quota), processes, peers) else 0
@@ -61,7 +63,7 @@ class Spinning:
         workers, shards = len(topology.workers), len(topology.shards)
         microseconds = spin_microseconds(
             self._setting,
-            len(os.sched_getaffinity(os.getppid())),  # the router's; this process may be pinned
+            len(os.sched_getaffinity(os.getppid())),  # the router's CPUs, as we may be pinned
             cpu_quota(),
             workers + shards,
             shards if self._is_shard else workers,

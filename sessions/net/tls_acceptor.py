@@ -22,7 +22,7 @@ from sessions.net.tls_stream import TlsStream
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 HANDSHAKE_SLICE_SECONDS: Final = 0.002
-"""Time spent on handshakes before established clients are served again."""
+"""The time slice for handshakes, after which established clients are served again."""
 
 logger = logging.getLogger("shardis")
 
@@ -70,8 +70,10 @@ class TlsAcceptor:
     ) -> None:
         """Start a TLS handshake at the next unread byte of a non-blocking socket. Raises OSError.
 
-        After the handshake, send the client the error `refusal` if that is set. Otherwise call
-        `on_session` with the new session, before its first command runs.
+        If `refusal` is set, send that error after the handshake and close the connection. Otherwise
+        call `on_session`, if given, with the new session before its first command runs. Only
+        connections without `on_session` count as the main port's, and may exceed maxclients
+        (sessions/net/reserve).
         """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         is_main_port = on_session is None

@@ -2,14 +2,15 @@
 
 The router builds its context first, so a bad certificate is rejected before any worker sees it.
 Workers build theirs from the same files, and keep the old context if that fails. Processes that
-start later inherit the router's, including its session ticket keys.
+start later inherit the router's context, including its session ticket keys.
 
-Limitations of Python's ssl module:
-  tls-ciphersuites            before Python 3.15: refused rather than ignored
-  tls-session-cache-size      no access to the cache: OpenSSL's 20480 sessions
-  tls-session-cache-timeout   likewise: OpenSSL's 7200 seconds (TLS 1.3), 300 (TLS 1.2)
-  tls-session-caching no      no tickets are given out, which TLS 1.3 and most clients of TLS 1.2
-                              need; the cache by session id stays
+Python's ssl module limits these directives:
+  tls-ciphersuites            Needs Python 3.15. Before that it is refused rather than ignored.
+  tls-session-cache-size      Has no effect. OpenSSL's default of 20480 sessions applies.
+  tls-session-cache-timeout   Has no effect. OpenSSL's default applies: 7200 seconds for TLS 1.3,
+                              and 300 for TLS 1.2.
+  tls-session-caching no      Disables session tickets, which TLS 1.3 and most TLS 1.2 clients need
+                              to resume a session. The cache by session ID stays on.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ certificates from the same paths.
 
 logger = logging.getLogger("shardis")
 Settings = Mapping[str, Any]
-_last_outgoing: dict[tuple[Any, ...], ssl.SSLContext] = {}  # at most one, by its directives
+_last_outgoing: dict[tuple[Any, ...], ssl.SSLContext] = {}  # TLS directives -> last good context
 
 
 class TlsError(Exception):
@@ -89,7 +90,7 @@ def server_context(settings: Settings) -> ssl.SSLContext:
 
 
 def client_context(settings: Settings) -> ssl.SSLContext:
-    """The context for outgoing connections. Raises TlsError.
+    """Build the context for outgoing connections. Raises TlsError.
 
     As in Redis, the peer's certificate is verified against the CA, but its hostname is not.
     """
@@ -103,9 +104,9 @@ def client_context(settings: Settings) -> ssl.SSLContext:
 
 
 def outgoing_context(settings: Settings) -> ssl.SSLContext:
-    """Return a new `client_context`, or the previous one if the TLS files are now invalid.
+    """Return a new `client_context`, or the previous one if the TLS files have become invalid.
 
-    Raises TlsError.
+    Raises TlsError if there is no previous context, or the TLS directives have changed since.
     """
     directives = tuple(value for name, value in settings.items() if name.startswith("tls-"))
     try:
@@ -120,7 +121,7 @@ def outgoing_context(settings: Settings) -> ssl.SSLContext:
 
 
 def migration_context(settings: Settings) -> ssl.SSLContext | None:
-    """The context for a MIGRATE connection, or None for plain TCP. Raises OSError."""
+    """Return the context for a MIGRATE connection, or None for plain TCP. Raises OSError."""
     try:
         return outgoing_context(settings) if settings["tls-cluster"] else None
     except TlsError as error:
@@ -165,8 +166,8 @@ def _set_protocols(context: ssl.SSLContext, text: str) -> None:
         )
     chosen = [name for name in PROTOCOLS if name in names]
     with warnings.catch_warnings():
-        # The operator asked for these versions. ssl warns about old ones, and about the only way it
-        # has to disable a version between two enabled ones.
+        # The ssl module deprecates old TLS versions, but the operator has asked for them. It also
+        # deprecates OP_NO_TLS*, the only way to disable a version between two enabled ones.
         warnings.simplefilter("ignore", DeprecationWarning)
         context.minimum_version = PROTOCOLS[chosen[0]]
         context.maximum_version = PROTOCOLS[chosen[-1]]

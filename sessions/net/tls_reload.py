@@ -1,7 +1,8 @@
-"""tls-auto-reload-interval: notices that certificate, key or CA files have changed.
+"""Detects changes to the TLS certificate, key and CA files, for tls-auto-reload-interval.
 
 The files are polled by path, which follows swapped symlinks and works on network file systems.
-A change must be stable for one tick, because a partly written chain or CA bundle may be valid.
+Changed files are reloaded only after they have stayed the same for TICK_SECONDS, because a partly
+written certificate chain or CA bundle may look valid.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from sessions.net.tls_context import Settings, TlsError
 
 TICK_SECONDS: Final = 1.0
 RETRY_TICKS: Final = 60
-"""Files that failed to load are retried this often, even if they do not change."""
+"""Files that failed to load are retried after this many ticks, even if they have not changed."""
 FILES: Final = (
     *("tls-cert-file", "tls-key-file", "tls-client-cert-file", "tls-client-key-file"),
     *("tls-ca-cert-file", "tls-dh-params-file"),
 )
 SWITCHES: Final = ("tls-port", "tls-replication", "tls-cluster")
 TLS_DISK: Final = DiskQueue()
-"""A hung secrets volume must not delay other file operations."""
+"""A separate I/O queue, so that a hung volume of TLS files cannot delay other file operations."""
 
 FileVersions = dict[str, tuple[int, ...]]
 logger = logging.getLogger("shardis")
@@ -34,7 +35,7 @@ logger = logging.getLogger("shardis")
 def file_versions(settings: Settings) -> FileVersions:
     """Return {path: (inode, size, ctime)} for the TLS files that exist, to detect changes.
 
-    Call this before loading the files.
+    Call this before loading the files, so that a change during the load is not missed.
     """
     paths = [settings[name] for name in FILES if settings[name]]
     if directory := settings["tls-ca-cert-dir"]:
