@@ -26,10 +26,9 @@ logger = logging.getLogger("shardis")
 
 
 class Monitors:
-    """The MONITOR state of one process: its recorded commands and its monitor clients.
+    """The MONITOR state of one process: its recorded commands (`feed`) and its monitor clients.
 
-    `flush` sends output that was queued outside the reactor. `dispatcher` is None in a process
-    without clients.
+    `flush` sends the sessions' queued output. `dispatcher` is None in a process without clients.
     """
 
     def __init__(
@@ -56,9 +55,10 @@ class Monitors:
         self.feed.on = on
 
     async def begin(self, session: Session, asked: Awaitable[bytes]) -> bytes:
-        """Register the session as a monitor, and return the router's raw reply by awaiting `asked`.
+        """Register the session as a monitor, and return the raw reply to its MONITOR command.
 
-        Return b"" if the session is already a monitor.
+        Awaiting `asked` sends the command to the router, and yields that reply. If the session is
+        already a monitor, return b"" instead.
         """
         if session.monitoring is not None:
             return b""  # as in Redis
@@ -71,7 +71,7 @@ class Monitors:
         return reply
 
     def note(self, session: Session, id: int, database: int, args: list[bytes]) -> None:
-        """Record a command that the session's parser did not record."""
+        """Record a command for MONITOR, if the parser did not. `id` is the command's ID."""
         if self.feed.on:
             self.feed.note_arguments(id, session.feed_source, database, args)
             self.feed.settle_all()
@@ -79,7 +79,7 @@ class Monitors:
     def note_exec(
         self, session: Session, commands: list[tuple[int, list[bytes]]], args: list[bytes]
     ) -> None:
-        """Record an EXEC and its commands."""
+        """Record an EXEC with the arguments `args`, after its `commands`, each (ID, arguments)."""
         if self.feed.on:
             session.note_exec(commands, args)
             self.feed.settle_all()

@@ -4,7 +4,10 @@ from actors.ipc.rounds import Rounds
 
 @final
 class MessageOrder:
-    """The entries that one process has received and not yet delivered: see ordering.pxd."""
+    """Buffers the pub/sub messages from all shards, to deliver them in publication order.
+
+    See ordering.pxd.
+    """
 
     def __len__(self) -> int: ...
     def join(self, rounds: Rounds, receiver: int) -> None: ...

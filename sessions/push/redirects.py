@@ -1,8 +1,8 @@
 """Carries the invalidations of CLIENT TRACKING REDIRECT to a client of another process.
 
-The process that serves the REDIRECT target listens on a Unix socket, whose path the router looks up
-once (router/control/clients/redirections.py). Each process that redirects to it keeps one
-connection.
+The process that serves the REDIRECT target listens on a Unix socket. The router is only asked for
+that socket's path (router/control/clients/redirections.py). Each process that sends invalidations
+there keeps one connection to it.
 """
 
 from __future__ import annotations
@@ -21,12 +21,14 @@ from actors.ipc.messages import Op
 from protocol.knobs import knob
 
 BATCH_BYTES_MAX: Final = knob("redirect-batch-bytes", 256 << 10, lowest=64)
-UNDELIVERED_BYTES_MAX: Final = 64 << 20  # to one process; with more, its clients flush their caches
-WAIT_SECONDS_MAX: Final = 1.0  # the target's process may be stopped
-ENTRY_BYTES: Final = 32  # in addition to the payload
+# Beyond this backlog to one process, invalidations are dropped, and the affected clients are later
+# told to flush their caches.
+UNDELIVERED_BYTES_MAX: Final = 64 << 20
+WAIT_SECONDS_MAX: Final = 1.0  # a timeout, because the other process may be stopped
+ENTRY_BYTES: Final = 32  # the estimated size of an entry, excluding its payload
 
 Entry = tuple[int, int, bytes | None]
-"""The IDs of the target and of the tracking client, and the payload; None invalidates all keys."""
+"""(target client ID, tracking client ID, payload). A payload of None invalidates all keys."""
 
 logger = logging.getLogger("shardis")
 
@@ -52,7 +54,7 @@ class RedirectListener:
         self._links: WeakSet[ControlLink[Redirection]] = WeakSet()
 
     async def listen(self, directory: str) -> str:
-        """Listen on a Unix socket, and return its path. A deleted socket is created again."""
+        """Listen on a Unix socket in `directory`, and return its path. Recreate it if deleted."""
         path = f"{directory}/r.{os.getpid()}"
         async with self._opening:
             if self._server is None or not os.access(path, os.F_OK):
@@ -65,7 +67,7 @@ class RedirectListener:
         return path
 
     async def drain(self) -> None:
-        """Wait for the invalidations of all writes so far, from each connected process."""
+        """Wait until every connected process has sent the invalidations for all writes so far."""
         requests = [link.start_request({"op": "drain"}) for link in self._links if not link.closed]
         await asyncio.gather(*requests, return_exceptions=True)
 
@@ -81,8 +83,9 @@ class RedirectListener:
 class RedirectLink:
     """Sends redirected invalidations to one other process.
 
-    The first in a loop iteration is sent at once, and the rest in batches. `on_broken` is called
-    with the IDs of the tracking clients whose REDIRECT target has disconnected.
+    The first invalidation in an event loop iteration is sent at once, and the rest in batches.
+    `on_broken` is called with the IDs of the tracking clients whose REDIRECT target has
+    disconnected.
     """
 
     def __init__(
@@ -98,7 +101,7 @@ class RedirectLink:
         self._entries: list[Entry] = []
         self._size = 0  # bytes in `_entries`
         self._undelivered = 0  # bytes in flight
-        self._dropped: set[tuple[int, int]] = set()  # (target, origin) that have missed some
+        self._dropped: set[tuple[int, int]] = set()  # (target, origin) of dropped entries
         self._is_batching = False
 
     def add(self, target: int, origin: int, payload: bytes) -> bool:
@@ -181,16 +184,19 @@ class RedirectLinks:
             return self._links[path]
 
     async def _drain(self, message: Redirection) -> None:
-        """Send all pending invalidations, for `RedirectListener.drain`.
+        """Send all pending invalidations, at the request of `RedirectListener.drain`.
 
-        The answer follows the invalidations on the same link.
+        The reply uses the same connection as the invalidations, so it arrives after them.
         """
         await self._hear_shards()
         for link in self._links.values():
             link.flush()
 
     async def settle(self) -> None:
-        """Wait until every invalidation so far is delivered, or its target is reported gone."""
+        """Wait until every invalidation so far is delivered, or its target is reported gone.
+
+        Give up after WAIT_SECONDS_MAX.
+        """
         for link in self._links.values():
             link.flush()
         if in_flight := [request for link in self._links.values() for request in link.in_flight]:

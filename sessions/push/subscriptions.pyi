@@ -13,22 +13,34 @@ class Subscriptions:
     gathers: bool  # messages to many subscribers may be batched; needs a reactor with `on_more`
     def __init__(self, dispatcher: Any) -> None: ...
     def change(self, session: Session, word: bytes, names: list[bytes], reply: Reply) -> None:
-        """Subscribe or unsubscribe a client, and write the confirmations."""
+        """Subscribe or unsubscribe a client, and write the confirmations to `reply`.
+
+        `word` is the command's name in lower case, and `names` are its channels or patterns.
+        """
     def announce(
         self, session: Session, done: Callable[[], None], is_pipelined: bool = False
     ) -> None:
-        """Send the last change to the shards, and call `done` once they have applied it."""
+        """Send the session's last `change` to the shards. Call `done` once they have applied it.
+
+        With `is_pipelined`, leave the sending to `take_pipeline`, which the parser calls next.
+        """
     def take_pipeline(self, session: Session, rest: memoryview) -> int: ...
     def confirm(self, session: Session, reply: bytes) -> None: ...
     def hear(self, shard: int, epoch: int, message: bytes) -> None: ...
     def deliver_all(self) -> None: ...
     def leave(self, session: Session) -> None: ...
     def leave_slots(self, slots: bytes) -> None:
-        """Unsubscribe clients from shard channels whose slots have moved to another node."""
+        """Unsubscribe clients from shard channels whose slots have moved to another node.
+
+        `slots` has one byte per slot, which is non-zero if the slot has moved.
+        """
     def speaks(self, session: Session) -> None:
-        """Handle input from a subscribed client."""
+        """Note that a subscriber has sent a command, so its reply follows the batched messages."""
     def settle(self) -> None:
-        """Call before sending a subscribed client anything other than a message."""
+        """Move the batched messages into the subscribers' output buffers.
+
+        Call this before sending a subscriber anything other than a pub/sub message.
+        """
     def shard_up(self, shard: int, awaited: bool = False) -> None: ...
     def shard_down(self, shard: int) -> None: ...
     def close_all(self) -> None: ...
