@@ -12,16 +12,23 @@ class Feed:
     on_due: Callable[[], Any] | None  # called when lines become available
     def __init__(self, table: NativeTable) -> None: ...
     def note_arguments(self, id: int, source: bytes, database: int, args: list[bytes]) -> None:
-        """Record a command that no session parsed. `source` is its client, or b"lua"."""
+        """Record a command that no session has parsed, such as a script's or an EXEC's.
+
+        `id` is the command's ID. `source` is the client's address as MONITOR shows it, or b"lua".
+        """
     def settle_all(self) -> None: ...  # make all provisional lines final
     def take(self, bytes_max: int = ...) -> tuple[bytes, int, bool]:
-        """Return the lines, the time up to which they are complete (0: now), and any loss."""
+        """Remove the oldest lines, up to about `bytes_max`, and return (lines, until_ns, lost).
+
+        If that limit was exceeded, `until_ns` is the time of the last line returned. Otherwise it
+        is 0. `lost` is true if lines were dropped because the buffer overflowed.
+        """
     def cut(self, start: int) -> bytes: ...
     def replay(self, lines: bytes) -> None: ...
     def check(self) -> None: ...
 
 def merge(sources: Sequence[bytes], until_ns: int) -> tuple[bytes, bytes]:
-    """Merge processes' lines by time. Return the lines up to `until_ns`, and the later ones."""
+    """Merge several processes' lines by time. Return (lines up to `until_ns`, later lines)."""
 
 def text(lines: bytes, since_ns: int) -> bytes:
-    """Format these lines for a client that started MONITOR at `since_ns`."""
+    """Return the lines recorded at or after `since_ns`, as RESP to send to a MONITOR client."""

@@ -1,8 +1,8 @@
 """Keeps one process's slow log and latency monitor. The router merges the data of all processes.
 
 Contract
-1. A process calls `Monitor.note` for each command that took at least `Monitor.least_us`. That is
-   all the hot path knows of slow logs. Other events call `latency.add`.
+1. A process calls `Monitor.note` for each command that took at least `Monitor.least_us`. The hot
+   path needs only that one comparison. Other latency events are recorded with `Latency.add`.
 2. IDs come from a counter shared by all processes, so a merged log sorts chronologically.
 3. Both logs are bounded: `slowlog-max-len` entries, and SAMPLES_MAX samples of each event.
 """
@@ -53,7 +53,7 @@ def shown(args: Sequence[bytes], lengths: Sequence[int] | None = None) -> list[b
 
 
 def redacted(args: Sequence[bytes]) -> list[bytes]:
-    """Redact the passwords in a command. The router redacts those of CONFIG SET."""
+    """Return a copy of `args` with passwords redacted. The router handles CONFIG SET itself."""
     result = list(args)
     name = args[0].lower()
     if name == b"auth":
@@ -81,11 +81,11 @@ class Latency:
     """Latency samples by event name, keeping the highest in each second."""
 
     def __init__(self) -> None:
-        self.events: dict[str, deque[tuple[int, int]]] = {}  # (time in s, ms)
+        self.events: dict[str, deque[tuple[int, int]]] = {}  # (Unix time, latency in ms)
         self.highest: dict[str, int] = {}
 
     def add(self, event: str, milliseconds: int, now: int | None = None) -> None:
-        """Record the duration of an event. O(1)"""
+        """Record the duration of an event at the Unix time `now` (default: the present). O(1)"""
         now = int(time.time()) if now is None else now
         samples = self.events.setdefault(event, deque(maxlen=SAMPLES_MAX))
         self.highest[event] = max(self.highest.get(event, 0), milliseconds)
@@ -163,7 +163,12 @@ class Monitor:
         fast: bool = False,
         lengths: Sequence[int] | None = None,
     ) -> bool:
-        """Record a slow command. Return whether it entered the slow log. O(shown arguments)"""
+        """Record a slow command. Return whether it entered the slow log. O(shown arguments)
+
+        `client`, `address` and `name` are the client's ID, address and name. `fast` means that the
+        command has the FAST flag, so its latency event is "fast-command". `lengths` is as for
+        `shown`.
+        """
         if name == DASHBOARD_CLIENT_NAME and poll_name(args):
             return False
         if self.threshold_ms > 0 and microseconds >= self.threshold_ms * 1000:
@@ -172,7 +177,7 @@ class Monitor:
             return False
         if args and args[0].lower() == b"exec":
             return False
-        if self.entries.maxlen == 0 and REPORTED.has_74:  # Redis 7.2 uses up an ID
+        if self.entries.maxlen == 0 and REPORTED.has_74:  # Redis 7.2 uses up an ID even then
             return False
         self.entries.append(
             [
