@@ -216,7 +216,7 @@ class Barriers:
         started = time.perf_counter_ns()
         try:
             if command.name == "MONITOR":
-                reply = await self.monitors.begin(session, self.ask_router(session, args))
+                reply = await self.monitors.begin(session, partial(self.ask_router, session, args))
             elif command.name == "CLIENT|TRACKINGINFO":
                 await self.redirects.settle()
                 reply = session.run_inside(command.id, args)

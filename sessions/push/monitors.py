@@ -54,18 +54,18 @@ class Monitors:
             self.dispatcher.set_feed(on)
         self.feed.on = on
 
-    async def begin(self, session: Session, asked: Awaitable[bytes]) -> bytes:
+    async def begin(self, session: Session, ask: Callable[[], Awaitable[bytes]]) -> bytes:
         """Register the session as a monitor, and return the raw reply to its MONITOR command.
 
-        Awaiting `asked` sends the command to the router, and yields that reply. If the session is
-        already a monitor, return b"" instead.
+        `ask` sends the command to the router, and returns that reply. If the session is already a
+        monitor, return b"" without asking.
         """
         if session.monitoring is not None:
             return b""  # as in Redis
         # Register before the router is asked, so that the client misses no line.
         session.monitoring = Monitoring()
         self.clients.append(session)
-        reply = await asked
+        reply = await ask()
         if reply.startswith(b"-"):
             session.monitoring = None
         return reply

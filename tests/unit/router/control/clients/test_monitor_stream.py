@@ -135,3 +135,15 @@ def test_a_line_may_be_longer_than_a_message(monkeypatch: pytest.MonkeyPatch) ->
     asyncio.run(scenario())
     assert not client.closed
     assert shown(client) == [b'"first"', b'"%b"' % (rb"\x00" * PART_BYTES), b'"last"']
+
+
+def test_a_repeated_monitor_command_gets_no_reply_and_does_not_ask_the_router() -> None:
+    monitors, client, asked = Monitors(Feed(TABLE)), Client(), []
+    client.monitoring = None
+
+    async def ask():
+        asked.append(True)
+        return b"+OK\r\n"
+
+    replies = [asyncio.run(monitors.begin(client, ask)) for _ in range(2)]
+    assert (replies, asked, monitors.clients) == ([b"+OK\r\n", b""], [True], [client])
