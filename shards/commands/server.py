@@ -69,8 +69,8 @@ MEMORY_HELP = (
     b"STATS",
     b"    Show a breakdown of memory usage.",
     b"USAGE <key> [SAMPLES <count>]",
-    b"    Show the bytes used by a key and its value. Collections are estimated by",
-    b"    sampling <count> elements (default: 5; 0 samples all).",
+    b"    Show the bytes used by a key and its value. SAMPLES has no effect, because",
+    b"    all elements are always counted.",
 )
 
 # The prefixes that C's strtod and atoi parse. Those functions never fail.
@@ -308,7 +308,7 @@ USAGE_OPTIONS = Options(Option(b"SAMPLES", samples))
     cross=InPlace(),
 )
 def memory_usage(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return how many bytes a key and its value take. O(N) for N samples.
+    """Return how many bytes a key and its value take. O(1)
 
     SAMPLES is validated but has no effect, because the keyspace knows the size of every value.
     """
