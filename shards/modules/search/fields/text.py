@@ -79,3 +79,4 @@ class TextIndex:
     def check(self) -> None:
         """Assert the invariants. O(N log N)"""
         self.vocabulary.check()
+        self.sort_keys.check()
