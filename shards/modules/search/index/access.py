@@ -33,12 +33,15 @@ ON_ONE_NODE: Final = (
 
 @dataclass(slots=True)
 class View:
-    """An index as one command sees it. Valid until that command ends."""
+    """A search index, limited to the documents that one command may see.
+
+    The view is valid until that command ends.
+    """
 
     ctx: Context
     index: Index
     visible: BitMap
-    """The documents that the user may read. It must not be modified."""
+    """The IDs of the unexpired documents that the user may read. Do not modify it."""
 
     def load(self, doc_id: int) -> dict[bytes, bytes]:
         """Return a document's hash fields, or {b"$": its JSON text} if it is a JSON document."""
@@ -68,7 +71,7 @@ class View:
 
 
 def is_at_shard_port(ctx: Context) -> bool:
-    """Whether the command came through this shard's own port, and so runs in no other shard."""
+    """Whether the command came through this shard's own cluster port, so no other shard runs it."""
     return ctx.cluster and ctx.runner.gate is None
 
 
@@ -98,9 +101,11 @@ def open_index(
 ) -> View:
     """Return a view of an index that reflects every write so far. Raises CommandError.
 
-    If the index is being built, this continues the build for up to `timeout()` seconds. Workers
-    normally prevent that by delaying queries. If `fields()` names the attributes that the caller
-    reads, other attributes added by FT.ALTER may remain incomplete.
+    If the index is being built, this continues the build, and fails if that takes more than
+    `timeout()` seconds. Workers normally avoid this case by delaying queries until the build ends.
+
+    If `fields` is given, it returns the attributes that the caller reads. Other attributes that
+    FT.ALTER has added may then remain incomplete.
     """
     index = find_index(ctx, name)
     gate = ctx.runner.gate

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
     from shards.modules.search.schema.definition import Definition
 
-READ: Final = 1  # as in protocol/table.pxd
+READ: Final = 1  # ACCESS_READ and ACCESS_WRITE in protocol/table.pxd
 WRITE: Final = 2
 WILDCARD: Final = re.compile(rb"[*?\[\\]")
 NO_ACCESS: Final = b"NOPERM User does not have the required permissions to query the index"
@@ -29,7 +29,7 @@ class KeyPatterns:
     """A predicate on key names, from a user's ACL key patterns. Equal patterns compare equal."""
 
     patterns: tuple[bytes, ...] | None
-    """A user's key patterns as a predicate. None permits all keys."""
+    """The glob patterns of the permitted keys, or None if all keys are permitted."""
 
     def __call__(self, key: bytes) -> bool:
         return self.patterns is None or any(match(pattern, key) for pattern in self.patterns)
@@ -61,11 +61,11 @@ ALL_KEYS: Final = KeyPatterns(None)
 def permitted_keys(
     ctx: Context, access: int, commands: Collection[str] = (), index: bytes = b""
 ) -> KeyPatterns:
-    """Return the user's ACL key patterns that grant any of the permissions in `access`.
+    """Return the user's ACL key patterns that grant any of the `access` bits (READ, WRITE).
 
-    With `commands`, only the ACL selectors that permit one of those commands on `index` count.
-    Callers pass it for commands that read or delete documents. Without it, all selectors count, as
-    in Redis.
+    With `commands`, only the ACL selectors that permit one of those commands on the index named
+    `index` count. Callers pass it for commands that read or delete documents. Without it, all
+    selectors count, as in Redis.
     """
     user = ctx.runner.user
     accounts = ctx.scripts.accounts if user and ctx.scripts is not None else None
@@ -93,7 +93,10 @@ def readable_keys(ctx: Context, index: bytes) -> KeyPatterns:
 
 
 def require_some_keys(ctx: Context, definition: Definition) -> bool:
-    """Require read access to some of an index's keys. Return whether the user may read them all."""
+    """Return whether the user may read all keys with the index's prefixes.
+
+    Raise a NOPERM error if the user may read none of them.
+    """
     readable = permitted_keys(ctx, READ)
     if not readable.overlaps(definition.prefixes):
         raise CommandError(NO_ACCESS)

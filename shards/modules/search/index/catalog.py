@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 INDEXES_MAX: Final = 4096
 ALIASES_MAX: Final = 4096
 BACKLOG_MAX: Final = 1000
-"""With more vectors left to insert into graphs, an index counts as being built."""
+"""An index is reported as being built while more vectors than this await HNSW insertion."""
 CURSOR_SWEEP_MS: Final = 1000
 EXISTS: Final = b"Index already exists"
 ALIAS_EXISTS: Final = b"Alias already exists"
@@ -43,7 +43,7 @@ ALIAS_EXISTS: Final = b"Alias already exists"
 class Catalog:
     """Holds a shard's search indexes and aliases.
 
-    The shard creates the catalog as `ctx.search` with its first index.
+    The shard creates the catalog on first use, and stores it in `ctx.search`.
     """
 
     def __init__(self, ctx: Context) -> None:
@@ -51,25 +51,25 @@ class Catalog:
         self.indexes: dict[bytes, Index] = {}
         self.aliases: dict[bytes, bytes] = {}
         self.skipped: dict[bytes, bytes] = {}
-        """Why an index of a primary or a file is missing here, or lacks fields."""
+        """By index name: the reason why an index could not be loaded or replicated in full."""
         self.on_work: Callable[[], object] = lambda: None
         """Called when `run_slice` has something new to do."""
         self.has_all_keys: Callable[[], bool] = lambda: True
-        """False while the shard loads its keys at startup. The builds follow that."""
+        """Returns False while the shard loads its keys at startup, before it builds the indexes."""
         self.follower = Follower(ctx, lambda: self.on_work())
         self.idle_times = IdleTimes()
         self._sizes: dict[Index, int] = {}
         self._bytes = 0
-        self._working: set[Index] = set()  # indexes that may have deferred work
+        self._working: set[Index] = set()  # indexes whose fields may have background work
         self._mask = 0
         self._mask_version: tuple[int, bool] | None = None
         self._sweep_at_ms: int | None = None
 
     def find(self, name: bytes) -> Index | None:
-        """The index with this name or alias."""
+        """Return the index with this name or alias, or None if there is none."""
         return self.indexes.get(self.aliases.get(name, name))
 
-    # Changes. Each raises CommandError before it changes anything.
+    # Changes to the definitions. A method that raises CommandError has changed nothing.
 
     def create(self, definition: Definition) -> None:
         index = self._new_index(definition)
@@ -163,7 +163,7 @@ class Catalog:
     # Persistence
 
     def commands(self) -> list[list[bytes]]:
-        """The commands that recreate all indexes, aliases and synonyms."""
+        """Return the commands that recreate the indexes, aliases, synonyms and `self.skipped`."""
         return [
             *self._creations(),
             *(one for name, index in self.indexes.items() for one in index.synonyms.commands(name)),
@@ -250,7 +250,11 @@ class Catalog:
     # Background work
 
     def run_slice(self, seconds: float) -> bool:
-        """Index for about `seconds`, outside any command. Return whether work remains."""
+        """Do one time slice of background work, between commands. Return whether work remains.
+
+        The work includes indexing, freeing dropped indexes and linking vectors into HNSW graphs. It
+        runs in several phases, each of which may take about `seconds`.
+        """
         has_more = self.follower.run_slice(seconds)
         touched, until = self.follower.touched, monotonic() + seconds
         self._sweep_cursors()
@@ -258,7 +262,7 @@ class Catalog:
         disposal = self.follower.disposal
         while disposal and monotonic() < until:
             disposal.step()
-        # Queries wait for a build but not for deferred work, so the build goes first.
+        # Skip the indexes being built: queries wait for a build, but not for this work.
         for index in self._working.difference(self.follower.building()):
             while index in self._working and monotonic() < until:
                 touched.add(index)
@@ -274,7 +278,7 @@ class Catalog:
         return min(filter(None, (self.follower.next_expiry_ms, self._sweep_at_ms)), default=None)
 
     def watch_cursors(self) -> None:
-        """Schedule the deletion of cursors that clients abandon."""
+        """Schedule a periodic check that deletes the aggregation cursors that have timed out."""
         if self._sweep_at_ms is None:
             self._sweep_at_ms = self._ctx.now_ms + CURSOR_SWEEP_MS
             self.on_work()
@@ -292,7 +296,8 @@ class Catalog:
     def _count_memory(self, indexes: Iterable[Index]) -> None:
         for index in indexes:
             size = index.memory()
-            # A document counts where its key does, or eviction would overshoot.
+            # Leave out hidden documents, whose keys are gone or are counted on another shard.
+            # Otherwise eviction would free too much.
             if hidden := index.masked | index.foreign:
                 size -= size * len(hidden) // len(index.live)
             size += self.shared_memory(index)
@@ -301,9 +306,9 @@ class Catalog:
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
 
     def shared_memory(self, index: Index) -> int:
-        """Return the bytes of an index's definition and synonyms, or 0 if not the first shard.
+        """Return the size in bytes of an index's definition and synonyms.
 
-        Every shard has a copy, but only the first counts it.
+        Every shard has a copy of them, but only the first shard counts it. The others return 0.
         """
         if not self._ctx.runner.memory_limit.is_first:
             return 0
@@ -314,7 +319,7 @@ class Catalog:
 
         A replica leaves their expiry to its primary.
         """
-        for index in self.follower.building():  # workers may be holding back its queries
+        for index in self.follower.building():  # workers may be delaying its queries
             index.was_used = True
         return self.idle_times.expired(is_suspended=self._ctx.keyspace.replica)
 
@@ -333,7 +338,7 @@ class Catalog:
         return scanned * (1 - unlinked / 2)  # such a document is half done
 
     def statistics(self) -> list[tuple[bytes, int, int, int, float]]:
-        """For INFO: the name, documents, bytes, failures and progress of each index."""
+        """Return (name, documents, bytes, indexing failures, progress) of each index, for INFO."""
         return [
             (
                 name,
@@ -353,7 +358,8 @@ class Catalog:
     def build_mask(self) -> int:
         """Return a Bloom filter, as an integer, of the indexes and fields that are not ready yet.
 
-        An index is entered under its name and each of its aliases.
+        Workers use it to delay the queries that need them. An index is entered under its name and
+        each of its aliases.
         """
         version = self.follower.builds_version, self.follower.is_replaced
         if version != self._mask_version:
@@ -388,7 +394,7 @@ class SavedCatalog:
 
 
 def catalog_of(ctx: Context) -> Catalog:
-    """The shard's catalog, which is created if there is none."""
+    """Return the shard's catalog of search indexes, creating it on first use."""
     if ctx.search is None:
         ctx.search = Catalog(ctx)
         if ctx.on_search is not None:

@@ -1,4 +1,4 @@
-"""Frees the contents of an index in short steps. It can have millions of objects."""
+"""Frees the contents of a search index, which can be millions of objects, in short steps."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from sortedcontainers import SortedList
 
 STEP_ITEMS: Final = 1000
 OWNERS: Final = ("shards.modules.search.fields.", "shards.modules.search.vectors.")
-"""The modules whose objects are taken apart. Those must not form reference cycles."""
+"""Objects from these packages are freed one attribute at a time. They must not form cycles."""
 
 
 class Disposal:
-    """Frees objects in steps, by taking them apart.
+    """Frees large objects incrementally, by emptying their containers one item at a time.
 
-    Nothing else may use these objects or the containers in them.
+    Once an object is added, nothing else may use it or the containers in it.
     """
 
     def __init__(self) -> None:
@@ -29,7 +29,10 @@ class Disposal:
         self._pending += objects
 
     def step(self) -> None:
-        """Visit STEP_ITEMS objects, and free the ones that are not containers."""
+        """Visit up to STEP_ITEMS queued objects.
+
+        A container has its contents queued, and any other object is freed.
+        """
         pending = self._pending
         for _ in range(STEP_ITEMS):
             if not pending:

@@ -82,9 +82,10 @@ def _operand(value: Any) -> bytes | float | None:
 def read_indexed(
     keyspace: Keyspace, definition: Definition, key: bytes
 ) -> dict[bytes, list[Any]] | None:
-    """Read a key's indexed fields in the form that `Index.put` takes. Raises CommandError.
+    """Return {hash field or JSON path: values} for a key's indexed fields, as `Index.put` takes it.
 
-    Return None if the key is missing, or is not of the type that the index covers.
+    Return None if the key is missing, or is not of the type that the index covers. Raises
+    CommandError.
     """
     document = read_values(keyspace, definition, key, definition.identifiers)
     if document and definition.on_json:

@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from shards.modules.search.index.index import Index
 
 OVERDUE_KEYS_MAX: Final = 100
-"""A query reindexes up to this many hashes itself. With more, it waits for the background work."""
+"""A query reindexes up to this many hashes with expired fields itself. With more, it is delayed."""
 NOTICE_MS: Final = 10
-"""Before a mass expiry, queries are held this early, so that none is in flight by then."""
+"""Queries are paused this long before a mass expiry, so that none is in flight by then."""
 
 
 class FieldExpiries:
@@ -53,10 +53,11 @@ class FieldExpiries:
         return key
 
     def backlog_after_ms(self) -> int:
-        """Return the time after which over OVERDUE_KEYS_MAX hashes will need reindexing, or NEVER.
+        """Return the time after which more than OVERDUE_KEYS_MAX hashes will have an expired field.
 
-        That is too many for a query to do. Before a mass expiry, the time is NOTICE_MS earlier.
-        O(log N)
+        That is too many for a query to reindex. The time is in Unix ms, or NEVER if the queue is
+        not that long. If many fields expire at that moment, return a time NOTICE_MS earlier. O(log
+        N)
         """
         if len(self.by_key) <= OVERDUE_KEYS_MAX:
             return NEVER

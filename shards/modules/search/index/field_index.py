@@ -20,21 +20,21 @@ IMPLEMENTATIONS: Final = {
 
 
 class FieldIndex(Protocol):
-    """The values of one field, by document id. Ids are small, and are reused after `remove`.
+    """The index of one field's values, by document ID. IDs are small, and reused after `remove`.
 
-    An implementation may also have `work() -> bool`, which does a short step of deferred work and
-    says whether more remains.
+    An implementation may also have `work() -> bool`, which does a short step of background work and
+    returns whether more remains.
     """
 
     def prepare(self, values: list[Any]) -> Any:
-        """Convert a hash field's value, or the matches of a JSON path, without changing anything.
+        """Convert a hash field's value, or a JSON path's matches, to the form that `add` takes.
 
-        Returns None if there is nothing to index. Raises ValueError or CommandError to reject the
-        whole document.
+        This does not change the index. Return None if there is nothing to index. Raise ValueError
+        or CommandError to reject the whole document.
         """
 
     def add(self, doc_id: int, prepared: Any) -> None:
-        """Index the result of `prepare` under an id that the field does not have."""
+        """Index the result of `prepare` under `doc_id`, which must not be in this index yet."""
 
     def remove(self, doc_id: int) -> None:
         """Remove a previously added document from this field's index."""

@@ -33,11 +33,14 @@ if TYPE_CHECKING:
     from shards.modules.search.index.index import Index
 
 BACKLOG_KEYS_MAX: Final = knob("search-backlog-keys", 64, lowest=0)
-"""A slice runs until at most this many changed keys are left, which throttles the writers."""
+"""`run_slice` runs overtime while more changed keys than this remain, which throttles writers."""
 QUERY_SWEEP_DOCUMENTS_MAX: Final = 16
-"""A query first removes so few expired documents, because it runs faster without a mask."""
+"""A query first removes expired and hidden documents, if there are at most this many.
+
+It runs faster when it has none to filter out.
+"""
 SEPARATE_SCANS_MAX: Final = 4
-"""Further builds in one burst share a scan, so that they do not each read all keys."""
+"""When more index builds than this start in quick succession, the rest share one keyspace scan."""
 BURST_GAP_SECONDS: Final = 0.1
 SHARED_SCAN_DELAY_SECONDS_MAX: Final = 2.0
 EXPIRY_BYTES: Final = 200
@@ -52,7 +55,7 @@ def slot_bits(slots: bytes | None) -> int:
 
 
 class Follower:
-    """Applies keyspace changes to the indexes.
+    """Applies a shard's keyspace changes to its search indexes, and builds new indexes.
 
     `on_work` is called when there is something new for `run_slice` to do.
     """
@@ -70,26 +73,28 @@ class Follower:
         self._turn = 0
         self._burst_builds = 0
         self._burst_ends = 0.0
-        self._shared: Scan | None = None  # it collects the builds of a burst
+        self._shared: Scan | None = None  # delayed, so that more builds can join it
         self._shared_starts_by = 0.0
-        self._builds: dict[Index, dict[Scan, bool]] = {}  # True: only pending fields need the scan
+        # Each index's unfinished scans. True means that a scan only fills fields added by FT.ALTER.
+        self._builds: dict[Index, dict[Scan, bool]] = {}
         self.builds_version = 0
-        """Changes when a build starts or ends, except for the builds that `add` starts."""
-        self._expiring: set[Index] = set()  # all that have deadlines or masked documents
-        self._sweep_after_ms = NEVER  # none of them has anything to remove until then
+        """Incremented when `lagging` changes, or a build ends or starts (other than by `add`)."""
+        self._expiring: set[Index] = set()  # indexes with expiring or masked documents
+        self._sweep_after_ms = NEVER  # no document needs to be removed until this time
         self._expiries = FieldExpiries()
         self.lagging: set[Index] = set()
-        """The indexes whose queries are held as during a build, because many fields expire."""
-        self._hidden_at: dict[bytes, int] = {}  # when keys were indexed without their expired data
+        """The indexes whose queries are delayed as in a build, because many hash fields expire."""
+        # The time at which each key was indexed without its expired data; see `_rewind`.
+        self._hidden_at: dict[bytes, int] = {}
         self._last_hidden_ms = 0
-        self._migrating = NO_SLOTS  # these stay indexed while the shard does not serve them
-        self._prepared: set[Index] = set()  # indexes that need no scan once the slots are served
+        self._migrating = NO_SLOTS  # mask of the slots that stay indexed even if not served here
+        self._prepared: set[Index] = set()  # these need no scan when migrating slots are gained
         self.imported: set[bytes] = set()
-        """Keys that a migration has written, and that are not indexed yet."""
+        """Keys that a slot migration has written, and that are not indexed yet."""
         self.touched: set[Index] = set()
-        """Indexes that have changed since the owner last took them out."""
+        """Indexes that have changed since the catalog last cleared this set."""
         self.disposal = Disposal()
-        """The contents of dropped and cleared indexes, which the owner frees."""
+        """The contents of dropped and cleared indexes, which the catalog frees in steps."""
 
     def add(self, indexes: list[Index], *, scans: bool) -> None:
         """Start keeping new indexes in sync with the keyspace.
@@ -109,7 +114,7 @@ class Follower:
             self._scan_all(indexes)
 
     def remove(self, index: Index) -> None:
-        """Stop updating an index, and dispose of its contents. Amortized O(its prefixes)"""
+        """Stop updating an index, and queue its contents to be freed. Amortized O(its prefixes)"""
         self._indexes.remove(index)
         self.touched.discard(index)
         self._expiring.discard(index)
@@ -141,7 +146,8 @@ class Follower:
         usable.
         """
         for scan, was_backfill in list(self._builds.get(index, {}).items()):
-            if scan.is_full:  # the new scan would not find the keys that a migration deleted
+            # Keep scans of migrated slots: the new scan would miss keys that the migration deleted.
+            if scan.is_full:
                 is_backfill &= was_backfill
                 self._leave(scan, index)
         self._scan_all([index], is_backfill)
@@ -172,7 +178,7 @@ class Follower:
 
     @property
     def is_scanning(self) -> bool:
-        """Whether a scan is in progress, which would miss keys that change their slots."""
+        """Whether a keyspace scan is in progress. It would miss keys that move to another slot."""
         return bool(self._scans)
 
     def rebuild(self) -> None:
@@ -180,7 +186,7 @@ class Follower:
         if self._indexes:
             self._changed.invalidate()
 
-    # Slot migration, in which keys arrive and leave without effects
+    # Slot migration, in which keys arrive and leave without change events
 
     def set_migrating(self, slots: Iterable[int]) -> None:
         """Set the slots being migrated, whose documents stay indexed even while not served here.
@@ -202,10 +208,10 @@ class Follower:
             self._on_work()
 
     def slots_changed(self, before: bytes | None, after: bytes | None) -> None:
-        """Update the indexes when the mask of served slots changes from `before` to `after`.
+        """Update the indexes when the slots that this shard serves change from `before` to `after`.
 
-        Keys in gained slots get indexed, and documents in lost slots are hidden. O(documents),
-        vectorized
+        Both are masks with one byte per slot, or None for all slots. Keys in gained slots get
+        indexed, and documents in lost slots are hidden. O(documents), vectorized
         """
         if not self._indexes or (old := slot_bits(before)) == (new := slot_bits(after)):
             return
@@ -258,7 +264,7 @@ class Follower:
         return self._indexes if self._changed.is_replaced else self._builds
 
     def is_usable(self, index: Index) -> bool:
-        """Whether an index is complete, apart from any new fields that FT.ALTER is filling."""
+        """Whether queries can use an index, apart from fields that FT.ALTER is still filling."""
         if self._changed.is_replaced or index in self.lagging:
             return False
         return all(self._builds.get(index, {}).values())
@@ -294,10 +300,11 @@ class Follower:
     def catch_up(
         self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
     ) -> bool:
-        """Bring an index up to date for a query, and return whether that was completed.
+        """Bring an index up to date for a query. Return False if the time ran out first.
 
-        All writes so far are applied. Field expiries and the index's build get at most `seconds`.
-        Unless `needs_pending`, scans that only fill fields added by FT.ALTER are skipped.
+        All writes so far are always applied. `seconds` only limits the time spent on expired hash
+        fields and on the index's build. If `needs_pending` is False, scans that only fill the
+        fields added by FT.ALTER are skipped.
         """
         now_ms = self._keyspace.now_ms
         if self._changed.keys or self._changed.is_replaced:
@@ -319,7 +326,10 @@ class Follower:
         return True
 
     def run_slice(self, seconds: float) -> bool:
-        """Index for about `seconds`. Return whether work remains."""
+        """Do one time slice of background indexing. Return whether work remains.
+
+        Each kind of work, such as changed keys, expiries or scans, may take about `seconds`.
+        """
         if not self._indexes:
             return False
         if self._changed.is_replaced:
@@ -331,7 +341,7 @@ class Follower:
             if len(changed) <= BACKLOG_KEYS_MAX and monotonic() > until:
                 break
         has_more = bool(changed)
-        # These have time of their own, or steady writes would starve them.
+        # Each step below gets its own time budget, or steady writes would starve it.
         if self._expiries.by_key or self.lagging:
             added = len(self._expiries.by_key) - queued
             has_more |= not self._expire_fields(monotonic() + seconds, at_least=added)
@@ -352,7 +362,10 @@ class Follower:
         return has_more
 
     def documents(self, index: Index) -> list[bytes]:
-        """The keys that the index has, or will have when it is built. O(keys) during a build."""
+        """Return the keys of an index's documents, including those that its build has yet to add.
+
+        During a build, this scans the whole keyspace.
+        """
         if self.catch_up(index, float("inf") if index.is_partial else 0):
             return [index.keys[doc_id] for doc_id in index.visible(self._keyspace.now_ms)]
         pages = matching_keys(self._keyspace, index.definition.prefixes, self._ctx.own_slots)
@@ -368,7 +381,8 @@ class Follower:
         return document is not None and index.accepts(document)
 
     def _restart(self) -> None:
-        # The first import into an empty shard creates its database, and loses nothing by this.
+        # The first import into an empty shard creates database 0, which looks like a replacement.
+        # An index that is still empty loses nothing here, so it needs no scan at the cutover.
         unaffected = {index for index in self._prepared if self.imported and not index.live}
         self._changed.reset()
         self._forget_expiries()
@@ -387,7 +401,7 @@ class Follower:
         index.clear()
 
     def _run_scan(self, scan: Scan, until: float) -> bool:
-        """Run a scan until the deadline, and return whether it is complete."""
+        """Run a scan up to the monotonic time `until`, and return whether it is complete."""
         while monotonic() < until:
             if scan.page:
                 self._refresh(scan.page.pop(), scan.indexes)
@@ -405,9 +419,9 @@ class Follower:
         self._sweep_after_ms = min(self._sweep_after_ms, time_ms)
 
     def _sweep(self, until: float) -> bool:
-        """Remove hidden (masked) and expired documents from the indexes, up to the time `until`.
+        """Remove hidden (masked) and expired documents from the indexes.
 
-        Return True if all of them have been removed.
+        Stop at the monotonic time `until`. Return True if all of them have been removed.
         """
         for index in list(self._expiring):
             while self._sweep_step(index):
@@ -433,9 +447,10 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Reindex the keys that were hidden as expired at a time later than the current command's.
+        """Reindex the keys that were treated as expired at a later time than the current command's.
 
-        Commands can run out of timestamp order, so such keys may still exist for this one.
+        Commands can run out of timestamp order, so such a key or its fields may still exist for
+        this command.
         """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
@@ -519,7 +534,7 @@ class Follower:
         if is_ours and covering and has_expired_data(keyspace, key):
             self._hidden_at[key] = keyspace.now_ms
             self._last_hidden_ms = max(self._last_hidden_ms, keyspace.now_ms)
-        # A field's expiry is shared by the key's indexes, so all must be current when it advances.
+        # The key's indexes share one entry in `_expiries`, so update them all when it changes.
         if self._expiries.by_key.get(key, expiry) != expiry:
             only = None
         is_document = False

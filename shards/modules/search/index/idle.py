@@ -1,6 +1,6 @@
 """Tracks how long a shard's TEMPORARY search indexes have been unused.
 
-router/worker/idle_indexes drops the indexes that have been idle for too long.
+A worker drops the indexes that have been idle for too long; see router/worker/idle_indexes.py.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 class IdleTimes:
     """Tracks how long each TEMPORARY index has been unused.
 
-    A use only sets `Index.was_used`. The next `expired` restarts the timer, so an index may expire
-    late, but never early.
+    Using an index only sets `Index.was_used`, and the next call of `expired` restarts its timer. An
+    index may therefore expire late, but never early.
     """
 
     def __init__(self) -> None:

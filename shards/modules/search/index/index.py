@@ -34,7 +34,7 @@ SCORE_BYTES: Final = 64
 
 
 def fingerprint(values: list[Any]) -> int:
-    """Return a keyed 64-bit hash of a field's values.
+    """Return a keyed 64-bit hash of a field's values, used to detect that they have changed.
 
     It uses version 2 of marshal, whose output does not depend on object identity.
     """
@@ -44,14 +44,14 @@ def fingerprint(values: list[Any]) -> int:
 class Index:
     """One search index on one shard: its documents and the indexes of their fields.
 
-    It knows nothing of the keyspace: its owner calls `put` and `delete`.
+    It does not read the keyspace. The `Follower` does, and calls `put` and `delete`.
     """
 
     def __init__(self, definition: Definition) -> None:
         self.definition = definition
         self.uses = 0
         self.cursors: Any = None
-        """The index's aggregation cursors, which outlive a rebuild; see aggregate/cursors."""
+        """The index's aggregation cursors, which outlive a rebuild; see aggregate/cursors.py."""
         self.was_used = True
         """Set by every command and indexed write, and cleared by `IdleTimes`."""
         self.synonyms = Synonyms()
@@ -65,18 +65,18 @@ class Index:
         """Whether any document has had a field with a TTL, indexed or not."""
         self.deadlines = Deadlines()
         self.masked = BitMap()
-        """Live ids that queries must not see, and that are removed in the background."""
+        """The IDs of documents that are hidden from queries, and await background removal."""
         self.foreign = BitMap()
-        """Live ids in slots that the shard does not serve. Queries must not see them either."""
+        """The IDs of documents in slots that the shard does not serve. They are hidden too."""
         self._slots = array("H")  # hash slots by document ID
         self.pending: set[bytes] = set()
-        """Attributes that FT.ALTER has added, and that some documents still lack."""
-        self._doomed = BitMap()  # rejected by a pending field
+        """Attributes that FT.ALTER has added, and that are not indexed for all documents yet."""
+        self._doomed = BitMap()  # documents whose value for a pending attribute is invalid
         self.is_partial = False
         """Whether SKIPINITIALSCAN has left out keys or values that a scan would add."""
         self.live = BitMap()
         self.keys: list[bytes] = []
-        """Keys by document ID; empty for an ID that is not live."""
+        """Keys by document ID, with b"" for an unused ID."""
         self.ids = self.key_order = StringOrder(self.keys)
         self.fields: dict[bytes, Any] = {}
         """The FieldIndex of each attribute."""
@@ -84,7 +84,7 @@ class Index:
         """The documents that have a value for each attribute."""
         self.failures = 0
         self.failed: dict[bytes | None, tuple[int, bytes, bytes]] = {}
-        """The count, last reason and last key, by attribute. None stands for the whole index."""
+        """Indexing failures (count, last error, last key) by attribute; None is the whole index."""
         self._subsets = Subsets(self.live, self.keys)
         self._columns: list[tuple[Field, FieldIndex, BitMap, array[int]]] = []
         self._free = BitMap()
@@ -109,7 +109,8 @@ class Index:
     def creation(self) -> list[bytes]:
         """Return the FT.CREATE command that recreates this index.
 
-        It is cached, because a transaction that changes any definition saves them all.
+        The command is cached, because a transaction that changes any definition saves the commands
+        of all indexes for its rollback.
         """
         self._creation = self._creation or tuple(create_command(self.definition))
         return list(self._creation)
@@ -117,10 +118,13 @@ class Index:
     def put(
         self, key: bytes, document: Mapping[bytes, list[Any]], deadline_ms: int = NEVER
     ) -> int | None:
-        """Index a document, given as {hash field or JSON path: values}, and return its id.
+        """Index a document, given as {hash field or JSON path: values}, and return its ID.
 
-        Unchanged fields are left alone. If a field rejects its value, any earlier version of the
-        document is removed, and the result is None. `deadline_ms` is the time at which it expires.
+        `deadline_ms` is the key's expiry time. Unchanged fields are left alone.
+
+        If a field rejects its value, remove any earlier version of the document and return None.
+        But if FT.ALTER is still filling that field, an existing document stays until
+        `complete_fields`.
         """
         doc_id = self.ids.get(key)
         language = self._language(document) if self.definition.language_field else None
@@ -144,7 +148,7 @@ class Index:
                 is_doomed, new, prepared = True, ABSENT, None
             changes.append((field, present, fingerprints, new, prepared))
         if doc_id is None:
-            if self.masked:  # keeps pace with expiry on a shard that is never idle
+            if self.masked:  # so that removal keeps up with expiry on a shard that is never idle
                 self.purge_one()
             doc_id = self._allocate(key)
         else:
@@ -203,7 +207,8 @@ class Index:
     def unready(self) -> set[bytes]:
         """Return the attributes added by FT.ALTER that are still being built.
 
-        The set also has ANY_FIELD and, if one of the attributes is TEXT, ANY_TEXT_FIELD.
+        The set also has the wildcard ANY_FIELD and, if one of the attributes is TEXT,
+        ANY_TEXT_FIELD. These match the queries that read any field, or all TEXT fields.
         """
         types = {field.type for field in self.definition.fields if field.name in self.pending}
         return {*self.pending, ANY_FIELD, *([ANY_TEXT_FIELD] if "TEXT" in types else [])}
@@ -217,8 +222,9 @@ class Index:
     def discard(self, key: bytes, now_ms: int, *, is_one_of_many: bool) -> None:
         """Remove a key's document from query results.
 
-        If it has expired or `is_one_of_many` is set, it is only hidden (masked) and deleted later,
-        since many may go at once. Otherwise it is deleted now.
+        If it has expired, or `is_one_of_many` says that many other keys await indexing, it is only
+        hidden (masked) and deleted later. This keeps mass deletions cheap. Otherwise it is deleted
+        immediately.
         """
         doc_id = self.ids.get(key)
         if doc_id is None or doc_id in self.masked:
@@ -243,7 +249,10 @@ class Index:
         return self.live & BitMap(array("I", ids.tobytes()))
 
     def update_slots(self, first: int, count: int) -> bool:
-        """Recompute the slots of `count` document IDs from `first`. Return whether more follow."""
+        """Recompute the hash slots of `count` document IDs, starting at the ID `first`.
+
+        Return whether more IDs follow. This is needed when the mapping of keys to slots changes.
+        """
         end = first + count
         self._slots[first:end] = array("H", map(key_slot, self.keys[first:end]))
         return end < len(self.keys)
@@ -309,7 +318,7 @@ class Index:
                 self.scores[doc_id] = score
 
     def score(self, doc_id: int) -> float:
-        """The document's own score, or the index's default. O(1)"""
+        """Return a document's score from its SCORE_FIELD, or else the index's default. O(1)"""
         return self.scores.get(doc_id, self.definition.score)
 
     def subset(self, includes: Callable[[bytes], bool]) -> BitMap:
@@ -317,7 +326,7 @@ class Index:
         return self._subsets.get(includes)
 
     def work(self) -> bool:
-        """Do a short step of the fields' deferred work. Returns whether more remains."""
+        """Do a short step of background work in the field indexes. Return whether more remains."""
         return any(field.work() for field in self.fields.values() if hasattr(field, "work"))
 
     def table_memory(self) -> int:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 UNKNOWN_INDEX: Final = b"Unknown index name"
 BUILD_SECONDS: Final = 0.002
-"""FT.INFO advances a build for this long, which completes a small one."""
+"""FT.INFO first works on an index's build for up to this long, enough to finish a small index."""
 MEGABYTE: Final = 1 << 20
 NOT_AVAILABLE: Final = b"N/A"
 GC_STATS: Final = (
@@ -32,7 +32,10 @@ GC_STATS: Final = (
 
 
 def describe(ctx: Context, name: bytes, resp: int) -> bytes:
-    """Return this shard's part of FT.INFO, for `merge`. Raises CommandError."""
+    """Return this shard's FT.INFO data for the index `name`, serialized for `merge`.
+
+    `resp` is the client's RESP version. Raises CommandError.
+    """
     index = find_index(ctx, name, UNKNOWN_INDEX)
     reads_all = require_some_keys(ctx, index.definition)
     ctx.search.follower.catch_up(index, BUILD_SECONDS)
@@ -44,7 +47,9 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
         records=sum(map(visible.intersection_cardinality, index.present.values())),
     )
     terms = 0
-    if reads_all:  # with a FILTER, totals would leak information about other users' documents
+    # Hide the totals from a user who may read only some keys. By creating an index with a FILTER,
+    # that user could otherwise learn about the other documents.
+    if reads_all:
         counts["table"] = index.table_memory() + ctx.search.shared_memory(index)
         for field in index.definition.fields:
             counts[field.type] += index.fields[field.name].memory()
@@ -132,7 +137,8 @@ def merge(descriptions: list[bytes]) -> bytes:
 def describe_errors(parts: list[dict[str, Any]], attribute: bytes | None) -> dict[str, Any]:
     """Merge the shards' indexing failures for FT.INFO: their count, and a last error and its key.
 
-    They are the failures of `attribute`, or of the whole index if that is None.
+    `parts` has each shard's data from `describe`. The failures are those of `attribute`, or of the
+    whole index if that is None.
     """
     failed = [part["failed"][attribute] for part in parts if attribute in part["failed"]]
     reason, key = next((last for _, last in failed if last), (NOT_AVAILABLE, NOT_AVAILABLE))

@@ -5,8 +5,8 @@ from shards.keyspace.keyspace import Keyspace
 
 @final
 class ChangedKeys:
-    retimed: set[bytes]  # those of `keys` of which only the TTL has changed
-    is_armed: bool  # the next key calls `on_change`, and clears this
+    retimed: set[bytes]  # the subset of `keys` whose only change is to their TTL
+    is_armed: bool  # if set, the next changed key calls `on_change` and clears this flag
     @property
     def keys(self) -> set[bytes]: ...
     @property

@@ -15,7 +15,7 @@ IDLE_WRITES_MAX: Final = 100_000
 
 @dataclass(slots=True)
 class Known:
-    """The documents that a query has tested since they last changed, and those that matched."""
+    """One query's cache entry: the documents tested since their last change, and the matches."""
 
     tested: BitMap = field(default_factory=BitMap)
     matches: BitMap = field(default_factory=BitMap)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 PAGE_KEYS: Final = 64
 PREFIXES_COMPARED_MAX: Final = 32
-"""With more prefixes than this, looking up a key's own prefixes is faster than trying each."""
+"""With more prefixes than this, set lookups are faster than comparing a key with each prefix."""
 UNFINISHED: Final = 0.99
 """The most progress that an unfinished scan reports."""
 
@@ -22,9 +22,10 @@ UNFINISHED: Final = 0.99
 def matching_keys(
     keyspace: Keyspace, prefixes: tuple[bytes, ...], slots: bytes | None
 ) -> Iterator[tuple[int, list[bytes]]]:
-    """Scan the keyspace in pages, and yield (keys scanned, keys with one of `prefixes`) for each.
+    """Scan the keyspace in pages. Yield (number of keys scanned, matching keys) for each page.
 
-    `slots` is a mask of the slots to scan, or None for all.
+    A key matches if it starts with one of `prefixes`. `slots` is a mask of the slots to scan, with
+    one byte per slot, or None for all.
     """
     known, lengths = set(prefixes), set(map(len, prefixes))
     for first, last in ranges_in(slots):

@@ -1,7 +1,8 @@
 """Caches, for each set of ACL key patterns, the documents of an index that it allows reading.
 
-A write only appends its document's id to a log, which the next lookup applies. So the cost of a
-write does not depend on the number of cached sets.
+Adding a document only appends its ID to a list of recent additions (the log). A cached set catches
+up with that log when it is next read, so the cost of a write does not depend on the number of
+cached sets.
 """
 
 from __future__ import annotations
@@ -15,20 +16,24 @@ from pyroaring import BitMap
 SUBSETS_BYTES_MAX: Final = 16 << 20
 SUBSET_OVERHEAD_BYTES: Final = 1024
 LOG_IDS_MIN: Final = 1024
-"""The log keeps this many ids, or one per document. An older subset is cheaper to rebuild."""
+"""The log keeps at least this many IDs, and at least one per document.
+
+A subset that is further behind is cheaper to rebuild.
+"""
 
 
 class Subsets:
     """An LRU cache that maps a predicate on keys to a bitmap of the documents that satisfy it.
 
-    `live` and `keys` belong to the index.
+    `live` is the index's bitmap of document IDs, and `keys` is its list of keys by ID. The index
+    keeps both up to date.
     """
 
     def __init__(self, live: BitMap, keys: list[bytes]) -> None:
         self._live = live
         self._keys = keys
         self._cached: dict[Callable[[bytes], bool], tuple[BitMap, int, int]] = {}
-        """Each bitmap, the value of `_logged` when it was last current, and its bytes."""
+        """By predicate: (bitmap, `_logged` when the bitmap was last updated, size in bytes)."""
         self._log = array("I")
         self._logged = 0
         self._bytes = 0
@@ -42,9 +47,10 @@ class Subsets:
                 del self._log[:-kept]
 
     def get(self, includes: Callable[[bytes], bool]) -> BitMap:
-        """Return the documents whose keys pass `includes`.
+        """Return the IDs of the documents whose keys pass `includes`.
 
-        Only the documents added since the last call are tested.
+        If the result for `includes` is cached and recent, only the documents added since are
+        tested.
         """
         found = self._current(includes)
         if includes in self._cached:

@@ -2,7 +2,7 @@ from typing import final
 
 @final
 class Synonyms:
-    """Terms are in lower case."""
+    """The synonym groups of an index. All terms are in lower case."""
 
     def __len__(self) -> int: ...
     def update(self, group: bytes, terms: list[bytes]) -> None: ...
