@@ -18,8 +18,9 @@ EXACT_INTEGER_MAX = 2**53
 
 
 def field_value(view: View, doc_id: int, name: bytes) -> list[bytes | float | None]:
-    """Load an attribute, a hash field or a JSON path's first match, as [value]; [] if missing.
+    """Load a field of a document. Return [value], or [] if the field is missing.
 
+    `name` is an attribute, a hash field or a JSON path, of which only the first match is used.
     NUMERIC attributes, JSON numbers and JSON booleans are floats, and a JSON null is None.
     """
     loaded = _load(view, doc_id, name, as_array=False)
@@ -29,7 +30,8 @@ def field_value(view: View, doc_id: int, name: bytes) -> list[bytes | float | No
 def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes | None]:
     """Load a field as the text that FT.SEARCH returns: [text], or [] if the field is missing.
 
-    `name` is an attribute, a hash field or a JSON path. Unlike in Redis, a number loses no digits.
+    `name` is an attribute, a hash field or a JSON path. The text is None for a JSON null. Unlike in
+    Redis, a number loses no digits.
     """
     return [
         text
@@ -42,7 +44,10 @@ def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes
 def _load(
     view: View, doc_id: int, name: bytes, *, as_array: bool
 ) -> list[tuple[bytes | None, float | None]]:
-    """Load a field as [(text, number)], or [] if missing. `number` is None for a non-number."""
+    """Load a field as [(text, number)], or [] if missing. `number` is None for a non-number.
+
+    With `as_array`, the text of a JSON path is a JSON array of all its matches.
+    """
     definition = view.index.definition
     declared = definition.field(name)
     if name == KEY and not declared:
@@ -60,7 +65,11 @@ def _load(
 
 
 def decode_json(encoded: bytes) -> tuple[bytes | None, float | None]:
-    """Return a JSON value's text for a reply, and its number if it is a number or boolean."""
+    """Convert an encoded JSON value to (text for a reply, numeric value).
+
+    Booleans become 1 or 0. The numeric value is None for other non-numbers, and both are None for
+    null.
+    """
     if (text := JSON_WORDS.get(encoded, encoded)) is None:
         return None, None
     if text.startswith(b'"'):

@@ -11,14 +11,14 @@ from shards.modules.search.schema.definition import Field
 
 @final
 class Match:
-    """An evaluated clause."""
+    """The result of evaluating one query clause: its documents and the words that matched."""
 
     def terms(self) -> list[Match]: ...
     def all_words(self) -> dict[Vocabulary, list[int]]: ...
 
 @final
 class Evaluator:
-    """Evaluates one query."""
+    """Finds the documents of one shard's index that match the clauses of one query."""
 
     index: Index
     text_fields: list[Vocabulary]

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 Checked = Callable[[Iterable[int]], Iterator[int]]
 
 WORD_BYTES = 6
-"""As in RediSearch, LEN counts words of this assumed size."""
+"""As in RediSearch, SUMMARIZE's LEN is converted from words to bytes with this average size."""
 GAP_WORDS_MAX = 7
-"""A fragment continues over this many words between two hits, not counting stop words."""
+"""Two matching words share a fragment if at most this many non-stop words lie between them."""
 BLANKS = re.compile(rb"\s\s+|[^\S ]")
 
 
@@ -44,9 +44,10 @@ class Fragment:
 def with_context(
     bounds: Sequence[int], fragment: Fragment, length: int, lowest: int, highest: int
 ) -> range:
-    """Return the byte range of a fragment, widened by the words around it.
+    """Return the byte range of a SUMMARIZE fragment, widened by the words around it.
 
-    The added words lie strictly between the offsets `lowest` and `highest`.
+    `bounds` holds the start and end offset of every word in the text, and `length` is SUMMARIZE's
+    LEN. The added words lie strictly between the offsets `lowest` and `highest`.
     """
     first, last = 2 * fragment.hits[0], 2 * fragment.hits[-1] + 1
     start, end = bounds[first], bounds[last]
@@ -55,14 +56,14 @@ def with_context(
     reach = (length - fragment.others) // 2 * WORD_BYTES
     before = bisect_right(bounds, max(start - reach, lowest), 0, first)
     after = bisect_right(bounds, limit := min(end + reach, highest), last) // 2 * 2 - 1
-    # Without another word, it ends with a separator.
+    # If no further word fits after the last hit, include the separator that follows it.
     return range(
         bounds[before + before % 2], bounds[after] if after > last else end + (limit >= end)
     )
 
 
 class Excerpts:
-    """Rewrites the TEXT fields of a query's results."""
+    """Applies HIGHLIGHT and SUMMARIZE to the TEXT fields of a query's results."""
 
     def __init__(self, found: Matches, options: SearchOptions) -> None:
         definition = found.evaluator.index.definition
@@ -84,7 +85,11 @@ class Excerpts:
             self.fields[text_field.field.identifier] = self.fields[name] = name, words
 
     def rewrite(self, source: bytes, text: bytes) -> bytes:
-        """Highlight or summarize the value of an attribute, hash field or JSON path. O(length)"""
+        """Return a field's `text`, highlighted or summarized. O(length)
+
+        `source` names the attribute, hash field or JSON path that the text comes from. Unless that
+        is a TEXT field, the text is returned unchanged.
+        """
         if source not in self.fields:
             return text
         name, words = self.fields[source]
@@ -129,7 +134,7 @@ class Excerpts:
         return found
 
     def _gap(self, text: bytes, bounds: Sequence[int], start: int, stop: int) -> int | None:
-        """Count the words from `start` to `stop` that are not stop words.
+        """Count the words at the positions in `range(start, stop)` that are not stop words.
 
         Return None if there are more than GAP_WORDS_MAX.
         """
@@ -148,7 +153,8 @@ def marked(
 ) -> Iterator[bytes]:
     """Yield the pieces of `text` within `span`, with `tags` around each matching word.
 
-    `hits` holds the matching words' numbers, and `bounds` the start and end offset of every word.
+    `bounds` holds the start and end offset of every word, and `hits` says which words match, by
+    their position in the text.
     """
     at = span.start
     for hit in hits:

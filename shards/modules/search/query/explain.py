@@ -1,4 +1,4 @@
-"""Prints a syntax tree in the notation of FT.EXPLAIN."""
+"""Formats a query's syntax tree in the notation of FT.EXPLAIN."""
 
 from __future__ import annotations
 
@@ -34,9 +34,10 @@ def term_text(text: bytes | nodes.Pattern | nodes.Fuzzy) -> bytes:
 
 
 def range_text(node: nodes.Range) -> bytes:
-    """Format a numeric range for FT.EXPLAIN, with each bound in its shorter form.
+    """Format a numeric range for FT.EXPLAIN.
 
-    The parser moves an exclusive bound to the next double, so `<` and `<=` can express the same.
+    The parser makes an exclusive bound inclusive by moving it to the next double. To undo that,
+    each bound is written with `<` or `<=`, whichever needs the shorter number.
     """
 
     def shorter(bound: float, outwards: float) -> tuple[float, bytes]:
@@ -82,7 +83,8 @@ def attributes(node: nodes.Node) -> bytes:
 class Explanation:
     """Formats a query's clauses for FT.EXPLAIN.
 
-    It shows stems and synonym groups, but nothing that depends on the documents.
+    It shows stems and, with `shows_synonyms`, synonym groups. It shows nothing that depends on the
+    documents.
     """
 
     def __init__(self, index: Index, options: QueryOptions, shows_synonyms: bool) -> None:
@@ -92,7 +94,10 @@ class Explanation:
         self._size = 0
 
     def lines(self, node: nodes.Node) -> Lines:
-        """Return a clause's lines, or none for bare stop words. Raises CommandError."""
+        """Return the FT.EXPLAIN lines of a clause. Raises CommandError.
+
+        The list is empty if the clause has only stop words, unless it is a phrase.
+        """
         if isinstance(node, nodes.Term) and isinstance(node.text, bytes):
             return self._word(node, fold(node.text))
         if isinstance(node, nodes.Intersection | nodes.Union):

@@ -15,13 +15,13 @@ QUERY_BYTES_MAX = 1 << 20
 SUBSTITUTED_BYTES_MAX = 16 << 20
 """The size limit for substituted parameter values, counting each use in the query."""
 QUERY_DEPTH_MAX = 256
-"""Redis's parser has a stack of this size. Ours takes three Python frames for each level."""
+"""The nesting limit, which is the stack size of Redis's parser. Ours uses 3 frames per level."""
 QUERY_TERMS_MAX = 32_768
-"""Clauses, words and tags together."""
+"""The limit on the total number of clauses, words and tags in a query."""
 TEXT_TERMS_MAX = 1024
-"""Full-text terms cost more than the others, because each is scored."""
+"""The limit on full-text terms, which cost more than other clauses because each is scored."""
 SCORED_FILTERS_MAX = 1024
-"""Further filters add nothing to a score, because each scored one keeps a bitmap."""
+"""At most this many tag, range and `*` clauses count towards a score, as each keeps a bitmap."""
 PATTERN_BYTES_MAX = 512
 RESULTS_MAX = 1_000_000
 """The limit on rows, groups and neighbours, unless a search-max-*-results directive is higher."""
@@ -56,24 +56,24 @@ def closing_entries(total: int, warnings: Iterable[bytes]) -> bytes:
 
 
 class Deadline:
-    """A query's time limit, which long loops `check` between steps.
+    """A query's time limit. Long loops call `check` between steps to enforce it.
 
     A timeout of 0 never expires.
     """
 
     warning = b""
-    """Names the limit that has made the query's results incomplete."""
+    """The warning for the reply if a limit has made the query's results incomplete."""
 
     def __init__(self, timeout_ms: int) -> None:
         self.at = monotonic() + timeout_ms / 1000 if timeout_ms else math.inf
 
     def check(self) -> None:
-        """Raise CommandError if the time is up."""
+        """Raise QueryTimeoutError if the time is up."""
         if monotonic() > self.at:
             raise QueryTimeoutError(b"ERR " + TIMED_OUT)
 
     def checked(self, items: Iterable[T]) -> Iterator[T]:
-        """Iterate over cheap items, and check the time between chunks of them."""
+        """Yield `items`, checking the deadline once every ITEMS_PER_CHECK items."""
         remaining = iter(items)
         while chunk := list(islice(remaining, ITEMS_PER_CHECK)):
             self.check()

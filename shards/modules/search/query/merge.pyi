@@ -5,7 +5,10 @@ def merge(packed: list[Any]) -> bytes: ...
 
 @final
 class Ranking:
-    """The rows of a page, which may still lack their contents."""
+    """Merges the shards' FT.SEARCH results into the requested page.
+
+    The documents' fields may be loaded afterwards: see `unloaded_keys` and `reply`.
+    """
 
     def __init__(self, packed: list[Any]) -> None: ...
     def unloaded_keys(self) -> list[bytes]: ...

@@ -18,7 +18,7 @@ class Node:
 
 @dataclass(slots=True)
 class Everything(Node):
-    """Matches all documents (`*`), or the documents that have one of some fields (`@field:*`)."""
+    """Matches all documents (`*`) or, with `fields`, those that have any of them (`@field:*`)."""
 
     fields: tuple[bytes, ...] | None
 
@@ -37,7 +37,7 @@ class Pattern:
 
 
 NO_WORD = Pattern([[b""]], is_affix=True)
-"""Like an empty prefix, it matches nothing."""
+"""A pattern that matches nothing. It stands for an empty `w''`, or a phrase without words."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,10 +54,13 @@ class Term(Node):
 
     text: bytes | Pattern | Fuzzy
     fields: tuple[bytes, ...] | None
-    """None stands for all TEXT fields."""
+    """The fields to search, or None for all TEXT fields."""
     verbatim: bool = False
     is_kept: bool = False
-    """Whether it stays in the query even if it is a stop word, so that a filter cannot vanish."""
+    """Whether the term stays in the query even if it is a stop word.
+
+    This is set for parameters and `w'...'`, where dropping the term would remove a filter.
+    """
 
 
 @dataclass(slots=True)
@@ -101,7 +104,10 @@ class Tags(Node):
 
 @dataclass(slots=True)
 class Range(Node):
-    """`@field:[low high]`. Both ends are inclusive: an exclusive one moves to the next double."""
+    """`@field:[low high]`: matches the numbers within a range.
+
+    Both bounds are inclusive. The parser moves an exclusive bound to the next double.
+    """
 
     field: bytes
     low: float
@@ -127,11 +133,11 @@ class Missing(Node):
 
 @dataclass(slots=True)
 class Similarity(Node):
-    """The base class of both kinds of vector query."""
+    """The base class of KNN and vector range clauses."""
 
     field: bytes
     parameter: bytes
-    """The name of the one with the vector."""
+    """The name of the query parameter that holds the vector."""
     attributes: dict[str, bytes]
     distance_name: bytes | None = None
 

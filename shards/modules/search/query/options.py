@@ -14,7 +14,7 @@ from shards.modules.search.schema.definition import LANGUAGES
 
 DIALECTS = range(1, 5)
 EXPANDERS = {b"DEFAULT": (True, True), b"SBSTEM": (True, False), b"SYNONYM": (False, True)}
-"""Whether each adds stems, and whether it adds synonyms."""
+"""Maps each EXPANDER to (whether it adds stems, whether it adds synonyms)."""
 UNSUPPORTED = (b"EXPLAINSCORE", b"PAYLOAD", b"FORMAT")
 
 
@@ -58,7 +58,7 @@ class Arguments:
         return int(text)
 
     def values(self) -> list[bytes]:
-        """Consume a count and that many arguments."""
+        """Consume a count and that many arguments, and return those arguments."""
         count = self.count()
         if self.at + count > len(self.args):
             raise self.error("there are fewer values than its count")
@@ -80,11 +80,11 @@ class Arguments:
 
 @dataclass
 class QueryOptions:
-    """The options that affect matching and scoring."""
+    """The options of FT.SEARCH and FT.AGGREGATE that affect matching and scoring."""
 
     params: dict[bytes, bytes] = field(default_factory=dict)
     params_at: list[int] = field(default_factory=list)
-    """Where the pairs of each PARAMS start in the arguments."""
+    """For each PARAMS option, the position of its first parameter name in the command's args."""
     dialect: int = field(default_factory=lambda: SEARCH.default_dialect)
     verbatim: bool = False
     with_stems: bool = True
@@ -178,7 +178,7 @@ class SearchOptions(QueryOptions):
     with_payloads: bool = False
     with_sort_keys: bool = False
     returned: dict[bytes, bytes] | None = None
-    """From the name in the reply to the attribute, hash field or JSON path."""
+    """Maps each returned name to its attribute, hash field or JSON path. None without RETURN."""
     sort_by: bytes | None = None
     descending: bool = False
     offset: int = 0

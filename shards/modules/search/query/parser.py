@@ -41,7 +41,7 @@ SCOPE_ENDS = {b"-": (*OPERAND_ENDS, b"-", b"~", b'"'), b"~": (*OPERAND_ENDS, b"~
 
 
 def parse(text: bytes, params: dict[bytes, bytes], dialect: int) -> nodes.Node:
-    """The syntax tree of a query. Raises CommandError. O(length)"""
+    """Parse a query and return its syntax tree. Raises CommandError. O(length)"""
     return Parser(text, params, dialect).query()
 
 

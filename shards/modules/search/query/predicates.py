@@ -46,7 +46,10 @@ def wildcard(scanner: Scanner, quoted: bytes) -> bytes | nodes.Pattern:
 
 
 def tag(scanner: Scanner) -> bytes | nodes.Pattern:
-    """Parse one tag of `{a | b}`. A stray `*` is an error, so that it never widens a filter."""
+    """Parse one tag of `{a | b}`.
+
+    A misplaced `*` is an error, so that it cannot make a filter match more than was intended.
+    """
     if found := scanner.match(QUOTED_TAG, b"w*'\""):
         before, text, after = found[1], found[2][1:-1], found[3]
         if before == b"w" and not after:
@@ -117,7 +120,7 @@ def radius(field: bytes, longitude: float, latitude: float, size: float, unit: b
 
 
 def nearest(scanner: Scanner, condition: nodes.Node) -> nodes.Nearest:
-    """Parse the KNN clause after `=>[`."""
+    """Parse the KNN clause after `=>[`. `condition` is the filter that precedes it."""
     scanner.needs_dialect_2("KNN")
     if scanner.word("KNN").upper() != b"KNN":
         raise scanner.error("expected KNN")
@@ -166,7 +169,7 @@ def set_attribute(node: nodes.Node, name: bytes, value: bytes) -> None:
     elif name == b"SLOP":
         if value != b"-1" and not COUNT.fullmatch(value):
             raise invalid
-        if isinstance(node, nodes.Intersection):  # other clauses have no distance to limit
+        if isinstance(node, nodes.Intersection):  # slop has no meaning for other clauses
             node.slop = int(value)
     elif name in (b"INORDER", b"PHONETIC"):
         if (flag := BOOLEANS.get(value.lower())) is None:

@@ -40,8 +40,8 @@ def shard_profile(
 ) -> dict[str, Any]:
     """Return this shard's FT.PROFILE entry for a query that took `seconds`. Raises CommandError.
 
-    Times in the entry are in ms. `is_limited` (LIMITED) replaces a union's children with their
-    count.
+    Times in the entry are in ms. With `is_limited` (the LIMITED option), a union shows only the
+    number of its children.
     """
     started = perf_counter()
     tree = syntax_tree(query, options)

@@ -8,7 +8,10 @@ from shards.modules.search.query.scoring import Scorer, _Features, _Statistics
 
 @final
 class Relevance:
-    """The scoring inputs of one evaluated query. `among` is always a subset of its matches."""
+    """Computes the scoring inputs and the scores of one query's matches on a shard.
+
+    In its methods, `among` must be a subset of those matches.
+    """
 
     def __init__(self, evaluator: Evaluator, root: Match, visible: BitMap) -> None: ...
     def statistics(self, leaders: list[_Features]) -> _Statistics: ...

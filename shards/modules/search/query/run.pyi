@@ -16,11 +16,11 @@ class Matches:
     """The documents of this shard that match a query."""
 
     ids: BitMap
-    """Must not be changed. With KNN, these are the shard's k nearest by (distance, key)."""
+    """The IDs of the matches; do not modify. With KNN, the shard's k nearest by (distance, key)."""
     distances: dict[bytes, dict[int, float]]
-    """Vector distances, keyed by yielded name and then by document ID."""
+    """Vector distances, keyed by the name of the distance field and then by document ID."""
     knn: tuple[int, bytes] | None
-    """k, and the name of the distance. The merge must cut to k again."""
+    """With KNN, (k, name of the distance field). The merge must keep the k nearest overall."""
     deadline: Deadline
     evaluator: Evaluator
     root: Match

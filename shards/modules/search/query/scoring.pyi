@@ -17,7 +17,10 @@ _Statistics: TypeAlias = Sequence[Any]
 
 @final
 class Scorer:
-    """A function from a document's features to its score."""
+    """Computes a document's score from its scoring inputs (features).
+
+    `name` is one of SCORERS, and `shards` holds each shard's corpus statistics.
+    """
 
     def __init__(
         self, name: str, shards: Iterable[_Statistics], tanh_factor: int = ...

@@ -1,9 +1,11 @@
 """Decides whether an FT.SEARCH is cheaper with several round trips to the shards than with one.
 
-The worker that holds the client's connection decides. An extra round trip can first collect term
-statistics from all shards. Without these, a shard must return every match that could rank highest:
-tens for one term, but thousands for a union of ten. With a large offset, a shard would also load
-the documents of all earlier pages.
+The worker that has the client's connection decides. An extra first round trip (the survey) can
+collect term statistics from all shards. Without these, a shard must return every match that could
+rank highest: tens for one term, but thousands for a union of ten.
+
+An extra last round trip can load only the documents of the requested page. Without it, a query with
+a large offset also loads the documents of all earlier pages.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from shards.modules.search.query.limits import QUERY_BYTES_MAX
 SURVEYED_OFFSET_MIN = 100
 SURVEYED_TERMS_MIN = 4
 ALTERNATIVES = re.compile(rb"[|~]|[^\s(:]\*|\*[^\s)=]|w'")
-"""Rules out most queries without parsing them."""
+"""Finds a union, an optional clause or a pattern. This rules out most queries without parsing."""
 
 
 def loads_late(args: list[bytes]) -> bool:

@@ -4,8 +4,12 @@ from typing import final
 
 @final
 class WordFinder:
-    """Finds some words, which are in lower case and have no escapes."""
+    """Finds the given `words` in a document's text. They must be lower-case and unescaped."""
 
     def __init__(self, words: set[bytes]) -> None: ...
     def scan(self, text: bytes, check: Callable[[], None]) -> tuple[array[int], list[int]]:
-        """Each token's start and end in one array, and the numbers of the hits. O(length)"""
+        """Split `text` into tokens, and return (bounds, hits). O(length)
+
+        `bounds` holds each token's start and end offset in turn. `hits` lists the positions of the
+        tokens that are among the words. `check` is called regularly, to enforce a timeout.
+        """
