@@ -50,7 +50,7 @@ class Field:
     no_stem: bool = False
     weight: float = 1.0
     separator: bytes = b""
-    """Splits a tag field's value; empty if it is not split."""
+    """The character that splits a TAG field's value into tags; empty if the value is not split."""
     case_sensitive: bool = False
     suffix_trie: bool = False
     index_empty: bool = False
@@ -60,7 +60,7 @@ class Field:
 
 @dataclass(frozen=True)
 class Definition:
-    """An index: the keys that it covers, and their fields."""
+    """The definition of a search index: the keys that it covers, its fields and its options."""
 
     name: bytes
     fields: tuple[Field, ...] = ()
@@ -70,7 +70,7 @@ class Definition:
     score: float = 1.0
     score_field: bytes | None = None
     stopwords: tuple[bytes, ...] | None = None
-    """As declared; None for the default list."""
+    """The STOPWORDS as given in FT.CREATE, or None for the default list."""
     max_text_fields: bool = False
     no_offsets: bool = False
     no_highlight: bool = False
@@ -78,11 +78,11 @@ class Definition:
     no_frequencies: bool = False
     language_field: bytes | None = None
     filter: bytes | None = None
-    """The expression that a key must satisfy to be a document."""
+    """The FILTER expression that a key must satisfy to be indexed."""
     idle_seconds_max: int | None = None
     """TEMPORARY: the index is dropped with its documents after this long without use."""
     skips_initial_scan: bool = dataclasses.field(default=False, compare=False)
-    """Affects only its creation, and is not stored."""
+    """SKIPINITIALSCAN. It affects only the index's creation, and is not persisted."""
 
     @cached_property
     def stop_words(self) -> frozenset[str]:
@@ -104,7 +104,7 @@ class Definition:
         return {field.name: field for field in self.fields}
 
     def field(self, name: bytes) -> Field | None:
-        """The field that queries know by this name. O(1)"""
+        """Return the field that queries call `name`, or None if there is none. O(1)"""
         return self._by_name.get(name)
 
     @cached_property
@@ -134,11 +134,17 @@ class Definition:
 
     @cached_property
     def nullable(self) -> frozenset[bytes]:
-        """The JSON paths at which `ismissing` must distinguish null from no value."""
+        """The JSON paths of the non-vector INDEXMISSING fields.
+
+        At these paths, `ismissing` must distinguish a JSON null from a missing value.
+        """
         paths = frozenset(field.identifier for field in self.fields if field.index_missing)
         return paths - {field.identifier for field in self.fields if field.vector}
 
     @cached_property
     def score_identifier(self) -> bytes | None:
-        """The hash field or JSON path in which a document may hold its own score."""
+        """The hash field or JSON path in which a document may hold its own score.
+
+        This is None for a JSON index without a SCORE_FIELD.
+        """
         return self.score_field or (None if self.on_json else DEFAULT_SCORE_FIELD)

@@ -58,7 +58,7 @@ FIELD_OPTIONS: Final = {
 
 
 def quoted(word: bytes) -> bytes:
-    """A client's word, made safe for an error line."""
+    """Make a client's argument safe for an error reply: truncate it and replace line breaks."""
     return word[:QUOTED_BYTES_MAX].replace(b"\r", b" ").replace(b"\n", b" ")
 
 
@@ -67,7 +67,7 @@ def unsupported(what: bytes) -> CommandError:
 
 
 def log_skipped(command: list[bytes], error: CommandError) -> None:
-    """Report a stored or replicated command that cannot be applied here."""
+    """Log a warning that a stored or replicated search command was skipped because of `error`."""
     logging.getLogger("shardis").warning(
         "Skipped %a for the search index %a: %a",
         *(quoted(text).decode(errors="replace") for text in (*command[:2], error.message)),
@@ -91,7 +91,7 @@ class Words:
         return self.at < len(self.words)
 
     def peek(self) -> bytes:
-        """The next word in upper case; empty at the end."""
+        """Return the next argument in upper case without consuming it, or b"" at the end."""
         return self.words[self.at].upper() if self else b""
 
     def accept(self, keyword: bytes) -> bool:
@@ -117,7 +117,7 @@ class Words:
 
 
 def parse_create(args: list[bytes]) -> Definition:
-    """The definition in `FT.CREATE name ... SCHEMA ...`. Raises CommandError."""
+    """Parse `FT.CREATE name ... SCHEMA ...` into an index definition. Raises CommandError."""
     words = Words(args, 2)
     options: dict[str, Any] = {}
     while not words.accept(b"SCHEMA"):
@@ -185,7 +185,7 @@ def parse_language(word: bytes) -> str:
 
 
 def add_fields(definition: Definition, args: list[bytes], at: int) -> Definition:
-    """The definition with the fields in `args[at:]` added. Raises CommandError."""
+    """Return a copy of `definition` with the fields in `args[at:]` added. Raises CommandError."""
     words = Words(args, at)
     if not words:
         raise CommandError(b"Fields arguments are missing")
@@ -255,7 +255,7 @@ def check_path(identifier: bytes) -> None:
 
 
 def create_command(definition: Definition) -> list[bytes]:
-    """The FT.CREATE that `parse_create` turns into this definition."""
+    """Build the FT.CREATE command for `definition`. This is the inverse of `parse_create`."""
     words = [b"FT.CREATE", definition.name, b"ON", b"JSON" if definition.on_json else b"HASH"]
     words += [b"PREFIX", b"%d" % len(definition.prefixes), *definition.prefixes]
     words += [b"SCORE", b"%r" % definition.score]

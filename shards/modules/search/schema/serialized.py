@@ -15,7 +15,7 @@ from shards.modules.search.schema.synonyms import update_command
 T = TypeVar("T")
 
 VERSIONS: Final = range(18, 28)
-"""RediSearch 2.2 to 8.10. Earlier releases number the languages differently."""
+"""The supported encodings: RediSearch 2.2 to 8.10. Older ones number the languages differently."""
 SINCE_PATHS, SINCE_BLOB_SIZE, SINCE_MULTI, SINCE_SHAPES = 18, 20, 21, 23
 SINCE_INDEXALL, SINCE_SVS, SINCE_RERANK = 24, 25, 27
 DEFINITION_BYTES_MAX: Final = 8 << 20
@@ -99,9 +99,10 @@ def _snapshot_commands(version: int, payload: bytes) -> Iterator[list[bytes]]:
 
 
 class Decoder:
-    """Decodes serialized indexes. Raises ValueError or LookupError for a bad payload.
+    """Decodes Redis's binary index definitions into commands.
 
-    The commands' parsers check the rest.
+    It raises ValueError or LookupError for a malformed payload. The values are validated later,
+    when the commands are parsed.
     """
 
     def __init__(self, payload: bytes, version: int, bytes_max: int) -> None:
@@ -110,7 +111,7 @@ class Decoder:
 
     def index_count(self) -> int:
         """Read the header of a snapshot's search record, and return the number of indexes in it."""
-        self._next(int)  # whether it precedes the keys
+        self._next(int)  # whether the record comes before the keys
         return self._next(int)
 
     def next_name(self) -> bytes:
@@ -165,7 +166,7 @@ class Decoder:
                 words += pair
         words += [b"SCORE", b"%r" % self._next(float), b"LANGUAGE", LANGUAGES[self._next(int)]]
         if self._version >= SINCE_INDEXALL:
-            self._next(int)  # it changes no result
+            self._next(int)  # INDEXALL, which affects no query result
         return words
 
     def _field(self) -> list[bytes]:

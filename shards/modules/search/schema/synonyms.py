@@ -10,7 +10,10 @@ MEMBERSHIPS_MAX: Final = 1_000_000
 
 
 def parse_update(args: list[bytes]) -> tuple[bytes, list[bytes]]:
-    """The group and terms of `FT.SYNUPDATE index group [SKIPINITIALSCAN] term ...`."""
+    """Parse `FT.SYNUPDATE index group [SKIPINITIALSCAN] term ...` into (group, terms).
+
+    The terms are converted to lower case.
+    """
     terms = args[4:] if args[3].upper() == b"SKIPINITIALSCAN" else args[3:]
     texts = (term.decode(errors="surrogateescape").lower() for term in terms)
     return checked_name(args[2], b"The synonym group's ID"), [
