@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 
 class VectorIndex:
-    """Finds documents by the distance of their nearest vector."""
+    """The index of a VECTOR field, which finds the documents nearest to a query vector.
+
+    A document with several vectors has the distance of its nearest one.
+    """
 
     def __init__(self, params: VectorParams) -> None:
         self.params = params
@@ -59,11 +62,11 @@ class VectorIndex:
         self._algorithm.add(document, blobs)
 
     def remove(self, document: int) -> None:
-        """Forget a document. O(the size of its vectors)."""
+        """Remove a document's vectors. O(their size)."""
         self._algorithm.remove(document)
 
     def work(self) -> bool:
-        """Do a short step of deferred work, and return whether more remains."""
+        """Do a short step of background work on the HNSW graph. Return whether more remains."""
         return self._algorithm.work()
 
     def sort_value(self, document: int) -> None:
@@ -79,8 +82,11 @@ class VectorIndex:
     ) -> list[tuple[int, float]]:
         """Return (document, distance) for the `k` documents in `allowed` nearest to `blob`.
 
+        If `allowed` is None, all documents are allowed. `attributes` are the query's tuning
+        options, such as EF_RUNTIME.
+
         Documents that tie with the k-th are included. The caller breaks ties by key, so that the
-        result does not depend on the shard count. If `allowed` is None, all documents are allowed.
+        result does not depend on the shard count.
         """
         vector = self._query(blob)
         if attributes != self._attributes:
@@ -99,7 +105,10 @@ class VectorIndex:
         deadline: Deadline,
         attributes: Mapping[str, bytes] | None = None,
     ) -> dict[int, float]:
-        """The allowed documents at a distance of at most `radius`, with their distances."""
+        """Return {document: distance} for the documents within `radius` of the vector `blob`.
+
+        The radius is inclusive. `allowed` and `attributes` are as for `knn`.
+        """
         vector = self._query(blob)
         tuning = parse_tuning(self.params, attributes or {}, knn=False)
         if not radius >= 0:

@@ -14,7 +14,10 @@ from shards.modules.search.vectors.space import Distances, Integers, Space, Vect
 
 @dataclass(slots=True)
 class Probe:
-    """A query for the `k` nearest documents or, if `k` is None, for those within `radius`."""
+    """A query for the `k` documents nearest to `vector`, or all within `radius` if `k` is None.
+
+    Only the documents in `allowed` can match. None allows all.
+    """
 
     vector: Vectors
     k: int | None
@@ -45,7 +48,7 @@ class Probe:
 
 
 class Flat:
-    """The FLAT vector index: densely stored rows, all of which a query reads."""
+    """The FLAT vector index, which stores vectors without gaps and searches by brute force."""
 
     backlog = 0
 
@@ -61,11 +64,11 @@ class Flat:
         self._rows.remove(document)
 
     def work(self) -> bool:
-        """Return False: a flat index defers no work."""
+        """Return False, because a FLAT index has no background work."""
         return False
 
     def search(self, probe: Probe) -> dict[int, float]:
-        """Search by brute force. O(the allowed rows)."""
+        """Return {document: distance} for the query's matches. O(the allowed rows)."""
         return probe.select(*self._rows.scan(probe.vector, probe.allowed, probe.deadline))
 
     def memory(self) -> int:

@@ -1,9 +1,4 @@
-"""An HNSW graph over stored vectors (rows), which reuses the rows and nodes of deleted vectors.
-
-A deleted row remains as a waypoint until a new vector reuses it. Reuse cuts paths through the
-graph, so two round-robin sweeps repair it. One relinks the rows that have not changed since its
-last pass. A faster one searches for each row, and relinks the rows that it does not find.
-"""
+"""An HNSW graph over stored vectors (rows), which reuses the rows and nodes of deleted vectors."""
 
 from __future__ import annotations
 
@@ -34,15 +29,18 @@ SCALARS = {
 
 
 class Graph:
-    """An HNSW graph of vector rows. A search traverses the linked rows, and scans the rest.
+    """An HNSW graph of stored vectors (rows).
 
-    The nodes point into the rows' pages, so rows must not move or be freed before `unlink`.
-    A removed node remains as a waypoint until it is reused. The graph only proposes rows: their
-    distances are measured as for FLAT.
+    A new row is queued, and inserted (linked) into the graph later. A search traverses the graph,
+    and also scans the queued rows. The graph only proposes candidates: their distances are then
+    computed as for FLAT. The nodes point into the rows' memory, so rows must not move or be freed
+    before `unlink`.
 
-    Reusing a node cuts the paths through it, which would strand the vectors that never change.
-    Each reuse therefore advances a clock hand, which relinks the rows that were not rewritten since
-    it last passed them. A faster hand looks each row up, and relinks those that it cannot find.
+    Searches still pass through a removed node until a new vector reuses it. Reuse breaks the paths
+    through that node, which could make the vectors that never change unreachable. Each reuse
+    therefore advances two round-robin repair sweeps. One reinserts the rows that were not rewritten
+    since its last pass. A faster one searches for each row, and reinserts those that it cannot
+    find.
     """
 
     def __init__(self, space: Space) -> None:
@@ -63,7 +61,7 @@ class Graph:
             expansion_add=max(params.ef_construction, params.m),
             metric_signature=MetricSignature.ArrayArraySize,
             metric_pointer=graph_metric(params.metric) if params.type == "FLOAT32" else 0,
-            enable_key_lookups=True,  # or nothing can be removed
+            enable_key_lookups=True,  # required for removing nodes
         )
 
     def memory(self) -> int:
@@ -115,9 +113,9 @@ class Graph:
             self.unlinked.add(row)
 
     def look_up_next(self) -> None:
-        """Check that a graph search finds the next row in turn, or else queue it for reinsertion.
+        """Visit the next row of the round-robin lookup sweep, and search the graph for it.
 
-        O(log rows).
+        If the search does not find the row, queue it for reinsertion. O(log rows).
         """
         self.lookups_due -= 1
         row = self._lookup_hand = (self._lookup_hand + 1) % self.rows.count
@@ -136,9 +134,9 @@ class Graph:
         self._index.reset()
 
     def candidates(self, probe: Probe) -> tuple[Integers, Distances]:
-        """Return the documents and distances of candidate vectors for the query `probe`.
+        """Return two parallel arrays: the document and the distance of each candidate vector.
 
-        The candidates pass its filter, and probably include its true matches.
+        The candidates pass the filter of the query `probe`, and probably include its true matches.
         """
         rows = self.rows
         found = self._traverse(probe) if probe.tuning.policy != "ADHOC_BF" else None

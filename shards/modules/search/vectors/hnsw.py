@@ -1,6 +1,7 @@
 """Implements the HNSW vector index, which inserts new vectors into its graph in the background.
 
-When half of the graph's vectors have been deleted, the rest gradually move to a new graph.
+When more than half of the graph's vectors have been deleted, the rest gradually move to a new
+graph.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from shards.modules.search.vectors.flat import Probe
 from shards.modules.search.vectors.graph import Graph
 from shards.modules.search.vectors.space import Space
 
-DEAD_ROWS_MIN = 64  # fewer are not worth a new graph
+DEAD_ROWS_MIN = 64  # fewer deleted vectors are not worth building a new graph
 MOVES_PER_REMOVAL = 2
 BACKLOG_ROWS_PER_LINK = 4096  # scanning this many rows takes about as long as one insertion
 LINKS_PER_QUERY_MAX = 16
@@ -20,11 +21,12 @@ LINKS_PER_QUERY_MAX = 16
 class Hnsw:
     """The HNSW vector index, which inserts into its graph in the background.
 
-    A write only stores or marks a row. `work` links new rows, and queries scan them till then.
+    Adding a vector only stores and queues it. `work` inserts the queued vectors into the graph, and
+    until then queries scan them.
 
-    When half of a graph's rows are dead, it is retired, and its documents move to a new graph a
-    few at a time. Queries search both. Removals drive the move as well as `work`, so memory stays
-    bounded on a shard that is never idle.
+    When more than half of a graph's vectors have been deleted, the graph is retired, and its
+    documents move to a new graph a few at a time. Queries search both graphs. Both `work` and
+    `remove` move documents, so memory stays bounded even on a shard that is never idle.
     """
 
     def __init__(self, space: Space) -> None:
@@ -113,7 +115,7 @@ class Hnsw:
         """
         rows = retired.rows
         if rows.documents:
-            document, owned = rows.documents.popitem()  # unlike iteration, skips no deleted entries
+            document, owned = rows.documents.popitem()  # O(1), unlike next(iter()) after deletions
             rows.documents[document] = owned
             self._current.add(document, [rows.blob(row) for row in owned])
             retired.remove(document)

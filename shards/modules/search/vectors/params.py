@@ -40,7 +40,7 @@ COMPRESSIONS = (
 
 @dataclass(frozen=True)
 class VectorParams:
-    """A VECTOR field's declaration."""
+    """The algorithm and attributes with which a VECTOR field was declared."""
 
     algorithm: str
     type: str
@@ -53,11 +53,11 @@ class VectorParams:
 
     @property
     def blob_bytes(self) -> int:
-        """The size of one vector."""
+        """The size of one vector in bytes."""
         return self.dim * ELEMENT_BYTES[self.type]
 
     def words(self) -> list[bytes]:
-        """The arguments that follow VECTOR in FT.CREATE."""
+        """Return the arguments that follow VECTOR in the FT.CREATE for this field."""
         pairs: list[object] = ["TYPE", self.type, "DIM", self.dim, "DISTANCE_METRIC", self.metric]
         if self.algorithm == "HNSW":
             pairs += ["M", self.m, "EF_CONSTRUCTION", self.ef_construction]
@@ -65,7 +65,10 @@ class VectorParams:
         return [str(word).encode() for word in (self.algorithm, len(pairs), *pairs)]
 
     def info(self) -> list[bytes | int]:
-        """Names and values for FT.INFO, in RediSearch's order: RedisVL reads them by position."""
+        """Return the field's attributes for FT.INFO, as alternating names and values.
+
+        They must be in RediSearch's order, because the RedisVL client reads them by position.
+        """
         pairs: list[bytes | int] = [b"algorithm", self.algorithm.encode()]
         pairs += [b"data_type", self.type.encode(), b"dim", self.dim]
         pairs += [b"distance_metric", self.metric.encode()]
@@ -87,7 +90,7 @@ class Tuning:
 def parse_params(words: Sequence[bytes], at: int) -> tuple[VectorParams, int]:
     """Parse a VECTOR field's `algorithm count name value ...`, starting at `words[at]`.
 
-    Return the parameters, and the position of the next word.
+    Return the parameters, and the position of the first argument after them.
     """
     if at + 2 > len(words):
         raise CommandError(b"ERR Bad arguments for vector field: expected an algorithm and a count")
@@ -130,7 +133,10 @@ def parse_params(words: Sequence[bytes], at: int) -> tuple[VectorParams, int]:
 
 
 def _as_hnsw(given: Mapping[str, bytes]) -> dict[str, bytes]:
-    """The HNSW attributes that correspond to SVS-VAMANA's. Vectors are not compressed."""
+    """Translate the `given` attributes of an SVS-VAMANA field to the equivalent HNSW attributes.
+
+    The compression attributes are validated but ignored: vectors are never compressed.
+    """
 
     def number(name: str, default: int) -> int:
         return _integer(name, given[name], 1, COUNT_MAX) if name in given else default

@@ -15,9 +15,9 @@ from shards.modules.search.vectors.space import Distances, Integers, Space, Vect
 PAGE_BYTES_MAX = 4 << 20
 PAGE_ROWS_MAX = 1 << 16
 GATHER_BYTES_MAX = 256 << 10  # scattered rows are copied in pieces that stay in the CPU's cache
-LOOKUP_COST = 32  # looking up one document costs about as much as masking this many
+LOOKUP_COST = 32  # looking up one document costs about as much as filtering this many in bulk
 GATHER_COST = 2  # reading a scattered row costs about as much as scanning this many
-ROW_OVERHEAD_BYTES = 150  # its owner, and the document's entry in `documents`
+ROW_OVERHEAD_BYTES = 150  # a row's entry in `owners`, and its document's entry in `documents`
 DEAD = -1
 
 
@@ -39,15 +39,15 @@ def allowed_positions(owners: Integers, allowed: AbstractBitMap) -> Integers:
 class Rows:
     """Stores vectors as numbered rows, each of which belongs to a document.
 
-    The rows are in memory-mapped pages that never move. Growing therefore copies no vector, a graph
-    can point into the pages, and an unused page goes back to the kernel.
+    The rows are in memory-mapped pages that never move. Growing therefore copies no vector, an HNSW
+    graph can point into the pages, and an unused page is returned to the OS.
     """
 
     def __init__(self, space: Space) -> None:
         self.space = space
         self.count = 0
         self._dead: deque[int] = deque()  # reused oldest first, as USearch reuses their nodes
-        self.documents: dict[int, tuple[int, ...]] = {}  # the rows of each
+        self.documents: dict[int, tuple[int, ...]] = {}  # each document's row numbers
         self.owners: Integers = np.empty(16, np.int64)
         self.page_rows = max(1, min(PAGE_BYTES_MAX // space.blob_bytes, PAGE_ROWS_MAX))
         self._gather_rows = max(1, min(GATHER_BYTES_MAX // space.blob_bytes, 4096))
@@ -56,7 +56,7 @@ class Rows:
 
     @property
     def dead(self) -> int:
-        """The number of rows that wait to be reused."""
+        """The number of rows whose vectors were deleted, and that await reuse."""
         return len(self._dead)
 
     @property
@@ -104,7 +104,7 @@ class Rows:
         self._trim()
 
     def mark_dead(self, document: int) -> None:
-        """Remove a document but leave its vectors in place. O(its rows)."""
+        """Remove a document, but leave its vectors in place until reused. O(its rows)."""
         for row in self.documents.pop(document):
             self.owners[row] = DEAD
             self._dead.append(row)
@@ -121,7 +121,7 @@ class Rows:
         self._trim()
 
     def blob(self, row: int) -> bytes:
-        """A copy of one vector."""
+        """Return a copy of the vector in `row`."""
         page, at = divmod(row, self.page_rows)
         size = self.space.blob_bytes
         return self._pages[page][at * size : (at + 1) * size]
@@ -153,9 +153,11 @@ class Rows:
     def scan(
         self, query: Vectors, allowed: AbstractBitMap | None, deadline: Deadline
     ) -> tuple[Integers, Distances]:
-        """Return the documents and distances to `query` of all vectors of `allowed` documents.
+        """Compute the distance from `query` to every vector of the documents in `allowed`.
 
-        None allows all. O(the allowed rows) for a selective filter, and O(all rows) otherwise.
+        Return two parallel arrays: each vector's document and its distance. If `allowed` is None,
+        all documents are allowed. O(the allowed rows) for a selective filter, and O(all rows)
+        otherwise.
         """
         owners = self.owners[: self.count]
         if allowed is None and not self._dead:
@@ -201,7 +203,8 @@ class Rows:
     def _trim(self) -> None:
         """Free unused pages.
 
-        One spare page stays, so that updates at a page boundary do not remap it.
+        The page that the next row would go into is kept even if it is empty, so that updates at a
+        page boundary do not keep unmapping and mapping it.
         """
         del self._pages[self.count // self.page_rows + 1 :]
         if len(self.owners) > 4 * max(self.count, 16):

@@ -50,7 +50,7 @@ class Space:
         self._options = {"dtype": "bf16"} if params.type == "BFLOAT16" else {}
 
     def matrix(self, buffer: Any) -> Vectors:
-        """View concatenated blobs as rows, without copying them."""
+        """View a buffer of concatenated vectors as a matrix with one per row, without copying."""
         return np.frombuffer(buffer, self._row_type)
 
     def validate(self, blob: bytes) -> bytes:
