@@ -32,7 +32,10 @@ ALIASES: Final = {
 FORMER_COMMANDS: Final = {
     f"shardis|{name.lower()}": alias.words.split()[0].lower() for name, alias in ALIASES.items()
 }
-"""The command that each subcommand used to belong to. Existing configs restrict it by that name."""
+"""The command (BGSAVE or SHUTDOWN) of each subcommand's older spelling.
+
+ACL rules and rename-command lines that restrict that command also restrict the subcommand.
+"""
 
 
 def resolve_alias(args: list[bytes]) -> list[bytes] | None:

@@ -7,13 +7,14 @@ from contextvars import ContextVar
 from typing import Final
 
 ON_CHECKPOINT: Final[ContextVar[Callable[[], None]]] = ContextVar("on_checkpoint")
-"""The yield callback. Only the fibers of router/worker/transactions/long_merges set it."""
+"""The callback that yields. Only router/worker/transactions/long_merges.py sets it."""
 
 
 def checkpoint() -> None:
     """Yield to the event loop if the caller has set ON_CHECKPOINT; otherwise do nothing.
 
-    Other requests may run meanwhile, so shared state must be consistent. Raises CommandError.
+    Other requests may run meanwhile, so shared state must be consistent. Raises CommandError if the
+    client that is waiting for the result has disconnected.
     """
     if (callback := ON_CHECKPOINT.get(None)) is not None:
         callback()

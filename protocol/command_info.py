@@ -59,8 +59,8 @@ CATEGORIES = (
     "scripting",
     *MODULE_CATEGORIES,
 )
-# The default ACL category of each command group. The keys are module names, or Redis's group names
-# where they differ.
+# The default ACL category of each command group. A group is named after the Python module of its
+# handlers, or has Redis's name for it, so some groups appear under both names.
 GROUP_CATEGORIES = {
     "bitmap": "bitmap",
     "connection": "connection",
@@ -105,7 +105,7 @@ def key_flags(keys: Keys) -> list[str]:
 
 
 def is_range(keys: Keys) -> bool:
-    """Whether the keys are at fixed indexes: no count, no keyword, not unknown."""
+    """Whether a key spec is a plain range of indexes, rather than counted, keyword or unknown."""
     return not keys.keyword and not keys.count_at and keys.first > 0
 
 

@@ -1,9 +1,10 @@
 """Declares commands, with `@command` on their handlers.
 
 `@command` attaches a `Command` to the handler, and `CommandTable.from_modules` collects them. A
-command's group defaults to the name of its module. COMMAND, key extraction, routing and the native
-scanner's table are all derived from the CommandTable. Documentation (version, summary, complexity,
-syntax) is in protocol/docs. An invalid declaration raises at import time.
+command's group defaults to the name of its handler's Python module. COMMAND, key extraction,
+routing and the native scanner's table are all derived from the CommandTable. Documentation
+(version, summary, complexity, syntax) is in protocol/docs. An invalid declaration raises at import
+time.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def command(
             raise DeclarationError(f"{name}: a multi-key write needs a strategy (cross=...)")
         cross = Compute()
     if isinstance(cross, PerKey) and specs and specs[0].last_index == -1:
-        # Clients can split a command by these tips only if its keys run to the end.
+        # These tips let clients split the command, which works only if it ends with its keys.
         request, response = Request.MULTI_SHARD, cross.merge
     if isinstance(cross, FanOut):
         place, request = Place.FANOUT, cross.request
@@ -98,7 +99,10 @@ def command(
 
 
 class CommandTable:
-    """All commands, by name and by ID. IDs follow sorted name order, so are stable per build."""
+    """All commands, by name and by ID.
+
+    IDs are assigned in order of name, so they are the same in every process of one build.
+    """
 
     def __init__(self, commands: Iterable[Command]) -> None:
         by_name: dict[str, Command] = {}

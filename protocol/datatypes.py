@@ -13,9 +13,9 @@ class DataTypeInfo:
     number: int
     """The in-memory type tag, which is never persisted. Below 16; module types start at 7."""
     name: str
-    """The name in TYPE and SCAN.
+    """The type's name in TYPE and SCAN.
 
-    A module type's has nine characters and identifies it in RDB data.
+    A module type's name has nine characters, and also identifies the type in RDB data.
     """
     category: str
     """The ACL category of its commands."""

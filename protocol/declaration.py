@@ -40,29 +40,37 @@ class F(IntFlag):
     TOUCHES_ARBITRARY_KEYS = auto()
     # Our own flag: only for use between our processes. Clients get an unknown command error.
     INTERNAL = auto()
-    # Also our own: it may use keys that its keys are linked to (protocol/links.pxd),
+    # Our own flag: the command may also use keys that are linked to the keys it names, such as the
+    # compaction destinations of a time series. See protocol/links.pxd.
     LINKED = auto()
-    LINKED_IF_LATEST = auto()  # but only with that option
+    LINKED_IF_LATEST = auto()  # limits LINKED to calls with the LATEST option
 
 
 class Place(Enum):
     """Where a command runs."""
 
-    SESSION = 0  # in the process that holds the connection; needs no key and no shard
+    SESSION = 0  # in the process that has the client's connection; needs no key and no shard
     SHARD = 1  # in the shard of its keys (any shard when it has none)
     ADMIN = 2  # in the router process: configuration, INFO, topology
-    FANOUT = 3  # on every shard; the answers are merged by the response policy
-    HOST = 4  # in the process that holds the connection, which queries the shards involved
+    FANOUT = 3  # on every shard; the replies are merged as its FanOut strategy says
+    HOST = 4  # in the process that has the client's connection, which queries the shards involved
 
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """One key specification: where the keys are, and how they are accessed.
+    """One key specification: where a command's keys are, and how they are accessed.
 
-    It is either a range from `first` to `last` in steps of `step`, where a negative `last` counts
-    from the end as in COMMAND INFO, or a list of keys at `first` whose count is at index
-    `count_at`. With `keyword`, the keys follow that argument, which is searched for from index
-    `first` (backwards if negative). `flags` are Redis's key-spec flags, separated by spaces.
+    There are three forms:
+
+    - A range from index `first` to `last` in steps of `step`. A negative `last` counts from the
+      end, as in COMMAND INFO.
+    - With `count_at`, a list of keys that starts at `first`, and whose count is at that index.
+    - With `keyword`, the keys that follow that argument. The search for it starts at index `first`,
+      and goes backwards if that is negative. `last` is then relative to the first key.
+
+    A `first` of 0 means that the positions are unknown. A `limit` of N means that only the first
+    1/N of the remaining arguments are keys, as in XREAD. `flags` are Redis's key-spec flags,
+    separated by spaces.
     """
 
     first: int
@@ -90,19 +98,19 @@ class Command:
     """The declaration of one command or subcommand."""
 
     name: str  # upper case; a subcommand is "CONTAINER|NAME"
-    arity: int  # Redis's convention: the name counts, negative means at least
+    arity: int  # as in Redis: the argument count including the name; -N means at least N
     flags: F
     keys: tuple[Keys, ...]
     place: Place
     request: Request
     response: Response
-    tips: tuple[str, ...]  # tips other than the two policies, in Redis's order
-    acl: tuple[str, ...]  # replaces the group's category; flags add their own
+    tips: tuple[str, ...]  # tips other than request_policy and response_policy, in Redis's order
+    acl: tuple[str, ...]  # ACL categories in place of the group's; flags imply further ones
     group: str
     handler: Callable[..., Any] | None
     route_at: int = 0  # index of a non-key argument to route by; 0: none
-    # The command can be propagated unchanged. Otherwise the handler must say what to propagate
-    # after a write, because randomness, clock reads and blocking cannot be replayed.
+    # Whether the command can be propagated unchanged. If not, the handler must say what to
+    # propagate after a write, because randomness, clock reads and blocking cannot be replayed.
     verbatim: bool = False
     cross: Strategy | None = None  # how it runs when its keys are on different shards
     id: int = -1  # index in the table

@@ -43,5 +43,5 @@ def remove_error(counts: dict[bytes, int], code: bytes) -> None:
     if code not in counts:
         code = OVERFLOW
     count = counts.pop(code, 0)
-    if count > 1 or (count and code == OVERFLOW):  # keep it, or each error would be logged
+    if count > 1 or (count and code == OVERFLOW):  # OVERFLOW stays, so its warning is logged once
         counts[code] = count - 1

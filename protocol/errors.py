@@ -40,7 +40,7 @@ DEMOTED = (
 )
 NO_REPLICAS = b"NOREPLICAS Not enough good replicas to write."
 UNCONFIRMED = b"NOREPLICAS No replica is confirming writes, which min-sync-replicas requires."
-STUCK = b"STUCK "  # followed by the fault; sentinels count it as down, unlike LOADING
+STUCK = b"STUCK "  # followed by the cause; unlike LOADING, sentinels take it to mean down
 UNBLOCKED = b"UNBLOCKED client unblocked via CLIENT UNBLOCK"
 OUT_OF_MEMORY = b"OOM command not allowed when used memory > 'maxmemory'."
 MISCONF_AOF = b"MISCONF Errors writing to the AOF file: "

@@ -7,12 +7,17 @@ from typing import Final
 
 from protocol.requests import encode
 
-# By where the relative TTL is: right after the key, or after EX or PX.
+# The commands that take a relative TTL, by its position: right after the key (in seconds or
+# milliseconds), or after an EX or PX option.
 TTL_IN_SECONDS: Final = "EXPIRE", "HEXPIRE", "SETEX"
 TTL_IN_MILLISECONDS: Final = "PEXPIRE", "HPEXPIRE", "PSETEX", "RESTORE"
 TTL_IN_OPTION: Final = "SET", "GETEX", "MSETEX", "HSETEX", "HGETEX", "INCREX"
 LOCK_WAIT_MS_MAX: Final = 50
-"""A script that has waited longer for its keys starts over, at a later position and time."""
+"""The longest wait for locks after which a transaction's frozen time is still used.
+
+After a longer wait, the transaction restarts with a later time and a later position in the global
+order.
+"""
 
 
 def instant_us(time_ms: int) -> int:

@@ -21,7 +21,10 @@ KEEPS_EMPTY_ROOT: Final = 16
 ALL_RULES: Final = 31
 REDIS_RULES: Final = ALL_RULES & ~SHARDIS_0_2
 UNCERTAIN_SHIFT: Final = 5
-"""Above the rules that apply are those that may, because an AOF's writer is not known exactly."""
+"""The left shift of flags that may or may not apply.
+
+Flags are uncertain if the exact version of the server that wrote an AOF is unknown.
+"""
 UNKNOWN_RESULT: Final = b"ERR the result of this write in Redis is unknown"
 
 FIXES: Final = {
@@ -29,7 +32,7 @@ FIXES: Final = {
     SKIPS_FILTERED_MEMBERS: (20621, 20814, 80002, 80201),
     KEEPS_EMPTY_ROOT: (80100,),
 }
-"""The first RedisJSON release without each rule, in every branch that got the fix."""
+"""For each flag, the first RedisJSON release without that behavior in each release branch."""
 
 
 def rules_of_redis(module_version: int) -> int:

@@ -22,7 +22,7 @@ from protocol.words import bytes_of, quote_word, text_of
 RULES_MAX: Final = 32
 COLONS_MAX: Final = 64
 ENCODED_BYTES_MAX: Final = 900
-"""The rules must fit in one line of an AOF manifest, which Redis limits to 1024 bytes."""
+"""Keeps the encoded rules within one line of an AOF manifest, which Redis limits to 1024 bytes."""
 NONE: Final = "none"
 UNQUOTED: Final = re.compile(rb"[!#-&(-\[\]-~]+")
 

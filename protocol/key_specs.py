@@ -1,8 +1,8 @@
 """Finds a command's keys and their flags from its key specs, for COMMAND GETKEYS.
 
 The native (Cython) command table does the same on the hot path, without flags. Both follow the key
-specs of COMMAND INFO. They differ as redis-server's two implementations do: stream keys whose IDs
-are missing are reported here, but not by the native table.
+specs of COMMAND INFO. Like redis-server's two implementations, they disagree about stream keys
+whose IDs are missing: this module reports those keys, and the native table does not.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ def _bitfield(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _sort(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Find the keys of SORT. The last STORE wins, and option values are not read as options."""
+    """Find the keys of SORT. The last STORE wins, and values of LIMIT, BY and GET are skipped."""
     following = {b"LIMIT": 2, b"BY": 1, b"GET": 1}
     target = 0
     at = 2

@@ -17,9 +17,9 @@ class Module:
     version: int
     """The version of the Redis module whose replies it reproduces."""
     categories: dict[str, str]
-    """The ACL category for each prefix of its commands' names."""
+    """Maps each command name prefix, such as BF, to its ACL category."""
     files: tuple[str, ...]
-    """The shared libraries that it stands in for, when a config file loads them."""
+    """The file names of the Redis module, which a config file may name in `loadmodule`."""
 
 
 MODULES: Final = (
@@ -40,10 +40,10 @@ VECTOR_SET_COMMANDS: Final = frozenset(
         *("VRANDMEMBER", "VRANGE", "VREM", "VSETATTR", "VSIM"),
     }
 )
-"""They have no dot; their prefix is V."""
+"""The vector set commands. Their names have no dot, so they are listed to get the prefix V."""
 
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.PROFILE", "FT.HYBRID")
-"""The commands that read documents through the index in their first argument."""
+"""The search commands that read documents from the index named by their first argument."""
 NO_CURSOR: Final = b"ERR Cursor not found"
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
 BUILD_MASK_BITS: Final = 2048  # as in actors/ipc/page
@@ -74,16 +74,17 @@ def module_category(command: str) -> str | None:
 def index_bits(name: bytes) -> int:
     """Return the Bloom filter bits that mark a search index or alias as being built.
 
-    The filter is in the shared page.
+    Shards publish the filter in shared memory (actors/ipc/page).
     """
     code = hash(name)  # equal in all processes, which are forked from one
     return sum({1 << (code >> shift) % BUILD_MASK_BITS for shift in (0, 16, 32, 48)})
 
 
 def field_bits(name: bytes, field: bytes) -> int:
-    """Return the Bloom filter bits that mark a field or wildcard of index `name` as being built.
+    """Return the Bloom filter bits that mark one field of the index `name` as being built.
 
-    They are used when the rest of the index is ready.
+    They are used when the rest of the index is ready. `field` may also be one of the wildcards
+    ANY_FIELD and ANY_TEXT_FIELD.
     """
     return index_bits(b"%b\0%b" % (name, field))
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 
 def glob_match(pattern: bytes, text: bytes, nocase: bool = False) -> bool:
-    """Whether the whole text matches. O(pattern * text), never exponential.
+    """Whether `pattern` matches all of `text`. O(pattern * text), never exponential.
 
     Backtracking goes only to the last star, since retrying an earlier one cannot produce a match.
     """

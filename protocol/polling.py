@@ -25,9 +25,9 @@ POLLS: Final[dict[tuple[bytes, ...], str]] = {
     (b"SLOWLOG", b"GET"): "slowlog|get",
     (b"SLOWLOG", b"LEN"): "slowlog|len",
 }
-"""Leading arguments as the dashboard spells them, and the name in INFO commandstats."""
+"""Maps a poll's leading arguments, as the dashboard spells them, to its commandstats name."""
 
 
 def poll_name(args: Sequence[bytes]) -> str | None:
-    """The commandstats name of a polling command; None for any other command."""
+    """Return a polling command's name in INFO commandstats, or None for any other command."""
     return POLLS.get(tuple(args[:1])) or POLLS.get(tuple(args[:2]))

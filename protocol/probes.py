@@ -1,14 +1,14 @@
 """Defines the flags and status codes that workers and shards exchange in speculative execution.
 
-There, one shard runs a batch of cross-shard requests on copies of the other shards' keys, and
-reports any keys that it still lacks. See router/worker/batching.
+In speculative execution, one shard runs a batch of cross-shard requests on copies of the other
+shards' keys, and reports any keys that it still lacks. See router/worker/batching.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-# SHARDIS.PROBE answers a byte of these flags per key.
+# SHARDIS.PROBE and SHARDIS.COPIES reply with one byte of these flags per key.
 LARGE: Final = 1
 """The value is too large to copy to another shard."""
 AWAITED: Final = 2
@@ -20,17 +20,19 @@ OVER_BUDGET: Final = 8
 COST_SHIFT: Final = 4
 """The remaining bits hold the CPU cost of copying the key, in units of a round trip."""
 
-# SHARDIS.COPIES takes a byte per key: 0, or its group's number times FOLD_KINDS plus one of these.
-# The batch does nothing with the values of a group but combine them in this way.
+# If a batch only ever combines a group of values, as BITOP OR does, their shard may combine (fold)
+# them first and send a single copy. SHARDIS.COPIES takes one byte per key to request that: 0 for no
+# folding, or the group's number times FOLD_KINDS plus one of these operations.
 FOLD_OR: Final = 1
 FOLD_XOR: Final = 2
 FOLD_REGISTERS: Final = 3
 """The maximum of each HyperLogLog register."""
 FOLD_KINDS: Final = 4
 FOLDED_TTL_MS_MIN: Final = 10_000
-"""No folded key expires for this long after its lock was granted."""
+"""A key is folded only if it will not expire within this time of its lock being granted."""
 
-# SHARDIS.SPECULATE takes one of these per command. A batch is never cut inside an EXEC.
+# SHARDIS.SPECULATE takes one of these roles per command. A shard may stop before the end of a
+# batch, but never inside an EXEC.
 STANDALONE: Final = 0
 IN_EXEC: Final = 1
 ENDS_EXEC: Final = 2
@@ -41,16 +43,23 @@ MAY_BLOCK: Final = 3
 DONE: Final = 0
 """The batch ran.
 
-The remaining elements are the replies, the nanoseconds that each took (64 bits), the headers and
-RESP of the writes, an argument of SHARDIS.USED per lender, the indexes of commands that would
-block, the number of requests that ran, the time, and with MONITOR the lines of each command's
-script calls. Commands that would block or follow a cut have no reply.
+The remaining elements are:
+
+1. The replies. A command has none if it would block, or if the shard stopped before reaching it.
+2. The nanoseconds that each command took, as 64-bit integers.
+3. The headers of the writes.
+4. The writes in RESP.
+5. An argument for SHARDIS.USED per shard that supplied copies.
+6. The indexes of the commands that would block.
+7. The number of requests that ran.
+8. The timestamp at which the batch ran.
+9. With MONITOR, the lines for each command's script calls.
 """
 LACKS_KEYS: Final = 1
 """The batch needs more keys.
 
 The remaining elements are the keys that must be locked or copied first, the subset whose values are
-read, and the transaction's position.
+read, and the transaction's position in the global order.
 """
 NEEDS_LARGE: Final = 2
 """The first request uses a large key of another shard. The next element is that key."""

@@ -19,10 +19,13 @@ Args = list[bytes]
 # The key kinds that SHARDIS.SIZES reports. A valid HyperLogLog is a SKETCH.
 MISSING, OTHER, STRING, SKETCH, SET, ZSET = range(6)
 KINDS: Final = {b"set": frozenset({MISSING, SET}), b"zset": frozenset({MISSING, SET, ZSET})}
-"""The valid sources for each type of result."""
+"""The kinds of source key that are valid for each result type."""
 
 WEIGHT_SUM_MAX: Final = 1 << 20
-"""Limits the weights, so that sums of scores accepted by SHARDIS.INTEGRAL stay exact (< 2^53)."""
+"""The largest sum of weights.
+
+It keeps weighted sums of the scores that SHARDIS.INTEGRAL accepts below 2^53, and therefore exact.
+"""
 PLAIN_NUMBER: Final = re.compile(rb"[0-9]{1,9}(\.[0-9]{1,20})?")
 
 
@@ -35,7 +38,7 @@ class Reduction:
 
     kinds: frozenset[int]
     store: Args
-    """The command that stores a partial result, up to its destination."""
+    """The command that stores a partial result: its arguments before the destination key."""
     head: Args
     sources: Args
     tail: Args = field(default_factory=list)
@@ -47,7 +50,7 @@ class Reduction:
     options: Args = field(default_factory=list)
     """Options for both the partial and the final command."""
     second: Args = field(default_factory=list)
-    """Like `store`, for a second partial result if one is not enough.
+    """Like `store`, for a second partial result if one is not enough (BITOP ONE).
 
     The `remainder` command then overwrites that result, taking it as its first source.
     """
@@ -55,9 +58,12 @@ class Reduction:
     needs_integers: bool = False
     """Whether the command sums scores. They must be integers, or rounding would depend on order."""
     limit: int = 0
-    """The LIMIT of a command that counts common members."""
+    """The LIMIT of SINTERCARD or ZINTERCARD, or 0 for none."""
     fold: int = 0
-    """How a shard may combine the copies of its sources for a batch: see protocol/probes."""
+    """The FOLD_* operation with which a shard may combine its sources for a batch, or 0 for none.
+
+    See protocol/probes.
+    """
 
     def partials(self, scratch: bytes, indexes: Sequence[int]) -> list[list[Args]]:
         """Return the commands that combine the sources at `indexes` into the key `scratch`.
@@ -99,7 +105,7 @@ def bitmaps(args: Args, first: int) -> Reduction | None:
     keeps_first = operator in (b"DIFF", b"DIFF1", b"ANDOR") and len(args) > first + 1
     kinds = frozenset({MISSING, STRING, SKETCH})
     union = Reduction(kinds, [b"BITOP", b"OR"], args[:first], args[first:], keeps_first=keeps_first)
-    if operator == b"ONE":  # the bits that are set at least once, and those set at least twice
+    if operator == b"ONE":  # two partials: the bits set at least once, and at least twice
         return replace(union, second=[b"BITOP", b"ONE"], remainder=[b"BITOP", b"DIFF1"])
     if operator in (b"AND", b"XOR"):
         return replace(union, store=[b"BITOP", operator], fold=FOLD_XOR * (operator == b"XOR"))
@@ -139,14 +145,15 @@ def scored(args: Args, first: int, store: bytes) -> Reduction | None:
     head, sources, rest = parts
     weights: Args = []
     aggregate = b"SUM"
-    for _ in range(2):  # in either order
+    for _ in range(2):  # WEIGHTS and AGGREGATE may come in either order
         if len(rest) > len(sources) and rest[0].upper() == b"WEIGHTS" and not weights:
             weights, rest = rest[1 : 1 + len(sources)], rest[1 + len(sources) :]
         elif len(rest) > 1 and rest[0].upper() == b"AGGREGATE":
             aggregate, rest = rest[1].upper(), rest[2:]
             if aggregate not in (b"SUM", b"MIN", b"MAX"):
                 return None
-    # Other weights can produce NaN or -0, which Redis treats by the order of the sources.
+    # Accept only plain positive weights. Others can produce NaN or -0, and Redis's result then
+    # depends on the order of the sources.
     factors = [float(weight) if PLAIN_NUMBER.fullmatch(weight) else 0.0 for weight in weights]
     if not (all(factors) and _is_reply_option(rest, first)):
         return None
@@ -177,5 +184,8 @@ def _counted(args: Args, first: int) -> tuple[Args, Args, Args] | None:
 
 
 def _is_reply_option(tail: Args, first: int) -> bool:
-    """Whether `tail` is empty, or the WITHSCORES of a command without a destination."""
+    """Whether `tail`, the arguments after the keys, is empty or just a valid WITHSCORES.
+
+    WITHSCORES is valid only without a destination, in which case the first source is at index 2.
+    """
     return not tail or (first == 2 and [arg.upper() for arg in tail] == [b"WITHSCORES"])

@@ -1,13 +1,19 @@
 from protocol.key_groups import KeyGroups
 
 def generation() -> int:
-    """How often the key groups have changed. Forked processes inherit it."""
+    """Return how many times the key group rules have changed. Forked processes inherit it."""
 
 def change_groups(groups: KeyGroups, generation: int) -> None:
-    """Switch to the rules of this generation. Generation 0 forgets all changes."""
+    """Activate the rules `groups`, and set the change count to `generation`.
+
+    A `generation` of 0 also discards the record of earlier changes.
+    """
 
 def begin_relinking(groups: KeyGroups, generation: int) -> None:
-    """`change_groups` for the shard, whose entries stay where they are for now."""
+    """Call `change_groups` in a shard whose keys have yet to be moved to their new slots.
+
+    The previous rules are kept for lookups until `end_relinking`.
+    """
 
 def end_relinking() -> None:
-    """All entries are in their slots under the active rules."""
+    """Record that every key has been moved to its slot under the active key group rules."""

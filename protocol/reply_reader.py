@@ -22,8 +22,8 @@ class ReplyReader:
     reply_bytes_max: int
     depth_max: int
     _buffer: bytearray = field(default_factory=bytearray)
-    _arrays: list[tuple[list[Any], int]] = field(default_factory=list)  # unfinished, with lengths
-    _reply_bytes: int = 0  # consumed by the unfinished arrays
+    _arrays: list[tuple[list[Any], int]] = field(default_factory=list)  # open arrays, with lengths
+    _reply_bytes: int = 0  # bytes consumed so far by the incomplete reply
 
     def feed(self, data: bytes) -> list[Any]:
         """Buffer `data`, and return the replies that are now complete.

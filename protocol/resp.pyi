@@ -20,8 +20,8 @@ class Scanner:
     @property
     def wanted(self) -> int: ...  # at least this many more bytes are needed; 0: unknown
     @property
-    def half_read(self) -> dict[str, int]: ...  # the fields of Progress
+    def half_read(self) -> dict[str, int]: ...  # parser state: the Progress struct in resp.pxd
     @property
-    def spans_size(self) -> int: ...  # capacity, in arguments
+    def spans_size(self) -> int: ...  # how many arguments the span array has room for
     @property
     def encoded_inline(self) -> bytes: ...  # the last inline command as a RESP array

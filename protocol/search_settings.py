@@ -24,7 +24,7 @@ class SearchSettings:
     on_timeout: str = "FAIL"
     timeout: int = 5000  # ms; 0: none
     version: int = 0
-    """Grows with every change, for caches of parsed queries."""
+    """Incremented on every change, to invalidate caches of parsed queries."""
 
     def update(self, changes: Mapping[str, Any]) -> None:
         for field in fields(self):

@@ -1,1 +1,1 @@
-"""Active expiry. Cython only: see expiry.pxd."""
+"""Compiles key group rules for computing slots. Cython only: see slot_rules.pxd."""

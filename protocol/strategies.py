@@ -18,8 +18,12 @@ from protocol.reductions import Reduction
 Args = list[bytes]
 Predicate = Callable[[Args], bool]
 Exchange = Generator[tuple[Args, bool], list[bytes], bytes]
-"""Yields an internal command, and whether only the first shard runs it. It is sent the raw replies,
-unless one is an error, and finally returns the client's reply. Raises CommandError."""
+"""A generator that drives a command's round trips to the shards.
+
+It yields (internal command, whether only the first shard runs it), and is sent the shards' raw
+replies. An error reply ends the exchange instead. It returns the client's reply, or raises
+CommandError.
+"""
 
 
 class Request(Enum):
@@ -50,8 +54,9 @@ class Response(Enum):
 class PerKey:
     """The strategy for independent keys: each shard runs the command for its own keys (MGET, DEL).
 
-    The arguments are keys or their values. A read may have more arguments after its last key, which
-    every shard gets (JSON.MGET). The default merge lists the replies in key order.
+    The arguments are keys, each optionally followed by its values. A read may have more arguments
+    after its last key, which every shard gets (JSON.MGET). The default `merge` lists the replies in
+    key order.
     """
 
     merge: Response = Response.DEFAULT
@@ -66,7 +71,7 @@ class Validated:
     """
 
     check: bytes
-    """A read that takes a key with its values, and fails as the command would."""
+    """The name of a read-only command that takes keys and values, and fails as the write would."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,9 +79,13 @@ class AllOrNone:
     """Writes all keys and replies 1 if each meets a condition, and otherwise replies 0 (MSETNX)."""
 
     must_exist: Callable[[Args, int], bool | None]
-    """Given the time in ms: the condition, or None. Raises CommandError for invalid arguments."""
+    """Takes the arguments and the time in ms, and returns the condition on the keys.
+
+    True means that all must exist, False that none may exist, and None that there is no condition.
+    Raises CommandError for invalid arguments.
+    """
     write: Callable[[Args, Args], Args]
-    """Given some of the keys with their values: the command that writes them unconditionally."""
+    """Builds an unconditional write, from the arguments and one shard's keys and values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,19 +104,22 @@ class Move:
 
     type: bytes
     peek: Callable[[Args], Args]
-    """Replies with the element or null; with `element_at`, whether the source has it."""
-    take: Callable[[Args], Args]
-    """Removes the element from the source."""
-    give: Callable[[Args], Args]
-    """Adds the element, which the caller appends, to the target."""
-    element_at: int = 0
-    """The index of the argument that names the element, if any.
+    """Builds a read that replies with the element to move, or null.
 
-    Such a command removes before it adds, and replies 1 or 0. Any other adds before it removes, and
-    replies with the element.
+    With `element_at`, the read instead replies whether the source contains the element.
+    """
+    take: Callable[[Args], Args]
+    """Builds the command that removes the element from the source."""
+    give: Callable[[Args], Args]
+    """Builds the command that adds the element to the target. The caller appends the element."""
+    element_at: int = 0
+    """The index of the argument that names the element, as in SMOVE, or 0 if there is none.
+
+    A command that names the element removes before it adds, and replies 1 or 0. Any other command
+    adds before it removes, and replies with the element.
     """
     replicated_as: bytes = b""
-    """The nonblocking command that replicas receive in place of the two halves, where possible."""
+    """The nonblocking command that replicas get instead of `take` and `give`, where possible."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,13 +145,17 @@ class Selection(Enum):
 class Summary:
     """Answers a multi-key read by merging a summary from each shard, without locks or key copies.
 
-    The command's arguments are keys, which it looks up in order. Only the shards' replies show at
-    which key it fails, if any, so a second round trip records the lookups in the statistics.
+    The command's arguments are keys, which it looks up in order, stopping at the first invalid one.
+    That key is known only once all shards have replied, so a second round trip records the lookups
+    in the stats. PFCOUNT is an example.
     """
 
     partial: bytes
-    """Takes a shard's keys and leaves no trace. It replies with two elements: the number of valid
-    keys, then their summary or the error for the next key."""
+    """The name of an internal command that summarizes one shard's keys without side effects.
+
+    It replies with two elements: the number of keys before the first invalid one, and then their
+    summary or the invalid key's error.
+    """
     merge: Callable[[list[bytes]], bytes]
     """Builds the raw reply from the summaries."""
 
@@ -149,29 +165,45 @@ class Compute:
     """Runs the ordinary handler on one shard, with copies of the other keys (SUNIONSTORE, SORT).
 
     This fits any command that writes at most one key, and is the default for reads. Keys with the
-    RO flag are sources. The other one is the destination.
+    RO flag are sources, and a key without it is the destination.
     """
 
     selective: Selection | None = None
-    """Keeps the largest source in place, since copying it could cost more than the command."""
+    """Set if the command may read only part of a large source.
+
+    It then runs on the shard of its largest source, since copying that could cost more than the
+    command itself.
+    """
     only_if: Predicate | None = None
-    """Limits `selective` to some arguments."""
+    """If set, `selective` applies only to calls whose arguments satisfy this predicate."""
     type: bytes = b""
     """The result type of an intersection or a difference: set or zset."""
     event: bytes = b""
     """The destination's keyspace event, if it is not the command's name."""
     keeps_target: Predicate | None = None
-    """Whether the command only touches its source and replies 0 if the destination exists."""
+    """Whether a call leaves an existing destination alone (COPY without REPLACE).
+
+    In that case it only touches its source, and replies 0.
+    """
     duplicates: Predicate | None = None
-    """Whether the command otherwise stores its source unchanged, and replies 1."""
+    """Whether a call stores its source unchanged and replies 1, unless `keeps_target` applies."""
     leaves_database: Predicate | None = None
     """Whether the command may use a key in another database."""
     converts: Callable[[bytes], Args] | None = None
-    """If the command converts its first key to a skiplist: a read that converts the original."""
+    """Set if the command converts its first key to a skiplist, as SORT does.
+
+    It takes the key, and builds a read that converts the original when the command ran on a copy.
+    """
     marks: Callable[[bytes], Args] | None = None
-    """If reading a source changes it: a read that does so to the original. Implies `Stepwise`."""
+    """Set if reading a source changes it, as in TDIGEST.MERGE. Implies `Stepwise`.
+
+    It takes a source key, and builds a read that makes the same change to the original.
+    """
     reduce: Callable[[Args, int], Reduction | None] | None = None
-    """Given the position of the first source: how each shard can combine its own sources."""
+    """Takes the arguments and the first source's index, and returns how to split the command.
+
+    Each shard can then combine its own sources first. See protocol/reductions.
+    """
     summary: Summary | None = None
 
 
@@ -189,15 +221,15 @@ class Rounds:
 
     when: Predicate
     start: Callable[[Args, int], Exchange]
-    """Takes the command and the client's RESP version."""
+    """Takes the arguments and the client's RESP version, and returns the Exchange to run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
     """A preliminary query to all shards, whose replies let them return less data for a FanOut.
 
-    It must not change the client's reply. The survey and the main query run under one lock. A MULTI
-    block that needs no such lock skips the survey.
+    The survey must not change the client's reply. It runs under the same lock as the main query. It
+    is skipped in a MULTI block that otherwise needs no such lock.
     """
 
     when: Predicate
@@ -212,8 +244,8 @@ class Survey:
 class FanOut:
     """The strategy for a keyless command that runs on every shard (DBSIZE).
 
-    All shards run it at the same position in the global transaction order. Unless it writes, it
-    takes no locks.
+    All shards run it at the same position in the global transaction order. It needs no locks unless
+    it writes, or `rounds` or `survey` applies.
     """
 
     merge: Response | Callable[[Args, list[bytes]], bytes]
@@ -226,9 +258,9 @@ class FanOut:
     slot_at: int = 0
     """The index of an argument that names a slot. Only the slot's owner runs the command."""
     cursor_at: int = 0
-    """The index of a SCAN cursor argument. Only the shards that it reaches are asked for a page."""
+    """The index of a SCAN cursor argument. Only shards that the cursor reaches are queried."""
     rounds: Rounds | None = None
-    """If set, these and `merge` may pause at their checkpoints (protocol/checkpoints)."""
+    """If set, the exchange and `merge` may yield to the event loop (see protocol/checkpoints)."""
     survey: Survey | None = None
 
 
@@ -236,12 +268,12 @@ class FanOut:
 class Local:
     """A connection-level command that is independent of the others in its MULTI block.
 
-    The worker can therefore run it after the shards have run the rest (CLIENT SETNAME). The
-    planner knows SELECT, the one exception.
+    The worker can therefore run it after the shards have run the rest (CLIENT SETNAME). SELECT has
+    this strategy although it affects later commands, so the worker handles it specially.
     """
 
     stateless: bool = False
-    """Whether it ignores the connection too, so that any process can run it at any time (ECHO)."""
+    """Whether it uses no connection state, so any process can run it at any time (ECHO)."""
 
 
 # Single-key commands need a strategy only if a transaction cannot run them on a copy of their key
@@ -253,7 +285,7 @@ class Nondeterministic:
     """Marks a command that makes a different change each time it runs (SPOP)."""
 
     effect: Callable[[Args, bytes], Args]
-    """Given the raw reply: a command that makes the same change."""
+    """Takes the arguments and the raw reply, and builds a command that makes the same change."""
 
 
 @dataclass(frozen=True, slots=True)

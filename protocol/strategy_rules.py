@@ -14,7 +14,7 @@ from protocol import strategies as cross
 from protocol.declaration import Command, DeclarationError, F, Keys, Place, has_several
 
 Rules = Iterator[tuple[object, str]]
-"""Conditions, each with the requirement that it tests. Later ones may rely on earlier ones."""
+"""Yields (condition, error message if it is false). Later conditions may assume earlier ones."""
 
 CHANGES: Final = frozenset({"OW", "RM", "UPDATE", "INSERT", "DELETE"})
 COLLECTIONS: Final = (b"list", b"set", b"zset", b"hash", b"stream")
@@ -65,7 +65,8 @@ def _rules(command: Command) -> Rules:
             yield command.place is Place.SHARD and command.keys, "needs keys and Place.SHARD"
             for key in map(_flags, command.keys):
                 yield not ("RO" in key and key & CHANGES), "cannot change an RO key"
-                # PFCOUNT's keys are RW for a cache, which it updates only with a single key.
+                # PFCOUNT's keys are RW only because it caches the count, and it does that only
+                # when given a single key.
                 changes = key & CHANGES or ("RW" in key and F.MAY_REPLICATE not in flags)
                 yield F.WRITE in flags or not changes, "needs F.WRITE to change a key"
             yield from _keyed_rules(command)

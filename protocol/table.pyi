@@ -15,13 +15,13 @@ class NativeTable:
 
     def __init__(self, table: CommandTable) -> None: ...
     def lookup(self, args: list[bytes]) -> int:
-        """The id of the command with these arguments, or UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND."""
+        """Return the ID of the command in `args`, or UNKNOWN_COMMAND or UNKNOWN_SUBCOMMAND."""
 
     def set_renamed(self, names: Iterable[str]) -> None:
         """Mark the commands that rename-command has renamed or disabled."""
 
     def keys(self, id: int, args: list[bytes]) -> list[int] | None:
-        """The indexes of a command's keys; None when its arguments don't fit its key specs."""
+        """Return the indexes of the keys in `args`, or None if `args` don't fit the key specs."""
 
     def spec(self, id: int) -> dict[str, int]:
-        """The compiled fields of a command, for tests and tools."""
+        """Return the fields of a command's compiled CommandSpec, for tests and tools."""

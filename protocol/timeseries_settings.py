@@ -9,7 +9,7 @@ AGGREGATORS: Final = (
     *(b"", b"min", b"max", b"sum", b"avg", b"count", b"first", b"last", b"range"),
     *(b"std.p", b"std.s", b"var.p", b"var.s", b"twa", b"countnan", b"countall"),
 )
-"""By their numbers in RDB data."""
+"""The aggregator names, indexed by their numbers in RDB data."""
 UNITS_MS: Final = {"m": 1, "s": 1000, "M": 60_000, "h": 3_600_000, "d": 86_400_000}
 DURATION: Final = re.compile(r"([0-9]{1,18})([msMhd])")
 MILLISECONDS_MAX: Final = (1 << 63) - 1

@@ -10,7 +10,7 @@ DEFAULT_BYTES_MIN: Final = 64 << 20
 
 
 def transit_budget(values: Mapping[str, Any]) -> int:
-    """The effective transit-memory-budget in bytes; 0 means no limit."""
+    """Return the effective transit-memory-budget in bytes, or 0 for no limit."""
     budget: int = values.get("transit-memory-budget", 0)
     maximum: int = values.get("maxmemory", 0)
     if budget or not maximum:

@@ -15,9 +15,13 @@ from protocol.strategies import Compute, Rename
 READS_ALL: Final = 0
 READS_NONE: Final = 255
 READS_BY_OPTION: Final = 254
-"""SET. Any other rule is the position of the only key that is not read."""
+"""The rule for SET, which reads the old value only with GET or an IF* option.
 
-# Key specs cannot tell these from STRLEN or DELEX, which have the same flags.
+A rule that is not a READS_* constant is the position of the one key whose value is not read.
+"""
+
+# Commands that read no values. They are listed by name because their key specs have the same
+# flags as those of STRLEN or DELEX, which do read values.
 VALUELESS: Final = frozenset(
     {
         *("DEL", "UNLINK", "EXISTS", "TOUCH", "PERSIST", "TTL", "PTTL"),

@@ -7,7 +7,7 @@ from typing import Final
 REDIS_VERSION: Final = "7.4.0"
 """The default of `redis-version`. Clients choose their features by what HELLO and INFO report."""
 VALKEY_VERSION: Final = "9.0.0"
-"""Announced to a Valkey primary, and shown to its scripts."""
+"""The Valkey version that is announced to a Valkey primary, and shown to its scripts."""
 SHARDIS_VERSION: Final = "0.4.0"
 
 
@@ -16,8 +16,8 @@ class Reported:
     """The Redis version that the server reports (`redis-version`). Set before the first fork."""
 
     text: str = REDIS_VERSION
-    has_74: bool = True  # False keeps the replies and refusals that Redis 7.4 has changed
-    is_74: bool = True  # for commands that Redis 7.4 added and Redis 8 changed
+    has_74: bool = True  # 7.4 or later; if False, replies and errors are those of older versions
+    is_74: bool = True  # at least 7.4 but below 8.0; for commands that Redis 8 changed
 
     def set(self, text: str) -> None:
         self.text, self.has_74 = text, version_number(text) >= version_number("7.4.0")
