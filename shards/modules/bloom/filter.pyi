@@ -11,7 +11,7 @@ from shards.views.view import View
 
 @final
 class Filter(View):
-    """The Bloom filter of a key. `shape`, `read` and `write` require that it exists."""
+    """A key's Bloom filter. `shape`, `read` and `write` require that the key exists."""
 
     @staticmethod
     def open(ctx: Context, name: bytes, write: bool = False) -> Filter:
@@ -24,18 +24,21 @@ class Filter(View):
         """Return the filter's shape. O(layers)"""
 
     def create(self, ctx: Context, options: Options, items: int = 0) -> None:
-        """Store an empty filter. Raises CommandError if it would be too large. O(1)"""
+        """Store an empty filter. Raises CommandError if it would be too large. O(1)
+
+        `items` is the number of items about to be added, which the memory check allows for.
+        """
 
     def create_like(self, ctx: Context, shape: Shape) -> bool:
-        """Store a filter with zeroed bitmaps. False: the shape is invalid. O(layers)"""
+        """Store a filter with zeroed bitmaps. Return False if `shape` is invalid. O(layers)"""
 
     def read(self, layer: int, offset: int, n: int) -> bytes:
-        """Bytes of a layer's bitmap. O(n)"""
+        """Return `n` bytes of a layer's bitmap, starting at `offset`. O(n)"""
 
     def write(self, layer: int, offset: int, data: bytes) -> None:
         """Overwrite bytes of a layer's bitmap. O(len(data))"""
 
     def insert(self, ctx: Context, options: Options, items: list[bytes], reply: Reply) -> None:
-        """Do what BF.MADD does, with these options for a new filter."""
+        """Add `items` and reply as BF.MADD does. A missing filter is created with `options`."""
 
 def register(lane: NativeLane) -> None: ...

@@ -11,7 +11,7 @@ NONSCALING: Final = 8
 
 
 class LayerShape(NamedTuple):
-    """One fixed-size filter, with its fields in their encoded order."""
+    """The dimensions of one layer (fixed-size sub-filter), in the order they are encoded."""
 
     size: int
     bits: int

@@ -65,7 +65,7 @@ def _error_rate(text: bytes, invalid: bytes, out_of_range: bytes) -> float:
 def parse_reserve(settings: Settings, args: list[bytes]) -> Options:
     """Parse the arguments of BF.RESERVE.
 
-    Unknown words are ignored, because RedisBloom skips them and may replicate them.
+    Unknown arguments are ignored, because RedisBloom skips them and may replicate them.
     """
     if len(args) > 7:
         raise wrong_count(b"bf.reserve")

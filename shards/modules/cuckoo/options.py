@@ -54,7 +54,7 @@ def defaults(settings: Settings, capacity: int = 0) -> Options:
 def parse_reserve(settings: Settings, args: list[bytes]) -> Options:
     """Parse the arguments of CF.RESERVE.
 
-    Unknown words are ignored, because RedisBloom skips them and replicates them.
+    Unknown arguments are ignored, because RedisBloom skips them and replicates them.
     """
     if len(args) % 2 == 0:
         raise wrong_count(b"cf.reserve")

@@ -119,12 +119,14 @@ def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
         if addresses:
             writes.apply_set(ctx, key, document, addresses, value)
             ctx.changed(key, b"json.mset")
-            # A replay also validates the path against the state before the first triplet.
+            # Log the result if the path's meaning depends on the version. Test `path` too, because
+            # a replay also validates it against the state before the first triplet.
             if (path.old_steps or followed.old_steps) and ctx.logs:
                 applied += result_of(ctx, key, followed)[1:]
             else:
                 applied += args[3 * number + 1 : 3 * number + 4]
-    # A replica may run each triplet by itself, and the skipped ones could then fail.
+    # Propagate only the applied triplets. A replica may run each triplet by itself, and the skipped
+    # ones could then fail.
     if applied and applied != args[1:]:
         ctx.propagate([b"JSON.MSET", *applied])
     if len(applied) == len(args) - 1:
@@ -158,7 +160,10 @@ def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def parse_get(args: list[bytes]) -> tuple[dict[bytes, Path], Layout | None]:
-    """Parse JSON.GET's arguments into its paths, keyed by their text, and its whitespace layout."""
+    """Parse JSON.GET's arguments into its paths, keyed by their text, and its whitespace layout.
+
+    The layout is None for compact output.
+    """
     whitespace = {b"INDENT": b"", b"NEWLINE": b"", b"SPACE": b""}
     paths: dict[bytes, Path] = {}
     rest = iter(args[2:])
@@ -196,7 +201,7 @@ def mget(ctx: Context, args: list[bytes], reply: Reply) -> None:
     def fetch(key: bytes) -> int:
         try:
             document = open_document(ctx, key)
-        except CommandError:  # like MGET, it passes over other types
+        except CommandError:  # as in MGET, a key of another type yields null
             document = None
         texts.append(None if document is None else document.format(paths, None))
         return len(texts[-1] or b"")
@@ -221,7 +226,7 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
         count = writes.delete(document, addresses)
         if count and (root := document.at(())) is not None and root.length == 0:
             if keeps_empty_root(ctx):
-                path = path._replace(scope=b"$", old_steps=path.steps)  # logs the result
+                path = path._replace(scope=b"$", old_steps=path.steps)  # to log the result
             else:
                 ctx.delete(args[1])
     if count:

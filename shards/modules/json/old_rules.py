@@ -65,16 +65,17 @@ def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = Fal
     followed = _as_in_shardis(ctx, key, path)
     if uncertain and _matches_otherwise(ctx, key, followed, steps_under(path, uncertain)):
         warn_once(AS_IN_SHARDIS)
-    # Only writes that matched are logged, so this one is from a Redis whose version is unknown.
+    # Only writes that matched something are logged. A replayed write that matches nothing must
+    # therefore come from a Redis of unknown version, so try that server's rules.
     if ctx.replaying and not _places(ctx, key, followed):
         return _as_in_redis(ctx, key, path, CLAMPS_INDEXES | OLD_FILTERS) or followed
     return followed
 
 
 def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, ...]) -> bool:
-    """Whether `steps`, another parse of `path`, matches something, and not what `path` matches.
+    """Whether `steps`, an alternative parse of `path`, would select different values.
 
-    Also True if the comparison is too expensive.
+    Return False if `steps` matches nothing, and True if the comparison is too expensive.
     """
     if steps == path.steps:
         return False
@@ -97,7 +98,8 @@ def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -
     """Return the flags of protocol/json_rules that reproduce a write replayed from Redis.
 
     The flags that `rules` marks as uncertain are deduced from what the path matches in the
-    document. Raises CommandError if the possible flags give different results.
+    document. Unless `may_miss` is set, flags under which it matches nothing are ruled out. Raises
+    CommandError if the remaining combinations of flags give different results.
     """
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
@@ -129,7 +131,7 @@ def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | Non
 
 
 def _holder(places: list[Address]) -> bytes:
-    """The path of an array or object that contains all the places."""
+    """Return the JSONPath of an array or object that contains all the addresses in `places`."""
     levels = zip(*(place[:-1] for place in places), strict=False)
     shared = takewhile(lambda parts: len(set(parts)) == 1, levels)
     text = "$" + "".join(json.dumps([parts[0]]) for parts in shared)

@@ -50,7 +50,7 @@ def optional_path(args: list[bytes], at: int = 2, extra: int = 0) -> Path:
 
 
 def without_surplus(ctx: Context, args: list[bytes], count: int) -> list[bytes]:
-    """Return the arguments, cut to `count` if the command is being replayed.
+    """Return `args`, truncated to `count` arguments if the command is being replayed.
 
     Redis ignores surplus arguments and propagates them. Here they are an error only from a client.
     """
@@ -81,9 +81,9 @@ def parse_scalar(ctx: Context, text: bytes) -> Any:
 
 
 class Update:
-    """A write to each match of a path that has one of the given JSON types.
+    """A write to each of a path's matches that has one of the given JSON types.
 
-    A place that matches twice is changed twice.
+    A value that the path matches twice is changed twice.
     """
 
     def __init__(
@@ -100,9 +100,9 @@ class Update:
         self.path = path_for_write(ctx, key, path)
         self._ctx, self._key = ctx, key
         self.matches: dict[Address, Match] = {}
-        """Valid until the first change."""
+        """The matches to update, by address. They are valid until the document first changes."""
         self.targets: list[Address] = []
-        """The addresses of the matches, with repeats."""
+        """The addresses to update, in match order. An address that matched twice appears twice."""
         self._is_target: list[bool] = []
         skips_repeats = ctx.settings.old_json_rules & SHARDIS_0_2
         for match in document.select_for_write(self.path):

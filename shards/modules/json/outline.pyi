@@ -2,7 +2,7 @@ from typing import final
 
 @final
 class Outline:
-    """Stands in for the value of a JSON text in checks of limits."""
+    """The size and depth of unparsed JSON text. Limit checks accept it in place of a value."""
 
     def __init__(self, text: bytes) -> None: ...
     @property

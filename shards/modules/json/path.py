@@ -87,13 +87,16 @@ class Path(NamedTuple):
     steps: tuple[Step, ...]
     is_legacy: bool
     is_definite: bool
-    """All steps are names or indexes, so it has at most one match."""
+    """Whether all steps are names or indexes, so that the path has at most one match."""
     scope: bytes = b""
-    """Otherwise, its definite beginning as a JSONPath. All matches are inside that value."""
+    """For an indefinite path, its definite prefix as a JSONPath. All matches are in that value."""
     old_steps: tuple[Step, ...] = ()
-    """If it has a `!=`: its steps as old_rules.py describes them."""
+    """The steps under another version's rules, if they may differ (see old_rules.py).
+
+    `compile_path` sets them for a path with `!=`, using the rules of shardis 0.2.0.
+    """
     source: str = ""
-    """If it has a filter or a negative index: its text, for `steps_under`."""
+    """The path's text, for `steps_under`. Set only if it may have a filter or a negative index."""
 
 
 SPACE: Final = re.compile(r"[ \t\r\n]*")
@@ -163,7 +166,7 @@ def _unescape(found: re.Match[str]) -> str:
 
 
 class _Parser:
-    """A recursive descent parser that starts after the `$`."""
+    """A recursive descent parser for JSONPath. It starts after the leading `$`."""
 
     def __init__(self, text: str, rules: int = 0) -> None:
         self.text = text

@@ -30,4 +30,4 @@ def compile_pattern(pattern: str) -> Any:
     except re2.error:
         return None
     finally:
-        re2.purge()  # its own cache holds far more patterns
+        re2.purge()  # re2's own cache would keep far more than CACHED_PATTERNS

@@ -32,7 +32,7 @@ DEBUG_HELP: Final = [
 def select(document: Document, path: Path, no_match: bytes = errors.NO_PATH) -> list[Match]:
     """Return a path's matches, or only the first for a legacy path.
 
-    A legacy path without a match raises the error `no_match`, if given.
+    A legacy path without a match raises the error `no_match`, unless that is empty.
     """
     matches = document.select(path)
     if path.is_legacy and no_match and not matches:

@@ -11,21 +11,21 @@ class Match:
         """The type name that JSON.TYPE reports. O(1)"""
     @property
     def length(self) -> int:
-        """Elements, members, or the bytes of a string. O(1)"""
+        """The number of elements, members or string bytes; 0 for other types. O(1)"""
     @property
     def address(self) -> Address:
-        """The names and indexes that lead to it. O(depth)"""
+        """The member names and array indexes that lead from the root to this value. O(depth)"""
     def value(self) -> Any:
         """Decode the match into Python objects. O(n)"""
     def text(self) -> bytes:
         """Serialize the match as JSON. O(n)"""
     def size(self) -> int:
-        """Return the size as defined in limits.py. O(n)"""
+        """Return the value's size as limits.DOCUMENT_BYTES_MAX counts it. O(n)"""
     def memory(self) -> int:
         """Return the memory that the match uses, in bytes. O(n)"""
     def names(self) -> list[bytes]:
         """Return an object's member names. O(members)"""
     def child(self, part: str | int) -> Match | None:
-        """Return a member or element, or None. O(1)"""
+        """Return the member or element with the name or index `part`, or None. O(1)"""
     def index(self, value: Any, start: int, stop: int) -> int:
-        """The first element in the range that equals the value, or -1. O(n)"""
+        """Return the index of the first element in [start, stop) equal to `value`, or -1. O(n)"""

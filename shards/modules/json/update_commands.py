@@ -169,9 +169,9 @@ def arrinsert(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def replicated_pop(args: list[bytes]) -> list[bytes]:
-    """Return JSON.ARRPOP's arguments without FORMAT and without an invalid index.
+    """Return a replayed JSON.ARRPOP's arguments, without any FORMAT option or invalid index.
 
-    Neither affects the write in Redis.
+    Redis propagates both, but neither affects the write there.
     """
     if len(args) > 3 and args[2].upper() == b"FORMAT" and parse_int64(args[3]) is None:
         args = args[:2] + args[4:]
@@ -186,7 +186,8 @@ def arrpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     path = optional_path(args, extra=1)
     index = int64(args[3], errors.BAD_INTEGER) if len(args) > 3 else -1
     update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
-    gaps = dict.fromkeys(update.matches, range(0))  # repeated pops take adjacent elements
+    # The indexes to remove from each array. Repeated pops from one array take adjacent elements.
+    gaps = dict.fromkeys(update.matches, range(0))
     popped = []
     for address in update.targets:
         array, gap = update.matches[address], gaps[address]

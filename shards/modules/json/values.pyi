@@ -1,4 +1,7 @@
 from typing import Any
 
 def parse(text: bytes, prefix: bytes = b"") -> Any:
-    """The value of a JSON argument. Raises CommandError; a syntax error begins with `prefix`."""
+    """Parse JSON text into Python objects.
+
+    Raises CommandError. The message of a syntax error begins with `prefix`.
+    """

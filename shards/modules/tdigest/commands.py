@@ -8,7 +8,10 @@ from shards.lane.native_only import native_only
 from shards.modules.sketch.declarations import CREATES, GROWS, READS, READS_FAST
 
 ESTIMATES: Final[dict[str, Any]] = {**READS, "cross": Stepwise()}
-"""These compress the digest, which affects later estimates."""
+"""The declaration of reads that compress the digest.
+
+That affects later estimates, so they must run on the real key and not on a copy.
+"""
 
 
 def compressing_read(key: bytes) -> list[bytes]:

@@ -186,5 +186,5 @@ def _write_chunks(reply: Reply, chunks: list[tuple[int, int, int, int]]) -> None
     for first, last, count, size in chunks:
         reply.map(5)
         _write_numbers(reply, startTimestamp=first, endTimestamp=last, samples=count, size=size)
-        reply.status(b"bytesPerSample")  # which Redis computes in single precision
+        reply.status(b"bytesPerSample")  # Redis computes this in single precision
         reply.double(struct.unpack("f", struct.pack("f", size / count if count else 0))[0])

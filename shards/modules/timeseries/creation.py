@@ -1,4 +1,7 @@
-"""Parses the options of a new or altered time series, and creates it under ts-compaction-policy."""
+"""Parses the options of a new or altered time series, and creates series.
+
+A series that a command such as TS.ADD creates also gets the rules of ts-compaction-policy.
+"""
 
 from __future__ import annotations
 
@@ -49,10 +52,11 @@ def default_options(ctx: Context) -> Options:
 
 
 def parse_options(args: list[bytes], base: Options) -> tuple[Options, list[bytes] | None]:
-    """Parse a series' options, with defaults from `base`. Return them, and the labels or None.
+    """Parse a series' options, with defaults from `base`, and return (options, labels).
 
-    As in Redis, an option is recognized anywhere, even among the labels, and unknown words are
-    skipped. Raises CommandError.
+    The labels are alternating names and values, or None without LABELS. As in Redis, an option is
+    recognized anywhere, even among the labels, and unknown arguments are skipped. Raises
+    CommandError.
     """
     if not args:
         return base, None
@@ -110,7 +114,7 @@ def spelled_out(options: Options, labels: list[bytes]) -> list[bytes]:
 
 
 def create(ctx: Context, key: bytes, options: Options, labels: list[bytes]) -> SeriesView:
-    """Store an empty series, and write it to the AOF."""
+    """Store an empty series at `key`, and log its creation to this shard's AOF only."""
     from shards.modules.timeseries.view import SeriesView
 
     series = SeriesView.create(ctx, key, options, labels)
@@ -125,20 +129,21 @@ def set_links(ctx: Context, key: bytes, series: SeriesView, links: bytes) -> Non
 
 
 def create_for_sample(ctx: Context, key: bytes, args: list[bytes]) -> None:
-    """Create the missing series that a command such as TS.ADD writes to. Raises CommandError.
+    """Create the missing series that a command such as TS.ADD writes to, with options from `args`.
 
-    Also create the compaction rules and destinations that ts-compaction-policy prescribes.
+    Also create the compaction rules and destinations that ts-compaction-policy prescribes. Raises
+    CommandError.
     """
     options, labels = parse_options(args, defaults := default_options(ctx))
     rules: dict[bytes, Rule] = {}
     outputs = []
     policy = _rules_of(ctx.settings.ts_compaction_policy)
-    # An unplanned command was sent before the policy was set.
+    # An unplanned command was sent before the policy was set, so its worker expects no links.
     for kind, duration, retention, alignment in () if peers.is_unplanned(ctx) else policy:
         name = AGGREGATORS[kind].upper()
         destination = b"%b_%b_%d" % (key, name, duration) + (b"_%d" % alignment) * bool(alignment)
         if ctx.runner.gate is not None and key_slot(destination) != key_slot(key):
-            continue  # another node may serve it
+            continue  # in a cluster, another node may own the destination's slot
         rules.setdefault(destination, Rule.new(destination, kind, duration, alignment))
         its_labels = [*(labels or ()), b"aggregation", name, b"time_bucket", b"%d" % duration]
         words = spelled_out(defaults._replace(retention=retention), its_labels)

@@ -15,9 +15,9 @@ NOT_A_SERIES: Final = b"ERR TSDB: the key is not a TSDB key"
 WRONG_TYPE: Final = b"ERR " + PLAIN_WRONG_TYPE
 
 POLICIES: Final = (b"", b"block", b"last", b"first", b"min", b"max", b"sum")
-"""By their numbers in RDB data."""
+"""The DUPLICATE_POLICY names, indexed by their numbers in RDB data."""
 
-# The native layouts, from series.pxd and aggregate.pxd. The AOF stores them too.
+# The layouts of the C structs in series.pxd and aggregate.pxd. They also appear in the AOF.
 HEADER: Final = struct.Struct("<II")
 AGGREGATE: Final = struct.Struct("<ddQqqqqqII")
 RULE: Final = struct.Struct(f"<qqq{AGGREGATE.size}sII")

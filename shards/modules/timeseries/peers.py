@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 Args = list[bytes]
 
 NO_SERIES: Final = b"-"
-"""In place of the links of a missing key."""
+"""Returned in place of packed links if the key does not exist."""
 OTHER_TYPE: Final = b"?"
 JUST_LINKED: Final = b"TRYAGAIN TSDB: the key has just been linked by a compaction rule"
 AT_SHARD_PORT: Final = b"ERR TSDB: a linked series is on another shard: use the server's main port"
@@ -48,7 +48,7 @@ class Plan:
     outputs: list[Args] = field(default_factory=list)
 
 
-_plans: list[Plan] = []  # that of the running command, if any
+_plans: list[Plan] = []  # holds the running command's Plan while inside SHARDIS.LINKED
 
 
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
@@ -103,7 +103,8 @@ def admit(ctx: Context, keys: Iterable[bytes]) -> None:
         raise CommandError(JUST_LINKED)
     if not ctx.cluster:
         raise NeedKeys([])
-    if not all(is_here(ctx, key) for key in keys):  # as in any cluster, only a node shares keys
+    # At a shard port, the shard acts as a cluster node, and cannot reach other shards' keys.
+    if not all(is_here(ctx, key) for key in keys):
         raise CommandError(AT_SHARD_PORT)
 
 
@@ -115,7 +116,8 @@ def admit_links(ctx: Context, links: bytes) -> None:
 def local_links(ctx: Context, key: bytes) -> bytes:
     """Return the packed compaction links of a series on this shard, without counting an access.
 
-    Return NO_SERIES if the key is not here, and OTHER_TYPE if it holds another type.
+    Return NO_SERIES if the key is missing or belongs to another shard, and OTHER_TYPE if it holds
+    another type.
     """
     from shards.modules.timeseries.view import SeriesView
 
@@ -127,7 +129,7 @@ def local_links(ctx: Context, key: bytes) -> bytes:
 
 
 def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
-    """Return each key's packed compaction links, NO_SERIES or OTHER_TYPE, from whichever shard.
+    """Return each key's packed compaction links, NO_SERIES or OTHER_TYPE. Keys may be on any shard.
 
     Call this before changing anything: it raises NeedKeys if the worker must supply links first.
     """
@@ -136,7 +138,7 @@ def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
     if not _plans:
         admit(ctx, keys)
         for key in filter(partial(is_here, ctx), keys):
-            ctx.meet(key)  # a replica counts an expired peer until it gets the DEL
+            ctx.meet(key)  # trigger lazy expiry: a replica sees an expired peer until its DEL
         return [local_links(ctx, key) for key in keys]
     given = _plans[-1].given
     if missing := [key for key in keys if key not in given]:
@@ -200,9 +202,9 @@ def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
 
 
 def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:
-    """Return the commands that restore a series' compaction links after its renaming to `new`.
+    """Return the commands that restore a series' compaction links after a rename to `new`.
 
-    They also give the new name to its source and destinations.
+    They also replace the name `old` in the links of its source and destinations.
     """
     told = ([b"SHARDIS.TS.RENAMED", peer, old, new] for peer in Links.unpack(links).peers)
     return [[b"SHARDIS.TS.LINK", new, links, b""], *told]

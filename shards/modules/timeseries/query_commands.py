@@ -26,7 +26,11 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 Part = tuple[int, int, list[Any]]
-"""A shard's result: the client's RESP version, COUNT, and what `reads.read_all` returns."""
+"""A shard's result: the client's RESP version, the query's COUNT, and a list of matches.
+
+The list holds keys or labels for the commands in LISTINGS, and otherwise what `reads.read_all`
+returns.
+"""
 
 INTERNAL: Final[dict[str, Any]] = {"flags": F.READONLY | F.INTERNAL, "place": Place.FANOUT}
 LISTINGS: Final = (b"ts.queryindex", b"ts.querylabels")
@@ -88,7 +92,7 @@ def _query(
     found = read_all(ctx, keys, request, resp, links_of if request.wants_latest else None)
     if request.excludes_empty:
         found = [one for one in found if (one[2] if len(one) == 3 else one[1][-4:] != b"*0\r\n")]
-    found.sort()  # so that the worker only merges
+    found.sort()  # presorted lists make the worker's sort a cheap merge
     return resp, count, found
 
 

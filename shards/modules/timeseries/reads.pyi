@@ -6,10 +6,17 @@ from shards.modules.timeseries.selection import Matcher, Request
 
 def register(lane: NativeLane) -> None: ...
 def matching_keys(ctx: Context, matchers: list[Matcher]) -> list[bytes]:
-    """This shard's series in the current database that pass a filter, in no order."""
+    """Return the keys of this shard's series that satisfy all the label `matchers`, unordered.
+
+    Only the current database is searched.
+    """
 
 def check_range(args: list[bytes]) -> tuple[int, list[int], bool]:
-    """Parse a range and its options: COUNT, the aggregators, and LATEST. Raises CommandError."""
+    """Validate the bounds and options of a range query. Raises CommandError.
+
+    Return its COUNT (INT64_MAX if absent), its aggregators as indexes into AGGREGATORS, and whether
+    it has LATEST.
+    """
 
 def read_all(
     ctx: Context,
@@ -18,7 +25,9 @@ def read_all(
     resp: int,
     links_of: Callable[[bytes], bytes] | None,
 ) -> list[tuple[bytes, ...]]:
-    """Each key with its part of the reply; with GROUPBY, with the label's value and its rows.
+    """Run a multi-series query on `keys`, and return a (key, encoded reply entry) pair for each.
 
-    With LATEST, `links_of` gives a source's links. Raises CommandError.
+    With GROUPBY, return (key, label value, packed samples) instead, and omit series that lack the
+    label. `links_of` returns the packed links of a compaction source, and is None unless the query
+    has LATEST. Raises CommandError.
     """

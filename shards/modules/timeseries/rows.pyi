@@ -1,5 +1,6 @@
 def reduce_rows(series: list[bytes], kind: int, is_reversed: bool, count: int, resp: int) -> bytes:
-    """The reply with at most `count` samples, each of which combines those of one timestamp.
+    """Combine the packed samples of several series by timestamp, for GROUPBY ... REDUCE.
 
-    O(samples x log(series))
+    `kind` is the reducer's index in AGGREGATORS. Return an encoded reply with at most `count`
+    samples. O(samples x log(series))
     """

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from shards.modules.timeseries.view import SeriesView
 
 BOTH: Final = Keys(1, 2, flags="RW update")
-WRITES: Final = F.WRITE | F.INTERNAL | F.LINKED  # F.LINKED admits them to the AOF
+WRITES: Final = F.WRITE | F.INTERNAL | F.LINKED  # F.LINKED allows internal commands in an AOF
 READS: Final = F.READONLY | F.INTERNAL
 CHANGED: Final = Keys(1, flags="RW update")
 READ: Final = Keys(1, flags="RO access")
@@ -102,7 +102,8 @@ def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-# What a worker's plan sends: see router/worker/transactions/links.py
+# The internal commands that a worker sends to coordinate a command on linked series. See
+# router/worker/transactions/links.py.
 
 
 @command("SHARDIS.LINKED", arity=-5, flags=WRITES, keys=CHANGED)
@@ -168,7 +169,7 @@ def detach(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.ATTACH", arity=4, flags=WRITES, keys=CHANGED)
 def attach(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Restore the compaction links that DETACH removed from a series for its renaming. O(rules)
+    """Restore the compaction links that SHARDIS.DETACH removed before a rename. O(rules)
 
     The arguments are the key's new name, its old name, and the packed links.
     """
@@ -176,7 +177,8 @@ def attach(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-# Outputs. Each names its source, and does nothing if the key is no longer linked to that.
+# The internal commands that write to a linked series ("outputs" in peers.py). PUT and CUT name the
+# source series, and do nothing unless that is still the key's source.
 
 
 def _destination(ctx: Context, args: list[bytes]) -> SeriesView | None:
@@ -186,9 +188,10 @@ def _destination(ctx: Context, args: list[bytes]) -> SeriesView | None:
 
 @command("SHARDIS.TS.PUT", arity=6, flags=WRITES, keys=CHANGED)
 def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a compacted bucket. Costs as much as TS.ADD.
+    """Store the aggregate of one bucket in a compaction destination. Costs as much as TS.ADD.
 
-    The arguments are key, source, timestamp, value, and `closed` or `revised`.
+    The arguments are key, source, timestamp, value, and either `closed` for a bucket that has just
+    ended or `revised` for an earlier one that has changed.
     """
     series, is_closed = _destination(ctx, args), args[5] == b"closed"
     if series and series.put(int(args[3]), float(args[4]), may_be_expired=not is_closed):
@@ -245,7 +248,7 @@ def renamed(ctx: Context, args: list[bytes], reply: Reply) -> None:
     _, key, old, new = args
     series = _find(ctx, key)
     if series and old in (before := Links.unpack(series.links)).peers:
-        # A rule for the key that was overwritten must not pass to its successor.
+        # Drop any rule for the series that the rename overwrote, or it would apply to the new one.
         rules = tuple(
             rule._replace(destination=new) if rule.destination == old else rule
             for rule in before.rules

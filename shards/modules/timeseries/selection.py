@@ -9,7 +9,10 @@ from protocol.errors import wrong_count
 from shards.modules.timeseries.model import AGGREGATORS, error
 
 Matcher = tuple[bytes, frozenset[bytes] | None, bool]
-"""A label, its values or None for any, and whether a series must have one of them or none."""
+"""A label filter: (label name, values or None for any value, is_wanted).
+
+If is_wanted is true, a series must have the label with one of the values; otherwise it must not.
+"""
 
 SELECTED_LABELS_MAX: Final = 50
 NO_REDUCERS: Final = (b"", b"first", b"last", b"twa")
@@ -44,7 +47,7 @@ def _matcher(text: bytes) -> Matcher:
         if not rest.endswith(b")") or not all(values) or b"(" in rest[1:]:
             raise error(b"failed parsing labels")
         return name, frozenset(values), is_wanted
-    if not (name and rest):  # label= asks that it be missing, and label!= that it exist
+    if not (name and rest):  # `label=` matches if the label is absent, `label!=` if present
         return name, None, not is_wanted
     return name, frozenset([rest]), is_wanted
 
@@ -102,9 +105,10 @@ def _parse_label_query(args: list[bytes]) -> Request:
 
 
 def parse_request(name: bytes, args: list[bytes]) -> Request:
-    """Parse the arguments after a command's lower-case name, except for the options of its range.
+    """Parse a multi-series command, given its lower-case `name` and the arguments after the name.
 
-    Raises CommandError.
+    The bounds and options of a range query are left unparsed, in `Request.range`. Raises
+    CommandError.
     """
     if name == b"ts.queryindex":
         return Request(parse_filter(args))

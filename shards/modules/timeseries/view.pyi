@@ -8,16 +8,19 @@ class SeriesView:
     """A stored series, for Python handlers. It is valid until its key is replaced or deleted."""
 
     options: Options
-    labels: list[bytes]  # names and values in turn
-    links: bytes  # see model.Links; setting invalid ones raises ValueError
+    labels: list[bytes]  # alternating names and values
+    links: bytes  # a packed model.Links; assigning invalid data raises ValueError
 
     @staticmethod
     def open(ctx: Context, key: bytes, *, write: bool = False) -> SeriesView:
-        """Raises CommandError for a missing key, or one of another type."""
+        """Return the series at `key`. Raises CommandError if it is missing or of another type."""
 
     @staticmethod
     def find(ctx: Context, key: bytes, *, write: bool = False) -> SeriesView | None:
-        """Like `open`, but it returns None, and a read leaves no trace."""
+        """Return the series at `key`, or None if the key is missing or of another type.
+
+        Unless `write` is set, the lookup does not count as an access.
+        """
 
     @staticmethod
     def create(ctx: Context, key: bytes, options: Options, labels: list[bytes]) -> SeriesView: ...
@@ -30,13 +33,17 @@ class SeriesView:
     @property
     def chunk_count(self) -> int: ...
     def retained(self) -> tuple[int, int, int]:
-        """The number of samples in the retention period, and their first and last timestamp."""
+        """Return (count, first timestamp, last timestamp) of the unexpired samples."""
 
     def chunks(self) -> list[tuple[int, int, int, int]]:
-        """The first and last timestamp, the number of samples and the size of each."""
+        """Return (first timestamp, last timestamp, sample count, size in bytes) per chunk."""
 
     def put(self, time: int, value: float, *, may_be_expired: bool) -> bool:
-        """Add or overwrite a sample, without rules. False: it is older than the retention."""
+        """Add or overwrite a sample, without running compaction rules.
+
+        Return False, storing nothing, if `time` is negative, or if it is before the retention
+        period and `may_be_expired` is not set.
+        """
 
     def delete(self, start: int, end: int) -> int:
-        """Delete samples, without rules, and return their number."""
+        """Delete the samples in a time range without running compaction rules; return how many."""

@@ -14,7 +14,7 @@ from protocol.errors import CommandError
 FILTER_BYTES_MAX: Final = 64 << 10
 CACHED_FILTERS: Final = 32
 INSTRUCTION: Final = Struct("=BId")
-"""The operation, the length of the text that follows, and a number."""
+"""An instruction's header: its opcode, the length of the text after it, and a numeric operand."""
 
 
 class Op(IntEnum):
@@ -96,7 +96,7 @@ class Scanner:
         return found[0]
 
     def peek(self) -> bytes:
-        """The next character after any white space."""
+        """Skip whitespace, and return the next character without consuming it, or b"" if none."""
         self.take(SPACE)
         return self.text[self.at : self.at + 1]
 
@@ -154,7 +154,8 @@ def _postfix(scanner: Scanner) -> Iterator[tuple[int, bytes]]:
             waiting.pop()
             yield 1 if top[1] is Op.NOT else 2, _instruction(top[1])
 
-    for is_operand, token in list(scanner.tokens()):  # an invalid token is the first error
+    # Scan all tokens first, so that an invalid token is reported before any other error.
+    for is_operand, token in list(scanner.tokens()):
         if is_operand:
             yield 0, token
         elif token == b"(":
@@ -166,7 +167,7 @@ def _postfix(scanner: Scanner) -> Iterator[tuple[int, bytes]]:
             waiting.pop()
         else:
             rank, op = OPERATORS[token]
-            yield from flush(rank + (op in (Op.POWER, Op.NOT)))  # these bind to the right
+            yield from flush(rank + (op in (Op.POWER, Op.NOT)))  # right-associative
             waiting.append((rank, op))
     yield from flush(0)
     if waiting:
@@ -175,7 +176,10 @@ def _postfix(scanner: Scanner) -> Iterator[tuple[int, bytes]]:
 
 @lru_cache(maxsize=CACHED_FILTERS)
 def compile_filter(text: bytes) -> tuple[bytes, int]:
-    """Return the program and the stack depth that it needs. Raises CommandError. O(length)"""
+    """Compile a FILTER expression, and return the program and the stack depth that it needs.
+
+    Raises CommandError. O(length)
+    """
     if len(text) > FILTER_BYTES_MAX:
         raise CommandError(b"ERR FILTER expression is longer than %d bytes" % FILTER_BYTES_MAX)
     scanner = Scanner(text.partition(b"\0")[0])
