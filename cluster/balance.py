@@ -1,7 +1,7 @@
 """Plans the slot moves that give each shard its share of the load.
 
-A slot's load is either 1, to balance slot counts, or its number of keys, to balance keys. Used by
-`shardctl rebalance`, and by the router when shards are added or removed.
+A slot's load is 1 to balance slot counts, its number of keys to balance keys, or a mix of the two.
+Used by `shardctl rebalance`, and by the router when it rebalances or changes the shard count.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from typing import Final
 
 STRIPE_SLOTS: Final = 16
-"""A cluster node assigns its slots to shards in blocks of this size."""
+"""The block size of a striped plan, which a cluster node uses to spread its slots over shards."""
 GAP_SLOTS_MAX: Final = 64
 """The longest run of empty slots that moves along with a loaded slot."""
 HOLE_SLOTS_MAX: Final = 16
-"""A run this short always moves if both its neighbours do, or the slot map would fragment."""
+"""Up to this many empty slots between two moving slots always move too, to keep ranges whole."""
 GOLDEN_RATIO: Final = (5**0.5 - 1) / 2
 
 
@@ -23,13 +23,13 @@ GOLDEN_RATIO: Final = (5**0.5 - 1) / 2
 class Plan:
     """The slot moves of a rebalance, and each shard's load before and after it."""
 
-    moves: list[tuple[list[int], int, int]]  # slots, from, to
+    moves: list[tuple[list[int], int, int]]  # (slots, source shard, target shard)
     before: list[float]
     after: list[float]
     wanted: list[float]
 
     def skew(self, loads: Sequence[float]) -> float:
-        """Return the highest ratio of any shard's load to its target share."""
+        """Return the highest ratio of a shard's load in `loads` to its target load (1 is ideal)."""
         shares = [load / wanted for load, wanted in zip(loads, self.wanted, strict=True) if wanted]
         return max(shares, default=1.0)
 
@@ -41,14 +41,18 @@ def make_plan(
     *,
     striped: bool = False,
 ) -> Plan:
-    """Move slots from shards with more than their share to those with less. O(slots + shards^2)
+    """Plan slot moves from overloaded shards to underloaded ones. O(slots + shards^2)
+
+    `owners` and `loads` give each slot's shard and load. Each shard's share of the total load is
+    proportional to its entry in `weights`. A shard with weight 0 loses all its slots.
 
     Slots are taken from the end of a shard's range and go to one target until it has its share, so
-    that ranges stay contiguous where possible. A slot heavier than the load still to move stays.
-    Empty slots move only to fill a short gap before a loaded slot that moves, and only if that
-    evens out the slot counts too or keeps a range whole. A shard with weight 0 loses all its slots.
+    that ranges stay contiguous where possible. A slot that is too heavy to improve the balance
+    stays. A short run of empty slots may move along with the loaded slot next to it, but only if
+    that evens out the slot counts too or keeps a range whole.
 
-    striped: take blocks from all over the slot space instead, so that every range stays balanced.
+    With `striped`, blocks of slots are taken from all over the slot space instead, so that any
+    large range of slots stays spread evenly over the shards.
     """
     total, parts = sum(loads), sum(weights)
     wanted = [total * weight / parts for weight in weights]
@@ -98,10 +102,10 @@ def make_plan(
 
 
 def mixed_loads(keys: Sequence[int]) -> list[float]:
-    """Return a load for each slot: its key count, plus the average key count (at least 1).
+    """Return a load for each slot: its key count in `keys`, plus the average count (at least 1).
 
-    Slot count and key count thus weigh equally. An empty server balances its slots evenly, and one
-    with a few large slots spreads those. O(slots)
+    Slot count and key count thus weigh equally. An empty server balances its slots evenly, and a
+    server with a few large slots spreads them over the shards. O(slots)
     """
     average = max(sum(keys) / len(keys), 1.0)
     return [average + count for count in keys]

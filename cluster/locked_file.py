@@ -14,7 +14,7 @@ FILE_BYTES_MAX: Final = 1 << 24
 
 
 class NodesFileError(Exception):
-    """The nodes file cannot be used; the text says why, for the log."""
+    """The nodes file cannot be used. The message gives the reason, for the server log."""
 
 
 class LockedFile:

@@ -12,10 +12,10 @@ belong to one server, so it has one line per shard, in shard order:
 Guarantees
 1. The file is replaced atomically (write, fsync, rename), so a crash leaves the old or the new one.
 2. It is locked while the server runs, because two servers sharing it would have the same node IDs.
-3. Ports and slot owners are informational. Node IDs and shard IDs are read back by line order, as
-   is `,port-offset=<n>`, which follows the shard ID if the offset differs from the line number.
-   Extra shards get new IDs. If there is one line too many, the node marked [goes] is dropped, and
-   the last node takes its place.
+3. Ports and slot owners are written but not read back. Node IDs, shard IDs and port offsets are
+   read back, and given to the shards in line order. If a port offset differs from the line number,
+   `,port-offset=<n>` follows the shard ID. Extra shards get new IDs. If there is one line too many,
+   the node marked [goes] is removed, and the last node takes its place.
 4. Migrating and importing slots are read back, because they explain keys in slots that a node does
    not own. While any exist, a server with an AOF cannot change its shard count or cluster mode.
 5. Dropped slots are read back, and stay dropped if the node still owns them.
@@ -45,7 +45,10 @@ SERVER_MARK: Final = "clusterMember server"
 """Marks the `vars` line of a `cluster-member server` file. Redis skips unknown variables."""
 
 State = Sequence[int]
-"""A migrating or importing slot: see router/control/topology/shard_ports/open_slots.py."""
+"""A migrating or importing slot, as (node, slot, peer node, 1 if migrating or 0 if importing).
+
+See router/control/topology/shard_ports/open_slots.py.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +63,8 @@ class Identity:
 def resized(identities: Sequence[Identity], size: int, going: int | None = None) -> list[Identity]:
     """Return the identities, truncated or extended with new ones to a length of `size`.
 
-    If exactly one is removed, the last identity replaces the one at index `going`, if given. New
-    identities get the lowest free port offsets.
+    If exactly one is removed and `going` is not None, the identity at index `going` is the one
+    removed, and the last identity takes its place. New identities get the lowest free port offsets.
     """
     found = list(identities[:size])
     if going is not None and size == len(identities) - 1 > going:
@@ -145,7 +148,10 @@ def parse_going(text: str, identities: Sequence[Identity]) -> int | None:
 
 
 def require_closed(path: str) -> None:
-    """Raise NodesFileError if the file has an unfinished migration. Ignores unusable files."""
+    """Raise NodesFileError if the nodes file at `path` lists a migrating or importing slot.
+
+    A missing or invalid file is not an error here.
+    """
     try:
         text = Path(path).read_text("utf-8", "replace")
         is_open = bool(parse_open(text, parse(text)))
@@ -168,6 +174,8 @@ def render(
     """Return the text of the nodes file.
 
     `ports` has each node's (port, bus port), and `slots` each range's (first, last, node).
+    `open_slots` lists the migrating and importing slots. `dropped` maps each slot removed by
+    DELSLOTS to its node. `going` is the index of the node marked for removal, or None.
     """
     owners = owners_of(slots)
     for slot, node in dropped.items():
@@ -214,10 +222,11 @@ class NodesFile:
         *,
         logged: bool = False,
     ) -> list[Identity]:
-        """Lock and load the file, and return one identity per port. Raises NodesFileError.
+        """Lock, load and rewrite the file, and return each node's identity. Raises NodesFileError.
 
-        `logged` means that append-only files may exist. The shard count then cannot change while a
-        slot migration is unfinished.
+        `ports` has each node's (port, bus port), and so determines the number of nodes. `logged`
+        means that append-only files may exist. The shard count then cannot change while a slot
+        migration is unfinished.
         """
         try:
             text = self._file.open()
@@ -244,7 +253,7 @@ class NodesFile:
         return self.identities
 
     def resize(self, ports: Sequence[tuple[int, int]], slots: Slots) -> None:
-        """Add or remove nodes at the end, so that there is one per port. Raises OSError.
+        """Add or remove nodes at the end to match `ports`, and save the file. Raises OSError.
 
         If `let_go` has marked a node for removal, the last node takes its place.
         """
@@ -254,7 +263,10 @@ class NodesFile:
         self.save(slots, self.open_slots, self.dropped)
 
     def let_go(self, place: int | None, slots: Slots) -> None:
-        """Durably mark the node at `place` for removal, or clear the mark. Raises OSError."""
+        """Mark the node at index `place` for removal, and save the file. Raises OSError.
+
+        If `place` is None, clear the mark.
+        """
         self.going = place
         self.save(slots, self.open_slots, self.dropped)
 

@@ -1,6 +1,6 @@
 """Loads the slot map at startup, and converts between slot ranges and per-slot owners.
 
-persistence/files/slot_files stores the map.
+persistence/files/slot_files.py defines the file in which the map is stored.
 """
 
 from __future__ import annotations
@@ -41,9 +41,10 @@ def first_slots(directory: Path, shards: int) -> Slots:
 
 
 def store_if_unusable(directory: Path, slots: Slots, shards: int, began: int) -> None:
-    """After a failed upgrade, store `slots` unless a readable map for `shards` shards exists.
+    """Write `slots` to the slot map file, unless it already holds a valid map for `shards` shards.
 
-    `began` is the shard count that appears in the AOF file names. Raises OSError.
+    Called after a failed upgrade. `began` is the shard count that the server started with, which
+    appears in the AOF file names. Raises OSError.
     """
     with contextlib.suppress(layout.LayoutError):
         if len(slot_files.read_slot_map(directory) or ()) == shards:

@@ -12,33 +12,34 @@ from cluster.shape.traffic import Request, Sample
 from protocol.key_groups import KeyGroups
 
 STEADY_TICKS: Final = 3
-"""A change needs this many ticks of evidence. A tick is a second."""
+"""The number of ticks (seconds) for which the load must call for a resize before it is advised."""
 REST_TICKS: Final = 27
-"""The pause in sampling after a refused split, if only the size of the data had suggested it."""
+"""Ticks without sampling after deciding against a split, unless the load can use more shards."""
 BACKOFF: Final = 4
-"""Each recent merge after the first multiplies the evidence that a split needs by this."""
+"""Each recent merge after the first multiplies the wait before the next split by this factor."""
 RECENT_TICKS: Final = 86_400
 REQUESTS_MIN: Final = 100
-"""A sample that represents fewer requests is added to the last one, instead of replacing it."""
+"""A sample that represents fewer requests than this is added to the previous sample."""
 REQUESTS_MAX: Final = 4096
 
 
 class Advisor:
-    """Turns load and samples over time into advice on the shard count.
+    """Advises on the shard count, based on the load and the request samples over time.
 
-    Call `step` once per tick, with the shard's new sample if `wants_sample` was true.
+    Call `step` once per tick, and pass it a new sample from the shard if `wants_sample` returned
+    True.
     """
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self._tick = 0
-        self._sampled_ticks = 0  # consecutive ones, in the current window
+        self._sampled_ticks = 0  # consecutive ticks with a sample in the current window
         self._window: list[Request] = []
-        self._evidence: list[Request] = []  # what the last decision was based on
+        self._evidence: list[Request] = []  # the requests that the last decision was based on
         self._rests_until = 0
         self._direction = 0
-        self._since = 0  # the tick from which the advice has pointed that way
-        self._merges: list[int] = []  # the ticks of recent ones
+        self._since = 0  # the tick since which the advice has pointed in `_direction`
+        self._merges: list[int] = []  # the ticks at which recent merges happened
 
     def wants_sample(self, load: Load) -> bool:
         if load.shards > 1 or not policy.needs_sample(self.machine, load):
@@ -48,7 +49,12 @@ class Advisor:
     def step(
         self, load: Load, sample: Sample | None, groups: KeyGroups, *, may_learn: bool
     ) -> Advice | None:
-        """Process one tick. Return new advice, or None if the previous advice still applies."""
+        """Process one tick. Return new advice, or None if the previous advice still applies.
+
+        `sample` is None if none was taken. `groups` has the current key group rules, which keep
+        keys with a common prefix in one slot. With `may_learn`, the advice may add or drop learned
+        rules.
+        """
         self._tick += 1
         if sample is None:
             self._sampled_ticks, self._window = 0, []
@@ -61,7 +67,7 @@ class Advisor:
             return self._damp(policy.advise_quiet(self.machine), 1, 1)
         self._window += sample.requests
         self._sampled_ticks += 1
-        if self._sampled_ticks <= STEADY_TICKS:  # the first one only started the sampling
+        if self._sampled_ticks <= STEADY_TICKS:  # the first tick only started the sampling
             return None
         sample = replace(sample, requests=self._close_window())
         advice = policy.advise_split(self.machine, load, sample, groups, may_learn=may_learn)
@@ -92,15 +98,16 @@ class Advisor:
         return self._evidence
 
     def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
-        """Return `advice` if its direction has held long enough, or else advice to keep `shards`.
+        """Return `advice` if it has persisted long enough, or else advice to keep `shards`.
 
+        Advice persists as long as it points in the same direction, to more shards or to fewer.
         `shards` is the current count, and `ticks` the number of ticks that `advice` is based on.
         """
         direction = (advice.shards > shards) - (advice.shards < shards)
         if direction != self._direction:
             self._direction, self._since = direction, self._tick - ticks
         self._merges = [tick for tick in self._merges if self._tick - tick < RECENT_TICKS]
-        # The first merge is free, since the next split can learn from what caused it.
+        # The first merge adds no delay, since the next split can learn from what caused it.
         repeats = max(len(self._merges) - 1, 0) if direction > 0 else 0
         wait = min(STEADY_TICKS * BACKOFF**repeats, RECENT_TICKS) - (self._tick - self._since)
         if not direction or wait <= 0:

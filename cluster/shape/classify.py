@@ -11,7 +11,10 @@ from protocol.strategies import FanOut, PerKey
 
 
 def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:
-    """Return how a request would run across shards, given its commands and its scripts' calls."""
+    """Return how a request would run across shards.
+
+    `commands` has the request's commands, including those that its scripts call.
+    """
     if any(map(_is_dependent, commands)):
         return Kind.DEPENDENT
     return Kind.EXEC if is_exec else Kind.SPLIT

@@ -1,7 +1,7 @@
 """Predicts what sampled traffic would cost on any number of shards.
 
-Slots are assumed to land on shards at random, so a forecast holds for any slot map. The prices are
-rounded measurements; only their order of magnitude affects a decision.
+Slots are assumed to land on shards at random, so a forecast does not depend on the slot map. The
+cost constants are rounded measurements; only their order of magnitude affects a decision.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import KeyGroups
 
 DEPENDENT_US: Final = 30.0
-"""The extra CPU time of a dependent request that spans shards."""
+"""The extra CPU time of a Kind.DEPENDENT request, such as a script, that spans shards."""
 EXEC_US: Final = 8.0
-"""The same for an EXEC of independent commands."""
+"""The extra CPU time of an EXEC of independent commands that spans shards."""
 COMMAND_US: Final = 0.1
 """The extra time for each command of any request that spans shards."""
 PART_US: Final = 0.5
-"""The extra time for each shard of a request, after its first."""
+"""The extra time for each shard that a request uses beyond the first."""
 EVERYWHERE: Final = 1 << 20
-"""The number of slots that stands for all shards."""
+"""The slot count used for a request that needs every shard."""
 
 _PRICES: Final = {Kind.SPLIT: 0.0, Kind.EXEC: EXEC_US, Kind.DEPENDENT: DEPENDENT_US}
 
@@ -29,14 +29,14 @@ _PRICES: Final = {Kind.SPLIT: 0.0, Kind.EXEC: EXEC_US, Kind.DEPENDENT: DEPENDENT
 class Forecast:
     """Predicts the cost of sampled traffic on any number of shards. O(keys) to build.
 
-    Keys are mapped to slots with the rules in `groups`.
+    `groups` has the key group rules (implied hash tags by key prefix) that map keys to slots.
     """
 
     def __init__(self, sample: Sample, groups: KeyGroups) -> None:
         self.groups = groups
         self.requests = 0
         self.work_us = 0.0
-        """The time that one shard needs for the requests."""
+        """The time that a single shard would need for all the sampled requests."""
         self._spanning: Counter[tuple[Kind, int]] = Counter()  # requests, by kind and slot count
         self._spanning_us: defaultdict[int, float] = defaultdict(float)  # by slot count
         slot_us: defaultdict[bytes, float] = defaultdict(float)
@@ -68,7 +68,7 @@ class Forecast:
         return work_us / slots if request.kind is Kind.SPLIT else work_us + extra_us
 
     def share(self, kind: Kind, shards: int) -> float:
-        """The share of all requests that are of this kind and would span shards."""
+        """Return the fraction of all requests that are of `kind` and would span shards."""
         spanning = (
             count * _chance_to_span(slots, shards)
             for (other, slots), count in self._spanning.items()
@@ -77,7 +77,7 @@ class Forecast:
         return sum(spanning) / max(self.requests, 1)
 
     def overhead(self, shards: int) -> float:
-        """The time spent on coordination, as a multiple of the useful work."""
+        """Return the time for coordinating `shards` shards, as a multiple of the useful work."""
         extra_us = sum(us * _chance_to_span(n, shards) for n, us in self._spanning_us.items())
         for (_, slots), count in self._spanning.items():
             shards_used = shards * (1 - (1 - 1 / shards) ** slots)

@@ -22,33 +22,36 @@ from protocol.key_groups import NO_GROUPS, KeyGroups, Rule, RuleError, shared_se
 
 SEPARATORS: Final = (b":", b"/", b".", b"|", b"#", b"_", b"-")
 BOUNDARY: Final = re.compile(rb"(?<=[:/.|#_-])|(?<=[^0-9])(?=[0-9])|\Z")
-"""Where a stem may end: after a separator, before a number, or with the key."""
+"""Matches where a stem may end: after a separator, before a number, or at the end of the key."""
 STEM_WORDS_MAX: Final = 12
 SUPPORT_MIN: Final = 3
-"""A rule must unite this many sampled requests."""
+"""A new rule must make at least this many sampled requests single-slot."""
 NAMED_GROUPS_MAX: Final = 4
-"""Up to this many groups of one family get a rule each, rather than one for the family."""
+"""The most prefixes of one family, such as `user:7:` and `user:8:`, that get a rule each.
+
+If a family has more prefixes, one rule for all of them is a candidate too.
+"""
 STEM_SHARE: Final = 1 / 4
 """A stem grows by a word if this share of its keys continue with that word."""
 DATA_SHARE_MAX: Final = 1 / 2
-"""No rule may put more of the keys, or of the bytes, into one slot."""
+"""No rule may put more than this share of the keys, or of the bytes, into one slot."""
 SMALL_BYTES: Final = 64 << 20
-"""A slot of this size may hold any share of the bytes."""
+"""A slot of up to this size may hold any share of the bytes."""
 REQUESTS_MAX: Final = 256
-"""This many of the most frequent key sets are considered, and as many from across the sample."""
+"""Learning uses up to this many of the most frequent key sets, and as many evenly spaced ones."""
 KEYS_MAX: Final = 1024
-"""The keys in either selection. The router serves nothing else while it learns."""
+"""The limit on the keys in each of those two selections, because learning blocks the router."""
 CANDIDATES_MAX: Final = 12
 ROUNDS_MAX: Final = 8
 LEARNED_MAX: Final = 24
-"""This leaves some of the rules to the operator."""
+"""The limit on learned rules. It leaves room for the operator's rules within the overall limit."""
 
 Keys = frozenset[bytes]
 Candidate = tuple[Rule, ...]
 
 
 def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
-    """Return `groups` plus rules that keep the sample's scripts and transactions in one slot."""
+    """Return `groups` plus rules that make the sampled scripts and transactions single-slot."""
     counts = Counter(
         frozenset(request.keys)
         for request in sample.requests
@@ -78,7 +81,9 @@ def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
     """Return `groups` plus the candidate rules that make the most requests single-slot.
 
-    Return None if no candidate helps enough. Rules that assign a shared hash tag are tried last.
+    `requests` maps each set of keys to the number of requests that use it. Rules that assign a
+    shared hash tag are tried only if no prefix rule helps. Return None if no candidate helps
+    enough.
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
@@ -129,7 +134,7 @@ def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
 
 def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
     """Return candidate rules that hash keys up to a separator, ordered by requests matched."""
-    # By separator, first word and depth: how often each group occurs.
+    # (separator, first word, depth) -> the number of requests for each shared key prefix
     families: defaultdict[tuple[bytes, bytes, int], Counter[bytes]] = defaultdict(Counter)
     for keys, count in requests.items():
         for separator in SEPARATORS:
@@ -159,8 +164,8 @@ def _before_digits(word: bytes) -> bytes:
 def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
     """Return candidate rules that give one hash tag to key prefixes (stems) used together."""
     stems = _stems(requests)
-    components: list[Counter[bytes]] = []  # the keys of each, with their counts
-    owners: dict[bytes, Counter[bytes]] = {}  # by stem
+    components: list[Counter[bytes]] = []  # sets of keys used together, with their use counts
+    owners: dict[bytes, Counter[bytes]] = {}  # stem -> the component that has its keys
     for keys, count in requests.items():
         if all(stems[key] for key in keys):
             joined = Counter(dict.fromkeys(sorted(keys), count))
@@ -179,8 +184,10 @@ def _tag_component(
 ) -> Iterator[Rule]:
     """Yield rules that give the prefixes (stems) of all `keys` one hash tag.
 
-    The tag is the most used hashed part among the keys, so that keys with that part keep their
-    slot. A hashed part longer than its key's stem is not eligible: it names, say, one user of many.
+    `keys` has each key's use count. A key's hashed part is the bytes that determine its slot. The
+    tag is the most used hashed part, so that the keys with that part keep their slot. A hashed part
+    is eligible only if it is a prefix of its key's stem. A longer one would name, say, one user of
+    many.
     """
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():

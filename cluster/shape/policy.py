@@ -20,27 +20,30 @@ from protocol.key_groups import KeyGroups
 from protocol.knobs import knob
 
 EARLY_RATE: Final = knob("shape-early-rate", 10_000, lowest=50)
-"""Commands per second from which spare CPUs are used."""
+"""At this many commands per second, the server may split early to use spare CPUs."""
 EARLY_WORK: Final = 0.25
-"""The same as a share of the shard's time, for slow commands."""
+"""The server may also split early once commands take this share of a CPU, as slow ones can."""
 SATURATED_WORK: Final = 0.7
 LARGE_KEYS: Final = knob("shape-large-keys", 2_000_000, lowest=16)
 LARGE_BYTES: Final = 1 << 30
 DATA_SHARE_MAX: Final = 0.75
-"""Data is not split for its size if one slot holds more of it."""
+"""A large dataset is no reason to split if one slot holds more than this share of it."""
 
 EARLY_OVERHEAD_MAX: Final = 0.5
 SATURATED_OVERHEAD_MAX: Final = 1.5
 MERGE_OVERHEAD_MIN: Final = 2.0
-"""Bounds on the time spent on coordination, as a multiple of the useful work."""
+"""These three are bounds on the time spent on coordination, as a multiple of the useful work."""
 SPEEDUP_MIN: Final = 1.3
 SPEEDUP_TOLERANCE: Final = 0.95
-"""The smallest count with this share of the best speedup is chosen."""
+"""The policy picks the smallest shard count that reaches this share of the best speedup."""
 
 WORKER_ROUND_TRIP_US: Final = 9.0
 WORKER_COMMAND_US: Final = 0.3
 HEADROOM: Final = 2.25
-"""Shards beyond this multiple of what the workers can keep busy only make batches smaller."""
+"""Limits the shard count to this multiple of the number of shards that the workers can keep busy.
+
+More shards would only make the batches smaller.
+"""
 
 MERGE_COORDINATION_MIN: Final = 0.02
 """Coordination below this share of a CPU is not worth a merge."""
@@ -49,7 +52,7 @@ MERGE_KEYS_MAX: Final = 20_000_000
 MERGE_BYTES_MAX: Final = 16 << 30
 SKEW_SHARE: Final = 0.9
 SKEW_KEYS_MIN: Final = 100_000
-"""A shard with this share and number of the keys suggests that a learned rule was wrong."""
+"""A learned rule is suspect if one shard has this many keys or more, and SKEW_SHARE of all keys."""
 
 MERGE_OUTLOOK: Final = "It merges if cross-shard scripts and transactions cost more than they gain"
 
@@ -72,13 +75,13 @@ class Load:
     """The shards' total time for commands and their messages, without polling."""
     worker_time: float = 0.0
     dependent: float = 0.0
-    """Dependent requests that spanned shards. The next field has other EXECs that did."""
+    """The rate of cross-shard Kind.DEPENDENT requests. `execs` counts other cross-shard EXECs."""
     execs: float = 0.0
     cross_commands: float = 0.0
     keys: int = 0
     data_bytes: int = 0
     fullest_keys: int = 0
-    """The keys of the shard that has most."""
+    """The key count of the shard with the most keys."""
 
     @property
     def coordination(self) -> float:
@@ -100,17 +103,20 @@ class Advice:
 
     shards: int
     reason: str
-    """Why this count; empty if the reason for the last change still holds."""
+    """Why this count is advised, or "" if the reason for the last change still holds."""
     outlook: str
-    """What would change it."""
+    """A sentence that says what would change the shard count."""
     groups: KeyGroups | None = None
-    """The rules to apply before a split."""
+    """The key group rules (implied hash tags by key prefix) to apply before a split."""
     is_stuck: bool = False
     """Whether cross-shard requests cost too much, and only the operator can help."""
 
 
 def allowance(machine: Machine, load: Load) -> tuple[int, float]:
-    """Return how many shards the load can use, and the acceptable coordination overhead."""
+    """Return (the most shards that the load can use, the highest acceptable overhead).
+
+    The overhead is the time spent on cross-shard coordination, as a multiple of the useful work.
+    """
     worker_us = load.round_trips * WORKER_ROUND_TRIP_US + load.commands * WORKER_COMMAND_US
     useful = math.ceil(HEADROOM * machine.workers * load.work * 1e6 / max(worker_us, 1))
     limit = min(machine.shards_max, max(useful, 2))
@@ -133,7 +139,8 @@ def advise_split(
 ) -> Advice:
     """Return advice on whether a single-shard server should split, and into how many shards.
 
-    With `may_learn`, the advice may add or drop learned key groups. O(sample)
+    `groups` has the current key group rules, which keep keys with a common prefix in one slot. With
+    `may_learn`, the advice may add or drop learned rules. O(sample)
     """
     if not needs_sample(machine, load):
         return advise_quiet(machine)
@@ -142,7 +149,7 @@ def advise_split(
     if may_learn and (learned := learn_groups(sample, groups)) != groups:
         forecasts.insert(0, Forecast(sample, learned))
     limit, overhead_max = allowance(machine, load)
-    # Learned rules come first: even a rare script should not start to span shards.
+    # Try the forecast with learned rules first, so that even a rare script stays on one shard.
     for forecast in forecasts:
         if (shards := _best_count(forecast, limit, overhead_max)) > 1:
             reason = f"{load.commands:,.0f} commands per second can use more CPUs"
@@ -177,13 +184,13 @@ def advise_quiet(machine: Machine) -> Advice:
     trigger = "a saturated shard beside idle CPUs"
     if machine.cpus - machine.workers > 1:
         trigger = f"{EARLY_RATE:,} commands per second"
-    # INFO turns a comma between words into a semicolon.
+    # Avoid commas between words here, because INFO turns them into semicolons.
     outlook = f"It splits with {trigger} or with {LARGE_KEYS:,} keys or {LARGE_BYTES >> 30} GiB"
     return Advice(1, "one shard keeps up with the load", outlook)
 
 
 def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
-    """Return the advice to stay at one shard, with the reason why a split would not pay off."""
+    """Return the advice to stay at one shard, with the reason not to split into `shards`."""
     if forecast.overhead(shards) > overhead_max:
         share = forecast.share(Kind.DEPENDENT, shards) + forecast.share(Kind.EXEC, shards)
         share = share or forecast.share(Kind.SPLIT, shards)
@@ -200,7 +207,8 @@ def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -
     """Return advice on whether a multi-shard server should merge, grow or stay as it is.
 
     The advice is based on the measured cross-shard load. `has_learned` says whether the server has
-    learned key groups, which may be the cause of skew.
+    learned rules that keep keys with a common prefix in one slot (key groups). Such a rule may be
+    the cause if one shard has most of the keys.
     """
     shards = load.shards
     if shards > machine.shards_max:

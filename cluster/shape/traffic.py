@@ -15,9 +15,9 @@ class Kind(Enum):
     """How a request runs if it spans shards. See docs/internals/transactions.md."""
 
     SPLIT = auto()
-    """Each shard runs its own part at once, as for MGET. All single-key commands count here."""
+    """Each shard runs its part independently, as for MGET. Includes all single-key commands."""
     EXEC = auto()
-    """A block of such commands, which may need locks and a second round trip."""
+    """A MULTI/EXEC block of SPLIT commands, which may need locks and a second round trip."""
     DEPENDENT = auto()
     """One shard's work depends on another's data, as for LMOVE or a script."""
 
@@ -29,11 +29,11 @@ class Request(NamedTuple):
     keys: tuple[bytes, ...]
     commands: int = 1
     microseconds: float = 1.0
-    """Its cost on a single shard."""
+    """The time that the request takes on a single shard."""
     weight: int = 1
-    """The number of requests that it represents."""
+    """The number of actual requests that this sampled request represents."""
     everywhere: bool = False
-    """Whether it needs every shard, as DBSIZE does."""
+    """Whether the request needs every shard, as DBSIZE does."""
 
 
 @dataclass(frozen=True, slots=True)

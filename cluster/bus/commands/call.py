@@ -1,4 +1,4 @@
-"""Defines `Call`, a command that the router forwards to the cluster bus, and argument parsers."""
+"""Defines `Call` (a command that the router forwards to the cluster bus) and argument parsers."""
 
 from __future__ import annotations
 
@@ -13,14 +13,15 @@ from protocol.numbers import parse_int64
 from protocol.reply import Reply
 
 COUNT_KEYS: Final = b"COUNT-KEYS"
-"""SETSLOT's reply if it needs `has_keys` but got None. The router then counts keys and retries."""
+"""SETSLOT's error if it needs `has_keys` but got None. The router then counts keys and retries."""
 
 
 class Call(NamedTuple):
     args: list[bytes]
     resp: int = 2
     tls: bool = False  # whether the client's connection uses TLS
-    has_keys: bool | None = False  # in the named slot for SETSLOT, otherwise in the server
+    # Whether the server has keys; for SETSLOT, whether the named slot does. None: not counted.
+    has_keys: bool | None = False
 
     @property
     def name(self) -> bytes:

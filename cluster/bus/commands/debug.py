@@ -1,4 +1,4 @@
-"""Handles the DEBUG subcommands that inject cluster bus faults: dropped packets, killed links."""
+"""Handles the DEBUG subcommands that drop cluster bus packets or close bus connections."""
 
 from __future__ import annotations
 

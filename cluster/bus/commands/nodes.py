@@ -1,4 +1,4 @@
-"""CLUSTER subcommands that change membership, roles and epochs."""
+"""Handles the CLUSTER subcommands that change membership, roles and epochs."""
 
 from __future__ import annotations
 

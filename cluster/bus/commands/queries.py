@@ -1,4 +1,4 @@
-"""CLUSTER subcommands that describe the cluster."""
+"""Handles the read-only CLUSTER subcommands, which describe the cluster."""
 
 from __future__ import annotations
 

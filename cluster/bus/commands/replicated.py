@@ -1,7 +1,7 @@
-"""Tracks the slot migrations of a Redis 8 or Valkey 9 primary on its replica.
+"""Tracks, on a replica, the slot migrations of its Redis 8 or Valkey 9 primary.
 
-The replica needs to know about them if it is promoted. Notices of the migrations come from
-replication/replica/cluster_commands.py.
+The replica needs to know about them if it is promoted. They arrive as CLUSTER commands in the
+replication stream, which replication/replica/cluster_commands.py passes on as notices.
 """
 
 from __future__ import annotations
@@ -56,9 +56,10 @@ def _set_slot(state: State, slot: int, action: bytes, rest: list[bytes]) -> None
 
 
 def _track_import(state: State, step: bytes, args: list[bytes]) -> None:
-    """Record the start or end of a slot import that the primary has announced.
+    """Record the start or end of an atomic slot import that the primary has announced.
 
-    Valkey announces an import with ESTABLISH and FINISH, and Redis with a task description.
+    `step` is the subcommand of CLUSTER SYNCSLOTS. Valkey announces an import with ESTABLISH and
+    FINISH, and Redis with a task description in CONF ASM-TASK.
     """
     if step == b"ESTABLISH":
         ends = list(takewhile(bytes.isdigit, _after(args, b"SLOTSRANGE")))

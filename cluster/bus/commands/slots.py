@@ -1,4 +1,4 @@
-"""CLUSTER subcommands that assign slots."""
+"""Handles the CLUSTER subcommands that assign slots."""
 
 from __future__ import annotations
 

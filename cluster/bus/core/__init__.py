@@ -5,7 +5,7 @@ calls `machine.commit`.
 
 1. Packets leave only in `commit`, after the state that they reflect has been fsynced.
 2. A primary votes at most once per epoch, and a replica needs a majority of the slot owners.
-3. A slot belongs to the claimant with the highest config epoch.
+3. If several nodes claim a slot, it belongs to the one with the highest config epoch.
 4. A node whose server is unhealthy sends nothing, but keeps listening, so that it learns which node
    has replaced it.
 

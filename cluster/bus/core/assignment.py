@@ -20,9 +20,9 @@ class Assignment(NamedTuple):
     is_replica: bool
     primary_ip: str  # empty if there is no primary, or its address is unknown
     primary_port: int
-    pause_until: int  # 0 unless a manual failover needs writes paused
-    lost_slots: list[int]  # delete their keys
-    flush: bool  # delete all keys
+    pause_until: int  # the end of a manual failover's write pause, or 0 if there is none
+    lost_slots: list[int]  # slots whose keys the server must delete
+    flush: bool  # whether the server must delete all keys
 
 
 def take(state: State) -> Assignment:
@@ -46,11 +46,14 @@ def take(state: State) -> Assignment:
 
 
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
-    """Return whether going from `applied` to `wanted` needs the router, not just a new view.
+    """Return whether the router must apply the change from `applied` to `wanted`.
 
-    Assumes that no slots were lost. The router may have to redirect clients that are blocked on a
-    slot whose import has ended. `asked_for_channel` means that a client may have subscribed to any
-    slot after ASKING; that subscription must end when the slot changes its owner.
+    If not, publishing the new view in shared memory is enough. The caller must have checked that
+    the server loses none of the slots that it owns or replicates.
+
+    The end of an import can need the router, to redirect the clients that are blocked on the slot.
+    `asked_for_channel` means that a client may have subscribed, after ASKING, to a channel in
+    another node's slot. Such a subscription must end when the slot changes owner.
     """
     old, new = applied.view, wanted.view
     importing = dict(new.importing)
@@ -80,7 +83,7 @@ def _view(state: State) -> ClusterView:
     members = [node for node in state.nodes.values() if not node.flags & HANDSHAKE]
     index = {node: at for at, node in enumerate(members)}
     port = state.settings.client_port
-    # A replica only remembers its primary's open slots, until it is promoted.
+    # A replica tracks its primary's slot migrations, but acts on them only once it is promoted.
     migrating = state.table.migrating if state.myself.is_primary else {}
     importing = state.table.importing if state.myself.is_primary else {}
     return ClusterView(

@@ -34,7 +34,8 @@ def lowest(slots: int) -> int:
 @lru_cache(maxsize=32)
 def ranges(slots: int) -> tuple[tuple[int, int], ...]:
     """Return the slots of a bitmap as inclusive (first, last) ranges, in ascending order."""
-    data = (slots ^ slots << 1).to_bytes(BYTES + 1, "little")  # a bit at each start and end
+    # The XOR sets a bit at the first slot of each range, and one just past its last slot.
+    data = (slots ^ slots << 1).to_bytes(BYTES + 1, "little")
     places = map(re.Match.start, _NONZERO.finditer(data.translate(_TO_FLAG)))
     edges = iter([8 * at + bit for at in places for bit in _BITS[data[at]]])
     return tuple([(first, next(edges) - 1) for first in edges])

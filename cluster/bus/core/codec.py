@@ -26,7 +26,7 @@ from cluster.bus.core.packets import (
 PACKET_BYTES_MAX: Final = 4 << 20
 """The packet size limit, which allows gossip about 16,384 nodes."""
 PUBLICATION_BYTES_MAX: Final = 48 << 20
-"""The size limit for a channel and its message together. They must fit in a control message."""
+"""The size limit for a channel name plus its message, which must fit in one IPC control message."""
 TEXT_BYTES_MAX: Final = 256
 EPOCH_MAX: Final = 2**64 - 2**48
 """The highest accepted epoch. It leaves room for increments."""
@@ -47,7 +47,7 @@ _UNSAFE: Final = re.compile(r"""[^!-~]|[,="'\\]""")
 
 
 class PacketError(Exception):
-    """The peer does not speak the protocol, and its link must be closed."""
+    """A peer sent an invalid packet, and the connection to it must be closed."""
 
 
 def sanitize(text: str) -> str:
@@ -59,7 +59,7 @@ def sanitize(text: str) -> str:
 
 
 class Parser:
-    """Splits one link's byte stream into packets. Buffers at most one incomplete packet."""
+    """Splits one connection's byte stream into packets. Buffers at most one incomplete packet."""
 
     __slots__ = ("buffer",)
 

@@ -17,7 +17,10 @@ COMPLAINT_MS: Final = 10_000
 
 
 def campaign(state: State) -> None:
-    """Take the next step towards replacing our primary, if it has to be replaced."""
+    """Advance this replica's failover election: schedule it, request votes, or take over.
+
+    Does nothing unless the primary has failed or a manual failover is ready for its election.
+    """
     primary = state.myself.primary
     if primary is None or not primary.slots or state.is_silent:
         return
@@ -78,7 +81,8 @@ def _schedule(state: State, primary: Node, *, manual: bool) -> Election:
         f"Start of election delayed for {delay} milliseconds "
         f"(rank #{rank}, offset {state.server.offset})."
     )
-    links.pong(state, [node.link for node in primary.replicas])  # they rank by our offset
+    # Send the other replicas our offset, which they need to compute their own rank.
+    links.pong(state, [node.link for node in primary.replicas])
     return Election(state.now + delay, rank)
 
 

@@ -120,7 +120,7 @@ def _absorb(state: State, sender: Node, gossip: list[Gossip]) -> None:
             if not flags & NO_ADDRESS:
                 membership.relocate(state, node, address)
         elif node.ping_sent is None and not (node.reports and health.reporters(state, node)):
-            # A pong that another node received saves us a ping.
+            # Adopt the time of the sender's last pong from this node, which saves us a ping.
             seen_at = pong_seconds * 1000 - state.unix_offset_ms
             if node.pong_received < seen_at <= latest:
                 node.pong_received = seen_at

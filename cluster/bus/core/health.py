@@ -1,7 +1,7 @@
 """Detects failed nodes, and decides whether this node may serve clients.
 
-A node is flagged PFAIL when this node suspects it, and FAIL once a majority of the slot owners
-does.
+A node is flagged PFAIL when it does not answer this node in time. It is flagged FAIL once a quorum
+of primaries reports it as failing.
 """
 
 from __future__ import annotations
@@ -64,19 +64,19 @@ def _watch_node(state: State, node: Node) -> None:
     quiet_ms = now - max(node.ping_sent, node.heard_at)
     overdue = quiet_ms > timeout // 2 or now - node.ping_sent > 2 * patience
     if overdue and node.link and now - node.link.created_at > patience:
-        links.close(state, node.link)  # only the connection may be at fault
+        links.close(state, node.link)  # reconnect, in case only the connection is broken
     if quiet_ms > timeout and not node.flags & (FAILING | HANDSHAKE):
         node.flags |= PFAIL
         state.suspects.append(node)
         state.version += 1
         if state.myself.slots:
-            # Its replicas can then count a majority without waiting for the next pings.
+            # Tell the node's replicas at once, so that they reach a quorum of reports sooner.
             links.pong(state, [replica.link for replica in node.replicas])
         confirm_failure(state, node)
 
 
 def reporters(state: State, node: Node) -> list[Node]:
-    """Return the primaries that have recently reported this node as failing."""
+    """Return the primaries that recently reported `node` as failing, and drop older reports."""
     oldest = state.now - 2 * state.settings.node_timeout_ms
     node.reports = {reporter: at for reporter, at in node.reports.items() if at >= oldest}
     return list(node.reports)
@@ -121,7 +121,7 @@ def assess(state: State) -> None:
     """Update `State.ok`, which says whether this node considers the cluster up and may serve.
 
     A primary that was partitioned, unable to send or not running may have been replaced. It
-    therefore waits a while for news of a successor before it serves again.
+    therefore waits a while before it serves again, so that it can learn of any failover.
     """
     now, settings = state.now, state.settings
     if now - state.active_at > max(settings.node_timeout_ms, settings.lease_ms):

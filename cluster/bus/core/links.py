@@ -45,7 +45,7 @@ def close(state: State, link: Link | None) -> None:
 
 
 def send(state: State, links: Iterable[Link | None], kind: Kind, body: Body = None) -> None:
-    """Queue a packet on each of the links, skipping any that are None."""
+    """Queue a packet on each of `links` that is not None, unless this node is unhealthy."""
     targets = [link for link in links if link]
     if not targets or not state.is_healthy:
         return

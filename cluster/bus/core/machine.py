@@ -1,4 +1,7 @@
-"""The entry points of the cluster state machine: timer ticks, packets, reports and commits."""
+"""Provides the entry points of the cluster state machine.
+
+They handle timer ticks, packets and the router's status reports, and commit the resulting changes.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ SAVE_RETRY_MS: Final = 1000
 
 
 def configure(state: State, settings: Settings) -> None:
-    """Apply the directives, at startup and after CONFIG SET."""
+    """Apply the cluster's config settings, at startup and after CONFIG SET."""
     myself = state.myself
     learned_ip = "" if state.settings.address.ip else myself.address.ip
     if settings.tls != state.settings.tls:
@@ -57,9 +60,9 @@ def report(state: State, status: ServerStatus) -> None:
 
 
 def connected(state: State, link: Link) -> None:
-    """Greet the peer on a newly established outgoing link.
+    """Send the first PING or MEET on a newly established outgoing connection.
 
-    Report a failed connection with `links.close` instead.
+    If the connection attempt fails, the caller must call `links.close` instead.
     """
     link.established = True
     if state.is_silent:
@@ -105,7 +108,7 @@ def _dispatch(state: State, link: Link, sender: Node, packet: Packet) -> None:
 
 
 def publish(state: State, channel: bytes, message: bytes, sharded: bool) -> None:
-    """Forward PUBLISH to every node, or SPUBLISH to the nodes that share our slots."""
+    """Forward a pub/sub message to every node, or if `sharded`, to those that share our slots."""
     body = Publication(channel, message)
     if sharded:
         leader = state.myself.leader

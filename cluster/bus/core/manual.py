@@ -1,4 +1,7 @@
-"""CLUSTER FAILOVER: the primary pauses writes, the replica catches up and calls an election."""
+"""Implements CLUSTER FAILOVER.
+
+The primary pauses writes. The replica catches up with it, and then starts an election.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,12 @@ from cluster.bus.core.state import Handover, ManualFailover, State
 
 TIMEOUT_MS: Final = 5000
 PAUSE_MS: Final = TIMEOUT_MS + 1000
-"""The primary's write pause outlasts the timeout, so that it sees a last-moment election."""
+"""How long the primary pauses writes. It exceeds the timeout, to cover a last-moment election."""
 PROMOTION_MS: Final = 10_000
-"""The pause once the election starts. The winner sends nothing until it has been promoted."""
+"""How long writes stay paused once the election starts.
+
+This must cover the promotion, because the winner announces itself only when that is complete.
+"""
 
 
 def start(state: State, primary: Node, *, force: bool) -> None:
@@ -55,5 +61,6 @@ def advance(state: State) -> None:
         state.manual = state.handover = None
         state.version += 1
     elif manual and not manual.caught_up and manual.target_offset == state.server.offset:
-        # Without a link, our offset may belong to a history that the primary has left.
+        # Equal offsets count only while the replication link is up. Otherwise our offset may belong
+        # to a replication history that the primary has abandoned.
         manual.caught_up = state.server.is_linked

@@ -1,4 +1,4 @@
-"""Replica migration: a spare replica moves to a primary that has lost its last one."""
+"""Implements replica migration: a spare replica moves to a primary that has no replicas left."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ from cluster.bus.core.packets import FAIL, FAILING, PRIMARY, WANTS_REPLICA
 from cluster.bus.core.state import State
 
 DELAY_MS: Final = 5000
-"""The delay before migrating: a failover's winner has no replicas until its siblings follow it."""
+"""How long a primary must be without replicas before one migrates to it.
+
+After a failover, the new primary has none until the other replicas have switched to it.
+"""
 
 
 def consider(state: State) -> None:
-    """Make this replica follow a primary that has no replicas left, if this one can be spared.
+    """Move this replica to a primary that has no working replicas, if its own primary can spare it.
 
-    All replicas choose the one to move by the same rule, so only one moves.
+    All replicas use the same rule to choose which of them moves, so only one does.
     """
     primary, settings = state.myself.primary, state.settings
     known, state.orphans = state.orphans, {}

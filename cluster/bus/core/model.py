@@ -35,11 +35,14 @@ class Connection(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Link:
-    """A connection to another node. Each pair has two; a node pings on the one that it opened."""
+    """A bus connection to another node.
+
+    Each pair of nodes has two connections. A node sends its pings on the one that it opened.
+    """
 
     created_at: int
     inbound: bool
-    node: Node | None = None  # an inbound link has none until a known node uses it
+    node: Node | None = None  # None on an inbound link until a known node sends a packet on it
     established: bool = False
     closed: bool = False
     connection: Connection = field(init=False)
@@ -66,7 +69,7 @@ class Node:
     heard_at: int = NEVER
     failed_at: int = NEVER
     voted_at: int = NEVER  # when we last voted for one of its replicas
-    reports: dict[Node, int] = field(default_factory=dict)  # failure reports, with their times
+    reports: dict[Node, int] = field(default_factory=dict)  # reporter -> time of its failure report
 
     def __repr__(self) -> str:
         return f"{self.id} ({self.name})"
@@ -116,7 +119,7 @@ class Table:
         return cls(myself, {myself.id: myself})
 
     def owners(self, slots: int) -> list[Node]:
-        """The nodes that own any of these slots. O(nodes)"""
+        """Return the nodes that own any slot in the bitmap `slots`. O(nodes)"""
         return [node for node in self.nodes.values() if node.slots & slots]
 
     @property

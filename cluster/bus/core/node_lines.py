@@ -84,7 +84,10 @@ def render(state: State) -> str:
 
 
 def parse(text: str, rng: Random, now: int, *, tls: bool) -> Table:
-    """Parse a nodes file, or create a new identity if it is empty. Raises NodesFileError."""
+    """Parse a nodes file. If it is empty, return a table with one new node. Raises NodesFileError.
+
+    `tls` is the tls-cluster setting. Nodes that are flagged FAIL count as having failed at `now`.
+    """
     lines = {at: words for at, line in enumerate(text.split("\n"), 1) if (words := line.split())}
     if not lines:
         return Table.create(rng)
@@ -103,7 +106,7 @@ def parse(text: str, rng: Random, now: int, *, tls: bool) -> Table:
                 if myself:
                     raise ValueError("a second node is flagged 'myself'")
                 myself = node
-    if epochs is None:  # starting without it could mean a second vote in one epoch
+    if epochs is None:  # without lastVoteEpoch, this node could vote twice in one epoch
         raise NodesFileError(f"line {max(lines)}: the file ends without a 'vars' line")
     if myself is None:
         raise NodesFileError(
@@ -162,7 +165,8 @@ def _parse_node(words: list[str], rng: Random, *, tls: bool) -> Node:
     node.address = _parse_address(address, extras, tls=tls)
     node.hostname, node.name = sanitize(hostname), sanitize(extras.get("nodename", ""))
     epoch = _number(words[6], "config epoch")
-    node.config_epoch = epoch if words[3] == "-" else 0  # a replica's line has its primary's
+    # A replica's line shows its primary's config epoch, not its own.
+    node.config_epoch = epoch if words[3] == "-" else 0
     return node
 
 
@@ -170,7 +174,8 @@ def _parse_address(text: str, extras: dict[str, str], *, tls: bool) -> Address:
     match = _ADDRESS.fullmatch(text)
     if match is None:
         raise ValueError(f"invalid address {text!r}")
-    # The unnamed port is the one that no extra field names; before 7.2, the only one.
+    # The port in ip:port is the TLS port if there is a tcp-port field, and the plain port if there
+    # is a tls-port field. Files from before Redis 7.2 have neither field, and only that one port.
     own, other = ("tls-port", "tcp-port") if tls else ("tcp-port", "tls-port")
     port = _number(extras.get(own, match[2]), "port", PORT_MAX)
     other_port = _number(extras.get(other, match[2] if own in extras else "0"), "port", PORT_MAX)

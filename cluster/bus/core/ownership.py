@@ -76,7 +76,10 @@ def shorten_chain(state: State) -> None:
 
 
 def replace_primary(state: State) -> None:
-    """Promote this replica, whose config epoch already beats its primary's."""
+    """Promote this replica, and take over its primary's slots.
+
+    The caller must already have raised this node's config epoch above the primary's.
+    """
     slots = state.myself.leader.slots
     make_primary(state, state.myself)
     assign(state, slots, state.myself)
@@ -120,7 +123,11 @@ def raise_epoch(state: State, node: Node, config_epoch: int, current_epoch: int 
 
 
 def newer_owner(state: State, packet: Packet) -> Node | None:
-    """Return a node that owns a slot claimed in `packet` with a higher config epoch, or None."""
+    """Return a node that shows the slot claims in `packet` to be outdated, or None.
+
+    That is a node other than the sender which owns one of the claimed slots, and whose config epoch
+    is higher than the packet's.
+    """
     for owner in state.table.owners(packet.slots & ~state.disowned):
         if owner.config_epoch > packet.config_epoch and owner.id != packet.sender:
             return owner
@@ -137,7 +144,8 @@ def on_heartbeat(state: State, sender: Node, packet: Packet) -> None:
         make_replica(state, sender, state.nodes.get(packet.primary))
     else:
         make_primary(state, sender)
-    # A replica that missed its dead primary's last epoch would be refused every vote.
+    # A sender with an outdated config epoch needs an UPDATE even if its slots are right. A replica
+    # that missed its dead primary's last epoch would otherwise be refused every vote.
     is_behind = packet.config_epoch < sender.leader.config_epoch
     if is_behind or packet.slots != sender.leader.slots or sender.slots & state.disowned:
         if sender.is_primary:
@@ -159,8 +167,8 @@ def on_update(state: State, update: Update) -> None:
 
 
 def _claim(state: State, claimant: Node, epoch: int, slots: int) -> None:
-    # Slots that the claimant has dropped stay with it until their new owner speaks up, so that
-    # resharding leaves no gap in the coverage. Its epoch no longer defends them.
+    # Slots that the claimant has stopped advertising stay assigned to it until another node claims
+    # them, so that resharding leaves no gap in the coverage. A claim at any epoch wins them.
     state.disowned = state.disowned & ~claimant.slots | claimant.slots & ~slots
     won = slots & ~claimant.slots
     if state.myself.is_primary:
@@ -178,10 +186,11 @@ def _claim(state: State, claimant: Node, epoch: int, slots: int) -> None:
 
 
 def adopt_keys(state: State, populated: Iterable[int]) -> None:
-    """Mark the `populated` slots that other nodes own as importing, and claim unassigned ones.
+    """Account for keys that were loaded into slots that this node does not own.
 
-    `populated` lists the slots that hold loaded keys. The marks let `redis-cli --cluster fix` find
-    those keys. Does nothing on a replica.
+    `populated` lists the slots that hold loaded keys. Unassigned ones are claimed. Those that
+    another node owns are marked as importing, so that `redis-cli --cluster fix` finds their keys.
+    Does nothing on a replica.
     """
     table = state.table
     strays = bitmap.of(populated) & ~(state.myself.slots | state.lost_slots)

@@ -38,7 +38,11 @@ FAILING: Final = PFAIL | FAIL
 
 
 class Address(NamedTuple):
-    """A node's address. `port` is the TLS client port under tls-cluster, else the plain one."""
+    """A node's IP address and ports.
+
+    With tls-cluster, `port` is the TLS client port and `other_port` the plain one. Without it, they
+    are the other way round.
+    """
 
     ip: str = ""
     port: int = 0
@@ -47,9 +51,10 @@ class Address(NamedTuple):
 
 
 Gossip = tuple[str, Address, int, int, int]
-"""A third node's ID, address and flags, and the Unix seconds of its pending ping and last pong.
+"""A gossip entry about a third node: (ID, address, flags, ping sent, pong received).
 
-A plain tuple, because a packet can carry hundreds.
+The times of the unanswered ping and the last pong are in Unix seconds, or 0 if there is none. This
+is a plain tuple for speed, because a packet can carry hundreds.
 """
 
 
@@ -61,7 +66,7 @@ class Heartbeat:
     hostname: str = ""
     name: str = ""
     shard_id: str = ""
-    forgotten: dict[str, int] = field(default_factory=dict)  # node ID -> seconds left
+    forgotten: dict[str, int] = field(default_factory=dict)  # blacklisted node ID -> seconds left
 
 
 class Failure(NamedTuple):
@@ -96,6 +101,6 @@ class Packet:
     offset: int = 0
     slots: int = 0
     cluster_down: bool = False
-    paused: bool = False  # for a manual failover: `offset` is final
+    paused: bool = False  # writes are paused for a manual failover, so `offset` is final
     forced: bool = False  # asks for a vote although the primary is up
     body: Body = None

@@ -1,4 +1,4 @@
-"""The config directives that the cluster bus protocol depends on."""
+"""Collects the config directives that the cluster bus protocol depends on."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from sessions.cluster.cluster import BUS_PORT_DISTANCE, PORT_MAX
 
 IP_BYTES_MAX: Final = 45
 LEASE_MS_MIN: Final = 500
-"""The shortest lease. No automatic election starts sooner after a failure."""
+"""The minimum lease, which is how long the server may serve keys without a renewal from the bus.
+
+This minimum is safe, because no automatic election starts sooner than this after a failure.
+"""
 
 
 def listening_port(values: Mapping[str, Any]) -> int:

@@ -36,13 +36,15 @@ class ServerStatus(NamedTuple):
     healthy: bool = False
     is_replica: bool = False
     offset: int = 0
-    data_age_ms: int | None = None  # since the last contact with the primary; None: never synced
+    data_age_ms: int | None = None  # time since contact with the primary; None if never synced
     paused_until: int = 0  # echoes `Handover.pause_until` once `offset` is final
-    serves: bool = True  # all its processes have a view in which the cluster is up
-    electable: bool = True  # False: a replica that has stopped applying its primary's stream
-    is_linked: bool = False  # to its primary, so `offset` is in the primary's current history
-    synced_replicas: Sequence[tuple[str, int]] = ()  # while paused: those in our current history
-    is_blank: bool = False  # a replica that has no keys and has not synced with its primary
+    serves: bool = True  # whether the server has applied a cluster view in which the state is ok
+    electable: bool = True  # False if this replica has stopped applying its primary's stream
+    # Whether the replication link is up, so that `offset` is in the primary's current history.
+    is_linked: bool = False
+    # While writes are paused, the (IP, port) of each replica that shares our replication history.
+    synced_replicas: Sequence[tuple[str, int]] = ()
+    is_blank: bool = False  # True for an empty replica that has not synced with its primary
 
 
 @dataclass(slots=True)
@@ -90,11 +92,11 @@ class State:
         self.server = ServerStatus()
         self.stats = Stats()
 
-        self.blacklist: dict[str, int] = {}  # forgotten node IDs, and until when
-        self.disowned = 0  # slots that their owner no longer advertises
-        self.shuffled: list[Node] = []  # for gossip; cleared when a node is added or removed
+        self.blacklist: dict[str, int] = {}  # forgotten node ID -> when its entry expires
+        self.disowned = 0  # bitmap of the slots that their owner has stopped advertising
+        self.shuffled: list[Node] = []  # nodes in random order for gossip; empty when outdated
         self.suspects: list[Node] = []  # the nodes with PFAIL at the last tick
-        self.orphans: dict[Node, int] = {}  # primaries without a working replica, and since when
+        self.orphans: dict[Node, int] = {}  # primary without a working replica -> since when
         self.probed_at = NEVER
         self.election: Election | None = None
         self.manual: ManualFailover | None = None
@@ -116,9 +118,9 @@ class State:
         self.version = 1  # counts the changes that the server may have to act on
         self.assessed_version = 0
         self.lost_slots = 0  # slots whose keys the server has yet to delete
-        self.atomic_imports: dict[bytes, int] = {}  # on a replica: its primary's, by job name
+        self.atomic_imports: dict[bytes, int] = {}  # job name -> slots that our primary imports
         self.must_flush = False
-        self.dropped_kind = -1  # DEBUG DROP-CLUSTER-PACKET-FILTER
+        self.dropped_kind = -1  # the packet type to ignore (DEBUG DROP-CLUSTER-PACKET-FILTER)
 
     @property
     def is_healthy(self) -> bool:
@@ -126,7 +128,11 @@ class State:
 
     @property
     def is_silent(self) -> bool:
-        """Whether the node must not send: it is unhealthy, or promoted but not yet writable."""
+        """Whether this node must not take part in gossip or elections.
+
+        That is so while it is unhealthy, and from its promotion until the local server has become a
+        primary.
+        """
         return not self.is_healthy or (self.server.is_replica and self.myself.is_primary)
 
     @property
@@ -157,7 +163,8 @@ class State:
                 unmatched.remove(found)
             elif node is handover.replica or not node.flags & FAIL:
                 missing.append(node)
-        # Behind NAT the addresses differ. It is then enough that no live replica can be absent.
+        # Behind NAT, replication addresses differ from bus addresses and cannot be matched. It is
+        # then enough that there are as many unmatched synced replicas as unmatched live nodes.
         return handover.replica not in missing or len(missing) <= len(unmatched)
 
     def changed(self) -> None:

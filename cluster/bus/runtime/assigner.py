@@ -25,7 +25,8 @@ class Assigner:
     def __init__(
         self, state: State, apply: Callable[[Assignment], Awaitable[None]], view: SharedView
     ) -> None:
-        self.current_at = 0  # the server serves no slot that the bus knew to be lost by then
+        # The latest time for which the server has applied every slot loss that the bus knew of.
+        self.current_at = 0
         self._state = state
         self._apply = apply
         self._view = view
@@ -67,7 +68,7 @@ class Assigner:
         state = self._state
         while await self._due.wait():
             self._due.clear()
-            if state.dirty:  # the server acts only on what a restart would find in the file
+            if state.dirty:  # the server must not act on state that is not in the nodes file yet
                 continue
             version, taken_at, wanted = state.version, state.now, assignment.take(state)
             writable, readable = state.myself.slots, state.myself.leader.slots

@@ -11,9 +11,10 @@ T = TypeVar("T")
 
 
 class EventQueue:
-    """Runs events in order, and defers them while paused.
+    """Runs events (callbacks) in order, and defers them while paused.
 
-    The sources of events apply backpressure: a connection stops reading.
+    The queue has no size limit, so event sources must apply backpressure while it is paused. A
+    connection stops reading, for example.
     """
 
     def __init__(self) -> None:

@@ -13,14 +13,16 @@ def now_ms() -> int:
 
 
 class Report(TypedDict):
-    """The router's heartbeat. The answer is a BusStatus."""
+    """The router's periodic report of the server's status. The bus responds with a BusStatus."""
 
     op: Literal["report"]
     status: list[Any]  # ServerStatus
 
 
 class BusStatus(NamedTuple):
-    served_at: int = 0  # when the lease was last renewed; 0 if a successor must not rely on it
+    # When the bus last renewed the server's lease (its time limit for serving keys). It is 0 if
+    # there is no lease that a restarted bus process could continue.
+    served_at: int = 0
     connections: int = 0
     buffered_bytes: int = 0
 
@@ -32,9 +34,9 @@ class Configure(TypedDict):
 
 
 class Execute(TypedDict):
-    """A request that the bus run a command.
+    """Asks the bus to run a CLUSTER or DEBUG subcommand.
 
-    The answer is a pair: the encoded reply, and an error message (b"" on success).
+    The response is a pair: the encoded reply, and an error message (b"" on success).
     """
 
     op: Literal["execute"]
@@ -63,7 +65,7 @@ class Publish(TypedDict):
 
 
 class Assign(TypedDict):
-    """Asks the router to apply a role, slots and key deletions. The answer is a ServerStatus."""
+    """Asks the router to apply a role, slots and key deletions. The response is a ServerStatus."""
 
     op: Literal["assign"]
     assignment: list[Any]  # Assignment

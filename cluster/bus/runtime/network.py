@@ -141,7 +141,10 @@ class Wire(asyncio.Protocol):
 
 
 class Network:
-    """Manages the bus's connections. `enter` returns the current state and schedules a commit."""
+    """Opens, accepts and limits the bus's connections.
+
+    `enter` is called before each event. It returns the cluster state and schedules a commit.
+    """
 
     def __init__(self, enter: Callable[[], State], tls: TlsContexts) -> None:
         self.enter = enter

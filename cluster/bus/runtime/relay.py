@@ -14,9 +14,9 @@ from actors.ipc.messages import Published
 from sessions.cluster.messages import MESSAGE_OVERHEAD_BYTES
 
 QUEUE_BYTES_MAX: Final = 128 << 20
-"""The queue limit.
+"""The size limit of the queue.
 
-Excess messages are dropped: backpressure would delay pings, causing failovers.
+Excess messages are dropped, because backpressure would delay pings and cause failovers.
 """
 BATCH_BYTES: Final = 1 << 20
 BATCH_MESSAGES_MAX: Final = 256

@@ -1,4 +1,4 @@
-"""The main loop of the bus process."""
+"""Runs the main loop of the cluster bus process."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ CLOCK_STEP_MS_MIN: Final = 100
 """Smaller changes of the wall clock are ignored, so that displayed times do not jitter."""
 
 Answer = tuple[bytes, bytes]
-"""The answer to an Execute message: the encoded reply, and an error message or b""."""
+"""The response to an Execute message: the encoded reply, and an error message or b""."""
 
 logger = logging.getLogger("shardis")
 
@@ -147,7 +147,8 @@ class Service:
     def _enter(self) -> State:
         """Return the state with its clock updated, and schedule a commit. Call before each event.
 
-        All events of one loop iteration share a commit, and so an fsync.
+        All events of one loop iteration share a commit, so they need at most one save of the nodes
+        file.
         """
         self._state.now = now_ms()
         if not self._commit_due:
@@ -156,7 +157,7 @@ class Service:
         return self._state
 
     def _commit(self) -> None:
-        if not self._commit_due:  # a command has committed early
+        if not self._commit_due:  # a command has already run this commit
             return
         state, self._commit_due = self._state, False
         if machine.prepare_commit(state):
@@ -180,7 +181,8 @@ class Service:
         state = self._state
         machine.finish_commit(state)
         self._assigner.committed()
-        # A server that lags behind the bus might be serving slots that it has lost.
+        # Renew the lease (the server's time limit for serving keys) only as far as the server has
+        # applied our changes. A server that lags behind might be serving slots that it has lost.
         self._served_at = min(state.active_at, self._assigner.current_at) if state.ok else 0
         self._boot.page.set_cluster_lease(
             self._served_at and self._served_at + state.settings.lease_ms
@@ -228,7 +230,8 @@ class Service:
         elif request["op"] == "configure":
             self._configure(state, request["values"])
             if request["reload_tls"]:
-                with contextlib.suppress(TlsError):  # logged; the router has just loaded the same
+                # `load` logs any error. One is unlikely, as the router has just loaded these files.
+                with contextlib.suppress(TlsError):
                     self._network.tls = TlsContexts.load(request["values"])
         elif request["op"] == "follow":
             for notice in request["notices"]:
@@ -287,7 +290,7 @@ class Service:
     async def _send_publications(self, messages: list[Published]) -> None:
         await self._router.request(Deliver(op="cluster-deliver", messages=messages))
 
-    # Environment
+    # The Environment interface of the state machine
 
     def connect(self, ip: str, port: int, link: Link) -> Connection:
         return self._network.connect(ip, port, link)
