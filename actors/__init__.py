@@ -1,1 +1,1 @@
-"""Provides IPC and operating system helpers for the server's processes. Knows nothing of Redis."""
+"""Provides IPC and operating system helpers for the server's processes."""

@@ -1,7 +1,7 @@
-"""Shared memory in which workers tell each other whether they accept connections.
+"""Lets workers tell each other, through shared memory, whether they accept connections.
 
-sessions/net/balancer.py has the protocol. Each value is one aligned 64-bit word. A stale read
-costs a needless wake-up or a short delay, so there are no locks.
+sessions/net/balancer.py describes the protocol. Each value is one aligned 64-bit word. There are no
+locks, because a stale read costs only a needless wake-up or a short delay.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ class AcceptBoard:
     def __init__(self) -> None:
         words = memoryview(mmap.mmap(-1, 2 * 8 * ROOM_FOR_WORKERS)).cast("q")
         self.states = words[:ROOM_FOR_WORKERS]
-        # When others stop waiting for a worker that they woke, in monotonic ns. The worker
-        # answers by resetting it to 0.
+        # For each worker that has been woken to accept connections, the time (monotonic ns) at
+        # which the others stop waiting for it. The worker responds by resetting its entry to 0.
         self.deadlines = words[ROOM_FOR_WORKERS:]
 
     def expect(self, workers: int) -> None:
         """Mark the first `workers` workers as STARTING.
 
-        That reserves them a share of the waiting connections.
+        The workers that are already running then leave them a share of the waiting connections.
         """
         for index in range(workers):
             self.states[index], self.deadlines[index] = STARTING, 0

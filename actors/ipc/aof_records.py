@@ -1,7 +1,7 @@
 """Records what each shard's AOF must contain, in shared memory that survives a shard crash.
 
-A shard updates its record before it acknowledges a write. The router reads it while the shard is
-not serving: see router/control/durability/aof/audit.
+A shard updates its record before it acknowledges a write. Before a restarted shard serves, the
+router uses the record to detect lost writes: see router/control/durability/aof/audit.py.
 """
 
 from __future__ import annotations
@@ -12,7 +12,10 @@ from actors.ipc.page import ROOM_FOR_SHARDS
 from actors.ipc.vitals import shared_words
 
 LOG_LOST: Final = "log-lost"
-"""The note (actors/ipc/notes) that a shard keeps from a failed fsync until it tells the router."""
+"""The status note (actors/ipc/notes.py) of a shard whose AOF may be missing writes.
+
+The shard clears it once the router has replied to its report of the loss.
+"""
 
 _SEQUENCE, _SIZE, _OPENED_SIZE, _HAS_GAP, _FIELDS = range(5)
 _RECORD_WORDS: Final = 8  # a cache line
@@ -31,12 +34,12 @@ class AofRecord:
 
     @property
     def opened_size(self) -> int:
-        """The size of the incr file when the shard opened it, after loading it."""
+        """The size of the incr file when the shard opened it for appending."""
         return self._words[_OPENED_SIZE]
 
     @property
     def has_gap(self) -> bool:
-        """Whether writes have been acknowledged that are not in the file."""
+        """Whether any acknowledged writes are missing from the incr file."""
         return bool(self._words[_HAS_GAP])
 
     @has_gap.setter

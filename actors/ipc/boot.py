@@ -18,7 +18,7 @@ from actors.ipc.rounds import Rounds
 from actors.ipc.status_board import StatusBoard
 
 REPLICATOR: Final = 1023
-"""The replicator's worker index: the highest that a transaction id has room for."""
+"""The worker index that the replicator uses: the highest that fits in a transaction ID."""
 
 
 def coordinator(worker: int, epoch: int) -> int:
@@ -32,11 +32,12 @@ def coordinator(worker: int, epoch: int) -> int:
 def link_path(
     directory: str, shard: int, shard_epoch: int, worker: int, worker_epoch: int, turn: int = 0
 ) -> str:
-    """Return the IPC endpoint between a shard and a worker. The shard binds it.
+    """Return the IPC endpoint of the connection between a shard and a worker. The shard binds it.
 
-    The name includes both epochs, because ZeroMQ would otherwise deliver messages queued for a dead
-    process to its successor. It also includes `turn`, the number of times the two have reconnected.
-    The bulk link uses the same path with ".bulk" appended.
+    An epoch tells a process apart from earlier ones with the same index. The name includes both
+    epochs, because ZeroMQ would otherwise deliver messages queued for a dead process to its
+    replacement. It also includes `turn`, the number of times the two have reconnected. The second
+    connection, for large values, uses the same path with ".bulk" appended.
     """
     again = f".{turn}" if turn else ""
     return f"ipc://{directory}/s{shard}.{shard_epoch}-w{worker}.{worker_epoch}{again}"
@@ -44,13 +45,13 @@ def link_path(
 
 @dataclass(slots=True)
 class Topology:
-    """The running processes with their epochs, and the owner of each slot."""
+    """The running processes with their epochs (run numbers), and the owner of each slot."""
 
     version: int
     shards: list[tuple[int, int, bool]]  # (index, epoch, up)
     workers: list[tuple[int, int]]  # (index, epoch)
     slots: list[tuple[int, int, int]]  # (first, last, shard), both ends included
-    nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node
+    nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: each shard's node fields
 
     def message(self) -> SetTopology:
         """Encode the topology as a control message."""
@@ -82,12 +83,12 @@ class Boot:
     index: int
     epoch: int
     directory: str  # private, mode 0700; ipc endpoints live here
-    control: socket.socket  # this process's end of the control link
+    control: socket.socket  # this process's end of its connection to the router
     page: Any  # actors.ipc.page.SharedPage
-    notes: Notes  # shared by all processes
+    notes: Notes  # each process's status note, in shared memory
     passage: Passage
     config: dict[str, Any]  # a snapshot: directive -> parsed value
-    hash_seed: bytes  # 16 bytes, one for the server instance
+    hash_seed: bytes  # 16 bytes, the same in all of the server's processes
     run_id: str  # 40 hex digits
     topology: Topology
     rounds: Rounds = field(default_factory=Rounds)
@@ -98,9 +99,10 @@ class Boot:
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     descriptors: socket.socket | None = None  # receives listeners opened after startup
-    journal: Any = None  # a worker's persistence.commit.journal.Journal
-    debts: Any = None  # a worker's persistence.commit.debts.Debts
+    journal: Any = None  # a worker's intent log (persistence.commit.journal.Journal)
+    debts: Any = None  # a worker's pending transaction outcomes (persistence.commit.debts.Debts)
     tls: Any = None  # the current ssl.SSLContext, or None
-    snapshot: str = ""  # a dump left by this shard's previous process; "": load saved data
+    # The path of a dump left by this shard's previous process, or "" to load the usual data files.
+    snapshot: str = ""
     shards_at_start: int = 1  # the shard count in AOF names (persistence/aof/log_layout)
     joins: bool = False  # the shard starts empty and joins a running server

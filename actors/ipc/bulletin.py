@@ -1,9 +1,9 @@
-"""Publishes one process's value in shared memory, so that others can read it without asking.
+"""Publishes one process's value in shared memory, so that others can read it without a request.
 
 Contract
-1. A reader gets a whole value, never older than the last `publish` that has returned.
-2. Readers never wait: there are two buffers, and the writer fills the one that is not current. It
-   may therefore stop at any point.
+1. A reader gets a complete value, never older than that of the last `publish` that has returned.
+2. Readers never wait for the writer: there are two buffers, and the writer fills the one that is
+   not current. The writer may therefore stop or die at any point.
 """
 
 from __future__ import annotations

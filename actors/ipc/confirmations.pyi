@@ -14,13 +14,17 @@ class Confirmations:
     def has_lease(self) -> bool: ...
     def start_counting(self) -> None: ...
     def note_uncounted(self) -> None:
-        """Hold all replies until a drain that starts after this call is confirmed."""
+        """Record that a write may have gone uncounted, so that later replies wait for a replica.
+
+        They wait until a replica has acknowledged a read of the shards' replication buffers that
+        began after this call.
+        """
 
     def confirm(self, written: int, lease_us: int) -> None: ...
     def revoke_lease(self) -> None: ...
     def end_generation(self) -> None:
-        """No reply to a command that was sent before this call may be released."""
+        """Record that writes may have been lost, so that no reply to an earlier command is sent."""
 
     def request_nudge(self, is_wanted: bool) -> None: ...
     def take_waiting(self, worker: int) -> bool:
-        """Whether the worker has asked for a wake-up since the last call."""
+        """Return and clear the flag by which `worker` asks to be woken at the next confirmation."""

@@ -1,9 +1,13 @@
 """Decides whether the server as a whole is healthy, and keeps the result in shared memory.
 
-A replicated server has a *fault* while its router, its replicator or a shard has been inactive
-(actors/ipc/vitals) for longer than the grace period, or while a shard keeps failing to load, or
-while a stuck worker is not replaced. PING, write admission, a replica's acknowledgements and the
-cluster bus all follow this state.
+A replicated server has a *fault* while any of these is true:
+
+- Its router, its replicator or a shard has been inactive (see actors/ipc/vitals.py) for longer than
+  the grace period.
+- A shard keeps failing to load its data.
+- A worker is stuck, and its replacement is overdue.
+
+A fault affects PING, the acceptance of writes, a replica's acknowledgements and the cluster bus.
 
 Without replication no other server can take over, so healthy shards keep serving and writes keep
 waiting. The only fault is then a hung disk, and it affects only PING and the health reports.
@@ -31,7 +35,7 @@ from actors.ipc.vitals import (
 )
 
 RECOVERY_MS: Final = BEAT_MS
-"""A fault outlasts its cause by this long, so that a resumed process refuses its queued writes."""
+"""How long a fault outlasts its cause, so that a resumed process refuses its queued writes."""
 LOOK_MS_MIN: Final = 100
 """The minimum interval between evaluations across all processes, which bounds their total cost."""
 CULPRIT_BITS: Final = 16
@@ -70,7 +74,10 @@ class Health:
 
     @property
     def faults(self) -> int:
-        """How often the server has become unhealthy while replicated, or abandoned its writes."""
+        """A counter whose every increase disconnects the clients that have a write in flight.
+
+        It increases when a replicated server becomes unhealthy, and with each `abandon_writes`.
+        """
         return self.state[0] >> CULPRIT_BITS
 
     @property
@@ -80,7 +87,11 @@ class Health:
     # State published by the router and the replicator
 
     def configure(self, grace_ms: int, shards: int, *, is_replicated: bool = True) -> None:
-        """Publish the health settings. A grace period of 0 disables fault detection."""
+        """Publish the health settings.
+
+        `grace_ms` is how long a process may be inactive before the server is unhealthy; 0 disables
+        fault detection. `shards` is the number of shards to watch.
+        """
         fields, wanted = self._fields, (grace_ms, shards, int(is_replicated))
         if wanted != (fields[_GRACE_MS], fields[_SHARDS], fields[_REPLICATED]):
             fields[_GRACE_MS], fields[_SHARDS], fields[_REPLICATED] = wanted
@@ -97,7 +108,8 @@ class Health:
     def set_stuck_worker(self, process: int | None) -> None:
         """Record the stuck worker whose replacement is overdue, or None to clear the record.
 
-        Such a worker makes the server unhealthy: its clients hang and its locks remain.
+        Such a worker makes the server unhealthy: its clients hang, and its key locks are not
+        released.
         """
         self._fields[_WORKER] = 0 if process is None else process + 1
 
@@ -116,9 +128,9 @@ class Health:
         self._fields[_OLD_MEMBERS] = has_some
 
     def has_old_members(self) -> bool:
-        """Whether the group has members of an older version, as during a rolling upgrade.
+        """Return whether any server or sentinel in this failover group runs an older version.
 
-        Every replica then counts for min-sync-replicas.
+        That happens during a rolling upgrade. Every replica then counts for min-sync-replicas.
         """
         return bool(self._fields[_OLD_MEMBERS])
 
@@ -143,7 +155,10 @@ class Health:
         after: Callable[[], None],
         needs_disk: Callable[[], bool] = bool,
     ) -> None:
-        """Send a heartbeat, evaluate the health and call `after`, every BEAT_MS."""
+        """Every BEAT_MS, record a heartbeat of `process`, evaluate the health and call `after`.
+
+        `needs_disk` returns whether requests are waiting for the disk I/O of that process.
+        """
         loop.call_later(BEAT_MS / 1000, self.keep_beating, process, loop, after, needs_disk)
         self.vitals.beat(process, needs_disk=needs_disk())
         self.look()
@@ -170,7 +185,7 @@ class Health:
             return
         else:
             after = faults << CULPRIT_BITS
-        if after != before == self.state[0]:  # else another process has a newer verdict
+        if after != before == self.state[0]:  # skip if another process has just updated it
             self.state[0] = after
 
     def _find_culprit(self, grace_ms: int) -> int | None:

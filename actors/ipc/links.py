@@ -16,11 +16,11 @@ SocketLink = ZmtpLink | ZmqLink | PyzmqLink
 def open_links(
     context: zmq.Context[zmq.Socket[bytes]], path: str, *, bind: bool, io_threads: bool
 ) -> tuple[SocketLink, SocketLink]:
-    """Open the main link at this IPC endpoint, and its bulk link.
+    """Open and return the main and the bulk connection at the IPC endpoint `path`.
 
-    The main link uses libzmq only with `io_threads`. The two ends may differ in this, because the
-    wire format is the same. The bulk link, for large values, always uses libzmq: it transfers
-    buffers without copying, and its threads write them while other commands run.
+    The main connection uses libzmq only with `io_threads`. Its two ends may differ in this, because
+    the wire format is the same. The bulk connection, for large values, always uses libzmq, which
+    transfers buffers without copying and writes them on its own threads while other commands run.
     """
     threaded = ZmqLink if DIRECT else PyzmqLink
     main = threaded(context, path, bind) if io_threads else ZmtpLink(path, bind)

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import Final
 
 LISTENERS_MAX: Final = 128
-"""The limit per process. The kernel passes at most 253 descriptors in one message."""
+"""The most listeners per process. The kernel passes at most 253 descriptors in one message."""
 
 
 class Listener(socket.socket):
@@ -40,7 +40,10 @@ def send_listeners(channel: socket.socket, listeners: Sequence[socket.socket]) -
 
 
 def receive_listeners(channel: socket.socket, kinds: Sequence[str]) -> list[Listener]:
-    """Receive pending listeners and tag them with `kinds`. Raises OSError, ValueError."""
+    """Receive the listeners sent on `channel`, one per entry of `kinds`, without blocking.
+
+    Raises OSError, or ValueError if the number of listeners is wrong.
+    """
     data, descriptors, flags, _ = socket.recv_fds(channel, 1, LISTENERS_MAX, socket.MSG_DONTWAIT)
     if not data or flags & socket.MSG_CTRUNC or len(descriptors) != len(kinds):
         for descriptor in descriptors:

@@ -3,8 +3,9 @@
 The buffer has two halves ("places"). The router tells one process which half to write, and then
 tells another to read it. No other process uses that half in between.
 
-Each shard also records here whether it has sealed slots, whose commands it refuses at the end of a
-slot migration (shards/migration/moving). The router can then check while the shard is busy.
+Each shard also records here whether it has sealed slots, so that the router can check this while
+the shard is busy. A slot is sealed during the cutover of a slot migration, when its source shard
+has stopped serving it or its target shard has started to (shards/migration/moving.py).
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ class Passage:
         return self._memory[at : at + length]
 
     def publish_sealed(self, shard: int, is_sealed: bool) -> None:
-        """Tell the router whether a shard has sealed slots, hidden at the end of a move. O(1)"""
+        """Record whether `shard` has sealed slots, which are in a migration's cutover. O(1)"""
         self._sealed[shard] = is_sealed
 
     def is_sealed(self, shard: int) -> bool:
-        """Whether the shard has sealed slots, whose commands it refuses as a move ends. O(1)"""
+        """Return whether `shard` has sealed slots, which are in a migration's cutover. O(1)"""
         return bool(self._sealed[shard])

@@ -5,7 +5,7 @@ from actors.ipc.timeline import Timeline
 
 @final
 class Rounds:
-    """The shared counter that orders requests, and the outboxes of all workers."""
+    """Shared memory that puts the requests of all workers in one order; see rounds.pxd."""
 
     def latest(self) -> int: ...
     def timeline(self, clock: Callable[[], int] | None = None) -> Timeline: ...

@@ -18,17 +18,18 @@ from actors.ipc.vitals import shared_words
 class StatusBoard:
     """The server status in shared memory, from which workers answer INFO, ROLE and CONFIG GET.
 
-    It is created before the first fork. The router updates it before sending any control message.
+    It is created before the first fork. Shards and workers keep their own counters in it. The
+    router updates the rest before it sends any control message.
     """
 
     aof_records: AofRecords = field(default_factory=AofRecords)
     aof_board: AofBoard = field(default_factory=AofBoard)
     counts: LiveCounts = field(default_factory=LiveCounts)
     config: Bulletin = field(default_factory=Bulletin)
-    """Each directive as CONFIG GET shows it."""
+    """The value of each config directive, as CONFIG GET shows it."""
     role: Bulletin = field(default_factory=Bulletin)
     """The replication role, as a RoleState (replication/report)."""
     replica_count: memoryview = field(default_factory=lambda: shared_words(1))
-    """The connected replicas, including those that are still syncing."""
+    """The number of connected replicas, including those that are still syncing."""
     changed_at: memoryview = field(default_factory=lambda: shared_words(1))
-    """The time of the last change, in monotonic ns. INFO must not reuse data from before it."""
+    """When the status last changed, in monotonic ns. INFO data cached before then is outdated."""

@@ -4,7 +4,7 @@ SPANS_KEPT: int
 
 @final
 class Timeline:
-    """One shard's view of the timestamps assigned to positions in the global order."""
+    """Gives a shard the timestamp of each position in the request order that all shards share."""
 
     @property
     def fixed_until(self) -> int: ...

@@ -4,7 +4,7 @@ from actors.ipc.rounds import Rounds
 
 @final
 class UnreadInput:
-    """Arrival times for input on Unix sockets; see unread.pxd."""
+    """Estimates when input arrived on Unix sockets, which have no timestamps; see unread.pxd."""
 
     def __init__(self, rounds: Rounds) -> None: ...
     def descriptor(self) -> int: ...

@@ -1,11 +1,12 @@
 """Keeps process heartbeats in shared memory, so that any process can check another's liveness.
 
-A process *beats* from its event loop. When its beat is overdue, an observer asks the kernel whether
-it is still *active*: running, waiting for a CPU, or having used one since the last sample. A long
-command or a saturated machine therefore delays the beat but not the activity.
+A process records heartbeats from its event loop. When one is overdue, an observer asks the kernel
+whether the process is still *active*: running, waiting for a CPU, or having used one since the last
+sample. So a long command or a saturated machine delays the heartbeat, but the process stays active.
 
-A process is *stalled* while its loop or its requests wait for a disk that completes nothing. It is
-inactive then, even if it beats or uses CPU. On a slow disk, each completed call ends the stall.
+A process is *stalled* while its loop or its requests wait for disk I/O and no disk call completes.
+It then counts as inactive, even if it records heartbeats or uses CPU. On a disk that is merely
+slow, each completed call ends the stall.
 
 Contract
 1. Times are CLOCK_MONOTONIC milliseconds. Every field is one aligned word, and there are no locks,
@@ -26,10 +27,10 @@ from actors.system.activity import Activity, activity_of
 BEAT_MS: Final = 250
 OVERDUE_MS: Final = BEAT_MS * 3 // 2
 SUSPENDED_MS: Final = 1000
-"""If no process runs for this long, the whole server was suspended."""
+"""If no process runs for longer than this, the whole server is taken to have been suspended."""
 
 FIRST_SHARD: Final = ROOM_FOR_WORKERS
-"""Processes are numbered: the workers by index, then the shards, then the router."""
+"""Shard 0's process number. The order is: workers, the replicator, shards, the router."""
 REPLICATOR: Final = FIRST_SHARD - 1
 ROUTER: Final = FIRST_SHARD + ROOM_FOR_SHARDS
 PROCESSES: Final = ROUTER + 1
@@ -42,7 +43,7 @@ def monotonic_ms() -> int:
 
 
 def shared_words(count: int) -> memoryview:
-    """Zeroed 64-bit integers that are shared with every process forked later."""
+    """Return `count` zeroed 64-bit integers that are shared with every process forked later."""
     return memoryview(mmap.mmap(-1, 8 * count)).cast("q")
 
 
@@ -62,7 +63,7 @@ class Vitals:
     ) -> None:
         self.clock = clock
         self._sample = sample
-        self._ran_at = shared_words(1)  # when any process last beat or observed
+        self._ran_at = shared_words(1)  # when any process last called `beat` or `observe`
         self._pid = shared_words(PROCESSES)
         self._beat_at = shared_words(PROCESSES)
         self._active_at = shared_words(PROCESSES)

@@ -10,7 +10,7 @@ STOPPED_STATES: Final = b"TtZX"
 
 class Activity(NamedTuple):
     state: Literal["runnable", "waiting", "stopped"]  # the state of its main thread
-    cpu_ns: int  # used by all its threads
+    cpu_ns: int  # the CPU time used by all its threads
 
 
 def activity_of(pid: int) -> Activity:

@@ -37,7 +37,10 @@ def memory_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
 
 
 def throttled_share(root: Path = ROOT, membership: Path = MEMBERSHIP) -> float | None:
-    """Return the fraction of periods in which the cgroup was CPU-throttled, or None if unknown."""
+    """Return the fraction of its CPU quota periods in which the cgroup was throttled.
+
+    Return None if that is unknown.
+    """
     for controller in ("", "cpu"):
         for folder in _folders(root, membership, controller):
             words = _read(folder / "cpu.stat").split()
@@ -69,9 +72,10 @@ def _memory_limits(root: Path, membership: Path) -> Iterator[int]:
 
 
 def _folders(root: Path, membership: Path, controller: str) -> Iterator[Path]:
-    """Yield the cgroup's directory and its ancestors. `controller` is "" for cgroup v2.
+    """Yield the directory of this process's cgroup, and its ancestors, for `controller`.
 
-    Inside a container the listed path may be the host's, and exist only in part or not at all.
+    `controller` is "" for cgroup v2. Inside a container, the path in the `membership` file may be
+    the host's, so directories that do not exist are skipped.
     """
     for line in _read(membership).splitlines():
         number, _, rest = line.partition(":")

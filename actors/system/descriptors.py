@@ -15,13 +15,19 @@ from typing import Any, Final
 from protocol.cluster_mode import has_shard_ports
 
 OWN_DESCRIPTORS: Final = 64
-"""Descriptors other than clients and links: libraries, the log, the control link and listeners."""
+"""Descriptors for libraries, the server log, the connection to the router and listeners."""
 LINK_DESCRIPTORS: Final = 5
-"""Descriptors for the two links to one peer, with a spare as old ones may outlive a restart."""
+"""Descriptors for the two connections between a worker and a shard.
+
+Includes a spare, because old descriptors may still be open when the peer restarts.
+"""
 CHILD_DESCRIPTORS: Final = 5
-"""The router's descriptors per child process, with a spare as old ones may outlive a restart."""
+"""The router's descriptors for each child process, including a spare for the child's restart."""
 RESERVED_CLIENTS: Final = 32
-"""Beyond maxclients, in each worker of a group's member: see sessions/net/reserve."""
+"""Connections beyond maxclients that each worker reserves for replicas and sentinels.
+
+Applies only with `primary-port` or `sentinel-group`. See sessions/net/reserve.py.
+"""
 
 DIRECTIVES: Final = frozenset({"maxclients", "shards", "io-workers"})
 """The directives that can change the required limit at run time."""
@@ -31,7 +37,7 @@ Settings = Mapping[str, Any]
 
 
 class TooFewDescriptors(Exception):
-    """Not even a single client could be served; the reason has been logged."""
+    """The open file limit is too low to serve even one client. The reason has been logged."""
 
 
 def has_reserve(settings: Settings) -> bool:
@@ -92,7 +98,8 @@ def allow_clients(clients: int, settings: Settings) -> int:
 def fit_maxclients(changes: dict[str, Any], current: Settings) -> None:
     """Add a lower maxclients to `changes` if more shards or workers leave too few descriptors.
 
-    Do nothing if `changes` already sets maxclients.
+    `changes` has the directives about to be set, and `current` the settings in force. Does nothing
+    if `changes` already sets maxclients.
     """
     if "maxclients" in changes or DIRECTIVES.isdisjoint(changes):
         return

@@ -56,7 +56,7 @@ def keep_crash_reports(path: str) -> frozenset[int]:
     """
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     CrashReports.descriptor = os.open(path, flags, 0o666) if path else 1
-    # Only the current thread, because the others keep running while their frames are read.
+    # Dump only the current thread, because the others would keep running while they are dumped.
     faulthandler.register(signal.SIGALRM, CrashReports.descriptor, all_threads=False)
     if not path:
         return frozenset()
@@ -65,7 +65,7 @@ def keep_crash_reports(path: str) -> frozenset[int]:
 
 
 def apply_diagnosis(settings: Mapping[str, Any]) -> None:
-    """Apply the logging and crash report directives that are among the settings."""
+    """Apply `loglevel`, `crash-log-enabled` and `hide-user-data-from-log`, if in `settings`."""
     Redaction.enabled = settings.get("hide-user-data-from-log", Redaction.enabled)
     if "loglevel" in settings:
         logging.getLogger("shardis").setLevel(LEVELS[settings["loglevel"]])

@@ -46,7 +46,8 @@ class DiskQueue:
         self._lock = _thread.allocate_lock()
         # The first job is in flight.
         self._jobs: deque[tuple[Callable[[], Any], asyncio.Future[Any]]] = deque()
-        # Weak, because a future keeps its result and its event loop alive.
+        # The future of the last job. The reference is weak, because a future keeps its result and
+        # its event loop alive.
         self._last: Callable[[], asyncio.Future[Any] | None] = lambda: None
         self.completed = 0
 
@@ -55,7 +56,7 @@ class DiskQueue:
         return bool(self._jobs)
 
     def run(self, job: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
-        """Queue a job now. The future gets its result or exception."""
+        """Queue `job` immediately, and return a future for its result or exception."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         with self._lock:
             if len(self._jobs) >= JOBS_MAX:
@@ -64,7 +65,7 @@ class DiskQueue:
             self._jobs.append((partial(job, *args, **kwargs), future))
             self._last = weakref.ref(future)
             is_first = len(self._jobs) == 1
-        if getattr(future.get_loop(), "is_simulated", False):  # it must stay deterministic
+        if getattr(future.get_loop(), "is_simulated", False):  # no thread, to stay deterministic
             self._work()
         elif is_first:
             self._start()
@@ -88,7 +89,7 @@ class DiskQueue:
                 self._jobs.append((lambda: None, done))
             elif (last := self._last()) is None or last.done():
                 return True
-            else:  # the last result is on its way
+            else:  # the last job has finished, but its future is not resolved yet
                 done.get_loop().call_soon(done.set_result, None)
         await asyncio.wait([done], timeout=timeout_seconds)
         return done.done()
@@ -98,7 +99,7 @@ class DiskQueue:
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT))
         try:
             _thread.start_new_thread(self._work, ())  # Thread.start would wait for the scheduler
-        except RuntimeError:  # at the limit of processes, blocking is better than failing to save
+        except RuntimeError:  # no thread is available, and blocking is better than failing to save
             self._work()
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
@@ -136,6 +137,9 @@ def _log_failure(future: asyncio.Future[Any]) -> None:
 
 
 DATA_DISK: Final = DiskQueue()
-"""The queue for all files in the data directory."""
+"""The queue for the data files, such as snapshots and AOFs."""
 CONFIG_DISK: Final = DiskQueue()
-"""A separate queue for the config and ACL files, so that a failover does not wait behind a save."""
+"""The queue for the config, ACL and cluster state files.
+
+It is separate so that a failover does not wait behind a save.
+"""

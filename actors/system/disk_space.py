@@ -7,7 +7,7 @@ import sys
 from typing import Final
 
 UNUSABLE_BYTES_MAX: Final = 16 << 20
-"""ext4 counts these as free, but withholds them even from root."""
+"""ext4 reports up to this many bytes as free that not even root can use."""
 
 
 def free_bytes(path: str | int) -> int:

@@ -1,4 +1,4 @@
-"""`hide-user-data-from-log`: keeps keys, values and arguments out of log messages."""
+"""Implements `hide-user-data-from-log`: keeps keys, values and arguments out of the server log."""
 
 from __future__ import annotations
 

@@ -39,9 +39,9 @@ def apply_scheduling(batch: bool, cpulist: str) -> None:
 
 
 def has_spare_cpus(cpus: float, processes: int, peers: int) -> bool:
-    """Whether this process can busy-poll without taking CPU time from other server processes.
+    """Return whether this process can busy-poll without taking CPU from other server processes.
 
-    The server's `processes` must fit on its `cpus`, and the `peers` that share this process's CPU
-    list must fit on the CPUs in that list.
+    The server's `processes` must not outnumber its `cpus`. Nor may `peers`, the number of processes
+    that share this process's CPU affinity list, exceed the number of CPUs in that list.
     """
     return processes <= cpus and peers <= len(os.sched_getaffinity(0))

@@ -1,4 +1,4 @@
-"""Times out a polling loop that makes no progress, discounting pauses of the whole server."""
+"""Times out a polling loop that makes no progress, not counting time when it was suspended."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 from typing import Final
 
 GAP_SECONDS_MAX: Final = 1.0
-"""A longer gap between two polls counts as this long: the poller itself was not running."""
+"""The most time counted between two polls. A longer gap means that the poller was not running."""
 
 
 class StallTimer:
@@ -17,7 +17,10 @@ class StallTimer:
         self._polled_at = time.monotonic()
 
     def has_expired(self, progress: object) -> bool:
-        """Whether `progress` has stayed the same for longer than the limit."""
+        """Record a poll, and return whether `progress` has been unchanged beyond the time limit.
+
+        `progress` is any value that changes when the awaited work advances.
+        """
         before, self._polled_at = self._polled_at, time.monotonic()
         if progress != self._progress:
             self._progress, self._stalled_seconds = progress, 0.0
