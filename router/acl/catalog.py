@@ -1,4 +1,4 @@
-"""Lists the commands that ACL rules can name: ours, plus those that only Redis has."""
+"""Lists the commands and categories that ACL rules can name."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from protocol.modules import MODULE_CATEGORIES
 
 ADMIN: Final = "admin slow dangerous"
 ABSENT: Final = {
-    # ACL files and tools for redis-server name these, so rules must accept them and ACL CAT must
-    # list them.
+    # Categories for these commands, used only if the command table lacks them. ACL files and tools
+    # for redis-server name them, so rules must accept them and ACL CAT must list them.
     "acl": "slow",
     "acl|cat": "slow",
     "acl|deluser": ADMIN,
@@ -77,17 +77,20 @@ ABSENT: Final = {
 
 @dataclass(slots=True)
 class Entry:
-    """One command or subcommand."""
+    """A command or subcommand that ACL rules can name, with its ACL categories."""
 
-    name: str  # "config|get"
+    name: str  # in lower case, such as "config|get"
     categories: frozenset[str]
-    id: int = -1  # the ID in the command table; -1 if absent
+    id: int = -1  # the ID in the command table, or -1 if the table lacks the command
     container: str = ""
     subcommands: list[str] = field(default_factory=list)
 
 
 class Catalog:
-    """Commands by lower-case name. In `entries`, a container precedes its subcommands."""
+    """Indexes the commands that ACL rules can name, by lower-case name and by category.
+
+    In `entries`, a container command such as CONFIG precedes its subcommands.
+    """
 
     def __init__(self, table: CommandTable) -> None:
         found = {

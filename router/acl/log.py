@@ -16,7 +16,11 @@ class AclLog:
         self.next_number = 0
 
     def gather(self, answers: Iterable[Sequence[Sequence[Any]] | None], most: int) -> None:
-        """Merge the processes' new denials into the log by time, keeping `most` entries."""
+        """Merge new denials into the log in time order, and keep the latest `most` entries.
+
+        `answers` has one item per process: its denials as tuples of `Denial` fields, or None if it
+        did not reply.
+        """
         new = [Denial(*fields) for answer in answers for fields in answer or ()]
         new.sort(key=lambda entry: entry.first_ns)
         for entry in new:

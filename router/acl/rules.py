@@ -1,7 +1,7 @@
 """Applies ACL rules to a user, and formats the user's rules. Does no I/O.
 
-Text is bytes, because keys and channels need not be UTF-8. As in Redis, a word ends at its first
-NUL, except in passwords.
+Rules are bytes, because keys and channels need not be UTF-8. As in Redis, a keyword or command name
+ends at its first NUL. Passwords may contain NUL, but key and channel patterns may not.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ AFTER_ALL_CHANNELS = AFTER_ALL % (b"allchannels", b"resetchannels", b"channels")
 
 
 class RuleError(Exception):
-    """A rule can't be applied; `reason` is Redis's text."""
+    """Raised when the ACL rule `rule` cannot be applied. `reason` is the error message."""
 
     def __init__(self, reason: bytes, rule: bytes = b"") -> None:
         super().__init__(reason)
@@ -67,12 +67,12 @@ class Selector:
     future: bool = False  # +@all, which also allows commands added later
     commands: set[str] = field(default_factory=set)
     firsts: dict[str, list[bytes]] = field(default_factory=dict)  # command -> allowed first args
-    keys: dict[bytes, int] = field(default_factory=dict)  # pattern -> READ, WRITE
+    keys: dict[bytes, int] = field(default_factory=dict)  # pattern -> READ, WRITE or BOTH
     channels: dict[bytes, None] = field(default_factory=dict)  # an ordered set
-    rules: list[bytes] = field(default_factory=list)  # command rules since the last @all
+    rules: list[bytes] = field(default_factory=list)  # command rules since the last +@all or -@all
 
     def apply(self, rule: bytes, catalog: Catalog) -> None:
-        """Change the selector by a rule. Raises RuleError."""
+        """Apply one ACL rule, such as +get or ~key:*, to this selector. Raises RuleError."""
         word = rule.partition(b"\0")[0]
         match word.lower():
             case b"allkeys" | b"~*":
@@ -109,7 +109,7 @@ class Selector:
                     raise RuleError(SYNTAX)
                 self.channels[rule[1:]] = None
             case (b"+" | b"-") as sign if catalog.is_unsupported(word[1:].decode("latin-1")):
-                self._note(word[1:], sign)  # it can't run here, but ACL SAVE keeps the rule
+                self._note(word[1:], sign)  # unsupported here, but kept for ACL SAVE
             case (b"+" | b"-") as sign if word[1:2] == b"@":
                 category = word[2:].decode("latin-1").lower()
                 if category not in catalog.categories:
@@ -173,7 +173,10 @@ class Selector:
             del self.firsts[name]
 
     def _note(self, rule: bytes, sign: bytes) -> None:
-        """Record a command rule, replacing the earlier rules that it overrides."""
+        """Record a command rule for ACL LIST, replacing the earlier rules that it overrides.
+
+        `rule` is a command or @category, and `sign` is "+" or "-".
+        """
         rule = rule.lower()
         self.rules = [
             known
@@ -204,10 +207,10 @@ class Selector:
         return b" ".join(filter(None, parts))
 
     def _withheld(self) -> set[str]:
-        """Return the SHARDIS subcommands to deny because their Redis counterpart is denied.
+        """Return the SHARDIS subcommands to deny because the command that aliases them is denied.
 
-        For example, `+@all -shutdown` denies restarts. An explicit rule for SHARDIS or for the
-        subcommand overrides this.
+        For example, SHUTDOWN RESTART is an alias of SHARDIS RESTART, so `+@all -shutdown` denies
+        both. An explicit rule that allows SHARDIS or the subcommand overrides this.
         """
         return {
             name
@@ -217,7 +220,7 @@ class Selector:
         }
 
     def compile(self, catalog: Catalog) -> CompiledSelector:
-        """Return the compiled form that other processes use."""
+        """Return this selector in the compact form that permission checks use (sessions/acl)."""
         bits: bytes | None = None
         if len(self.commands) != len(catalog.entries):
             names = self.commands - self._withheld()
@@ -288,7 +291,7 @@ class Rules:
 
     def __init__(self, catalog: Catalog) -> None:
         self.catalog = catalog
-        self.all_channels = False  # the default for new selectors
+        self.all_channels = False  # whether new selectors start with access to all channels
 
     def new_user(self, name: bytes) -> User:
         return User(name, selectors=[self._new_selector()])
@@ -308,7 +311,7 @@ class Rules:
         return new
 
     def apply(self, user: User, rule: bytes) -> None:
-        """Change the user by a rule. Raises RuleError."""
+        """Apply one ACL SETUSER rule to `user`, in place. Raises RuleError."""
         if not rule:
             return
         match rule.partition(b"\0")[0].lower():
@@ -367,7 +370,7 @@ def _checked_hash(text: bytes) -> bytes:
 
 
 class UnmatchedParenthesis(RuleError):
-    """A selector is not closed; `rule` is where it begins."""
+    """Raised when a selector has no closing parenthesis. `rule` is the selector's first word."""
 
 
 def joined_selectors(words: Iterable[bytes]) -> list[bytes]:

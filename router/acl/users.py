@@ -46,7 +46,7 @@ OPEN_RULES: Final = (b"on", b"nopass", b"~*", b"&*", b"+@all")
 
 
 class UsersError(Exception):
-    """Users can't be loaded; the text says why, for the log or for ACL LOAD."""
+    """Raised when the ACL users cannot be loaded. The message is logged, or sent by ACL LOAD."""
 
 
 class Acl:
@@ -99,7 +99,7 @@ class Acl:
         return [b"user %b %b" % (user.name, user.describe()) for user in self.sorted()]
 
     def definitions(self) -> dict[bytes, list[str]]:
-        """The rules of every user, by name."""
+        """Return the ACL SETUSER arguments that recreate each user, by user name."""
         return {name: user.definition() for name, user in self.users.items()}
 
     def mark_saved(self) -> None:
@@ -107,13 +107,17 @@ class Acl:
         self.loaded = self.definitions()
 
     def verdict(self, user: User, call: Sequence[bytes]) -> tuple[int, int]:
-        """Check a command for a user. Return the verdict and the index of the denied argument."""
+        """Check whether `user` may run `call`, which is a command name followed by its arguments.
+
+        Return PERMITTED or a DENIED_* reason, and the index of the denied key or channel (0 if
+        there is none).
+        """
         permissions = Permissions(self.native_table, 0, user.name)
         permissions.assign([selector.compile(self.catalog) for selector in user.selectors])
         return permissions.verdict(list(call))
 
     def permits(self, name: bytes, call: Sequence[bytes]) -> bool:
-        """Whether the user of this name may run this command."""
+        """Return whether the user `name` exists and may run `call`, a command with its args."""
         user = self.users.get(name)
         return user is not None and self.verdict(user, call)[0] == PERMITTED
 
@@ -221,7 +225,7 @@ class Acl:
             ) from None
 
     def definitions_in(self, content: bytes) -> dict[bytes, list[str]]:
-        """Return each user's rules as they would be after loading this ACL file.
+        """Parse the ACL file text `content`, and return each user's rules without applying them.
 
         Return an empty dict if the file is invalid.
         """
@@ -230,7 +234,10 @@ class Acl:
         return {} if errors else {name: user.definition() for name, user in users.items()}
 
     def load_file(self, content: bytes | None = None) -> ChangeUsers:
-        """Replace all users with the ACL file's. Raises UsersError, leaving them unchanged."""
+        """Replace all users with those in the ACL file, or in `content` if it is given.
+
+        Raises UsersError, in which case nothing has changed.
+        """
         content = self.read_file() if content is None else content
         users, errors = self._parse(content, bytes_of(self.config["aclfile"]))
         if errors:
@@ -250,7 +257,7 @@ class Acl:
         return self._message(self.users.values(), removed, lost if REPORTED.has_74 else None)
 
     def _parse(self, content: bytes, path: bytes) -> tuple[dict[bytes, User], list[bytes]]:
-        """Parse an ACL file. Return its users and any error messages."""
+        """Parse an ACL file's text. Return its users and any error messages, which cite `path`."""
         users: dict[bytes, User] = {}
         errors: list[bytes] = []
         for number, raw in enumerate(content.split(b"\n"), 1):
@@ -276,7 +283,8 @@ class Acl:
     def _apply_line(self, user: User, words: list[bytes], place: bytes) -> list[bytes]:
         """Apply the rules of one ACL file line to `user`, and return the error messages.
 
-        They cover every unknown command, but only the first other error. Each starts with `place`.
+        Every unknown command is reported, but only the first error of any other kind. Each message
+        starts with `place`, the file name and line number.
         """
         errors: list[bytes] = []
         try:
