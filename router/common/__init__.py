@@ -1,1 +1,1 @@
-"""Code shared by the control process and the workers: server log, listeners, host checks."""
+"""Helpers shared by the router, the workers and Sentinel: logging, listeners, host checks."""

@@ -1,7 +1,7 @@
-"""Manages the private directory that holds a running server's IPC endpoints.
+"""Manages the private directory that holds a running server's IPC sockets.
 
-The owning process holds a lock in it. The next server to start removes any directory that a killed
-server left behind.
+The owning process keeps a file in the directory locked. If a killed server leaves its directory
+behind, the next server to start finds that file unlocked and removes the directory.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ UNLOCKED_PREFIX: Final = "shardis."
 UNLOCKED_SECONDS_MAX: Final = 60
 LOCK: Final = "lock"
 PATH_BYTES_MAX: Final = 60
-"""Leaves room for the endpoint's name, since a Unix socket path is limited to 107 bytes."""
+"""The length limit for the parent directory's path.
+
+A Unix socket path is limited to 107 bytes, including the directory's and the socket's names.
+"""
 
 
 class PrivateDirectory:
@@ -33,23 +36,24 @@ class PrivateDirectory:
         self._loading_flag = ""
 
     def ensure(self) -> bool:
-        """Repair the directory if it or its lock file is gone. Raises OSError.
+        """Create the directory or its lock file if either is missing. Raises OSError.
 
-        Return whether a repair was needed.
+        Return whether anything had to be created.
         """
         if not self._is_ours():
             self._create()
         elif os.path.exists(os.path.join(self.path, LOCK)):
             return False
-        else:  # emptied
+        else:  # the directory exists, but its lock file was deleted
             self._lock_file(self.path)
         self._write_flag()
         return True
 
     def set_loading(self, port: int | None) -> None:
-        """Create a file named loading-PORT, or remove it if `port` is None.
+        """Create the marker file loading-PORT in the directory, or remove it if `port` is None.
 
-        It is for health checks, which get NOAUTH instead of LOADING if they have no password.
+        The file tells health checks that the server is loading. A check without a password cannot
+        ask the server, because it gets NOAUTH instead of LOADING.
         """
         with contextlib.suppress(OSError):
             os.unlink(self._loading_flag)
@@ -76,7 +80,8 @@ class PrivateDirectory:
         self._locks.close()
         os.makedirs(unlocked, 0o700)
         try:
-            # Other servers ignore it under this name. Tmp cleaners spare a locked directory.
+            # Take the locks under a temporary name, so that other servers do not remove the
+            # directory as abandoned. Locking the directory itself keeps /tmp cleaners away.
             self._lock_file(unlocked)
             with contextlib.suppress(OSError):  # NFS cannot lock directories
                 self._lock(unlocked, os.O_RDONLY | os.O_DIRECTORY)
@@ -110,7 +115,7 @@ def private_directory() -> Iterator[PrivateDirectory]:
 
 
 def _base() -> str:
-    """Choose the parent directory.
+    """Choose the parent directory for the private directory: TMPDIR, /tmp or XDG_RUNTIME_DIR.
 
     XDG_RUNTIME_DIR is the last resort: it is removed at logout, and only root can recreate it.
     """
@@ -144,7 +149,7 @@ def _remove_if_abandoned(entry: os.DirEntry[str]) -> None:
         return
     lock = os.open(os.path.join(entry.path, LOCK), os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # fails while it is owned
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # fails if its server is still running
         _remove(entry.path)
     finally:
         os.close(lock)

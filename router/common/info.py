@@ -15,7 +15,7 @@ SECTIONS: Final[tuple[str, ...]] = (
 )
 """All sections, in reply order."""
 HIDDEN: Final = frozenset(SECTIONS[SECTIONS.index("debug") :])
-"""Sections shown only when requested by name, as in redis-server or because they are long."""
+"""Sections shown only when requested by name, either to match redis-server or for their length."""
 DETAILED: Final = frozenset({"commandstats", "latencystats", "shards", "workers", "router"})
 NOT_DEFAULT: Final = DETAILED | {"slots", "search"} | HIDDEN
 WITHOUT_STATS: Final = frozenset({"server", "replication", "modules", "cluster", "router", "slots"})
@@ -31,20 +31,21 @@ WORKER_COUNTERS: Final = {
     "total_reads_processed": "reads",
     "total_writes_processed": "writes",
 }
-"""The INFO fields that commands handled within a worker can change, mapped to its stat for each."""
+"""Maps the INFO fields that a worker counts by itself to the names of its counters."""
 
 
 class Sections(TypedDict):
     """The router's reply to a worker's request for INFO sections.
 
-    It has each section's text, and the counters that the text was computed from.
+    Besides each section's text, it has the counter values that the text includes. The worker caches
+    the text, and uses these values to bring the counters in it up to date.
     """
 
     texts: dict[str, bytes]
-    collected_at: int  # when the oldest stats were collected
-    workers: dict[int, dict[str, int]]  # by index: WORKER_COUNTERS, errors and info_calls
-    changes: int
-    aof_bytes: int  # the size of the incr files being written
+    collected_at: int  # when the oldest stats were collected, in monotonic nanoseconds
+    workers: dict[int, dict[str, int]]  # by worker index: WORKER_COUNTERS, errors and info_calls
+    changes: int  # the sum of the shards' counters behind rdb_changes_since_last_save
+    aof_bytes: int  # the total size of the AOF incr files being written
 
 
 def chosen_sections(words: list[bytes]) -> set[str]:
@@ -62,7 +63,10 @@ def chosen_sections(words: list[bytes]) -> set[str]:
 
 
 def section_text(name: str, fields: Iterable[tuple[str, Any]] | str) -> bytes:
-    """Format one INFO section with its title. `fields` is (name, value) pairs or ready text."""
+    """Format one INFO section with its title.
+
+    `fields` is either (name, value) pairs or text that is already formatted.
+    """
     if not isinstance(fields, str):
         fields = "".join(f"{key}:{value}\r\n" for key, value in fields)
     title = TITLES.get(name, name.capitalize())

@@ -1,13 +1,14 @@
-"""Binds the server's listening sockets exclusively in the router, for all workers to share.
+"""Binds the server's listening sockets in the router, for all workers to share.
 
-Because the router holds them, a worker's death loses no connection in the accept queue, and a
-second server on the same port fails at once.
+Because the router holds the sockets, a worker's death loses no connection in the accept queue. They
+are bound exclusively, so a second server on the same port fails at once.
 
     start:       Listeners.open -> workers inherit them
     CONFIG SET:  stage (binds what is new) -> commit -> workers take them over -> +OK
 
-No socket is closed until all new ones are bound, so a failed change has no effect. An unchanged
-address and port keeps its socket and its accept queue, even if it switches between TCP and TLS.
+No socket is closed until all new ones are bound, so a failed change can be rolled back. An
+unchanged address and port keeps its socket and accept queue, even when switching between TCP and
+TLS.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ NOT_SUPPORTED: Final = {
     errno.EPFNOSUPPORT,
     errno.EAFNOSUPPORT,
 }
-"""Errors that are tolerated for any address, because they mean that the kernel lacks its family."""
+"""Errors meaning that the kernel lacks an address family. Such a `bind` address is skipped."""
 SO_MARK: Final = 36
 SOMAXCONN_PATH: Final = "/proc/sys/net/core/somaxconn"
 PORTS: Final = {"tcp": "port", "tls": "tls-port", "primary": "primary-port"}
-"""The directive that holds the port of each kind."""
+"""Maps each kind of listener to the directive that sets its port."""
 DIRECTIVES: Final = frozenset({"bind", "port", "tls-port"})
 """The directives that change the listening sockets at run time."""
 
@@ -67,7 +68,7 @@ class Staged:
 
     listeners: list[Listener]
     opened: list[Listener] = field(default_factory=list)
-    silenced: list[Listener] = field(default_factory=list)  # shut down to make room
+    silenced: list[Listener] = field(default_factory=list)  # old sockets shut down to free a port
     backlog: int = 0
 
     def abandon(self) -> None:
@@ -96,7 +97,7 @@ class Listeners:
         self._is_primary_port_open = True
 
     def open(self, settings: Settings) -> None:
-        """Bind everything that is configured. Raises ListenError."""
+        """Bind all TCP, TLS and Unix sockets that `settings` configures. Raises ListenError."""
         staged = Staged([])
         inherited = {_place(listener): listener for listener in self._inherited}
         try:
@@ -128,10 +129,10 @@ class Listeners:
                 os.unlink(settings["unixsocket"])
 
     def stage(self, settings: Settings) -> Staged:
-        """Bind the additional sockets that these settings need. Raises ListenError.
+        """Bind the new sockets that `settings` needs, and return the change to commit or abandon.
 
-        If a new address conflicts only with our own old sockets, as a wildcard does, those are shut
-        down to make room. They stay bound, so that the change can be rolled back.
+        If a new address, such as a wildcard, conflicts with our own old sockets on its port, those
+        stop listening. They stay bound, so that the change can be rolled back. Raises ListenError.
         """
         bound = {_place(listener): listener for listener in self.sockets}
         for kind in ("tcp", "tls"):
@@ -190,7 +191,7 @@ class Listeners:
 
 
 def describe(listener: socket.socket) -> str:
-    """The address of a listening socket, as a client would write it."""
+    """Format a listening socket's address as host:port, [ipv6]:port or a Unix socket path."""
     if listener.family == socket.AF_UNIX:
         return str(listener.getsockname())
     host, port = listener.getsockname()[:2]
@@ -198,7 +199,7 @@ def describe(listener: socket.socket) -> str:
 
 
 def fields(settings: Settings) -> list[str]:
-    """Return INFO's description of each kind of listener, in INFO's order."""
+    """Return the values of INFO's listenerN fields, one for each configured kind of listener."""
     texts: list[str] = []
     binds = "".join(f",bind={address}" for address in settings["bind"].split())
     if settings["port"]:
@@ -227,10 +228,11 @@ def check_backlog(backlog: int) -> None:
 def open_group(
     kind: str, addresses: Iterable[str], port: int, settings: Settings
 ) -> list[Listener]:
-    """Open listeners of one kind on all these addresses. Raises ListenError.
+    """Open a listener on `port` for each address, and return them. Raises ListenError.
 
-    Unavailable optional addresses and unsupported address families are skipped. Any other failure
-    closes the sockets opened so far.
+    `kind` is a key of PORTS. Unsupported address families are skipped, and so are unavailable
+    addresses that a leading "-" marks as optional. Any other failure closes the sockets opened so
+    far.
     """
     staged = Staged([])
     try:
@@ -248,10 +250,11 @@ def _bind_all(
     bound: dict[Place, Listener],
     make_room: Callable[[int, Staged], bool] = lambda port, staged: False,
 ) -> None:
-    """Open a listener of this kind for each `bind` address, and add it to `staged`.
+    """Open a listener for each `bind` address, and add it to `staged`. `kind` is a key of PORTS.
 
-    Matching sockets in `bound` are reused. Raises ListenError, after which the caller must call
-    `staged.abandon()`.
+    Matching sockets in `bound` are reused. If a port is in use, `make_room` is called to shut down
+    our own sockets on it, and returns whether there were any. Raises ListenError, after which the
+    caller must call `staged.abandon()`.
     """
     port: int = settings.get(PORTS[kind], 0)
     for word in settings["bind"].split() if port else ():
@@ -304,7 +307,10 @@ def _bind(
     staged: Staged,
     make_room: Callable[[int, Staged], bool],
 ) -> Listener:
-    """Listen on the first address whose family the kernel supports. Raises OSError."""
+    """Listen on the first address in `found` whose family the kernel supports. Raises OSError.
+
+    If the port is in use, retry once if `make_room` shuts down any of our own sockets on it.
+    """
     problem: OSError | None = None
     for family, address in found:
         try:
@@ -318,7 +324,7 @@ def _bind(
             if family == socket.AF_INET6:
                 listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             if settings["socket-mark-id"]:
-                # Without the capability it stays unmarked, as in redis-server.
+                # Without CAP_NET_ADMIN, the socket stays unmarked, as in redis-server.
                 with contextlib.suppress(OSError):
                     mark = struct.pack("=I", settings["socket-mark-id"])  # an int would be signed
                     listener.setsockopt(socket.SOL_SOCKET, SO_MARK, mark)
@@ -354,7 +360,7 @@ def _place(listener: Listener) -> Place:
 def _unix(settings: Settings) -> Listener:
     path: str = settings["unixsocket"]
     with contextlib.suppress(OSError):
-        os.unlink(path)  # a previous server's socket, as redis-server does
+        os.unlink(path)  # remove a previous server's socket, as redis-server does
     listener = Listener(socket.AF_UNIX, socket.SOCK_STREAM)
     listener.kind = "unix"
     try:

@@ -1,8 +1,8 @@
 """The server log, in redis-server's line format: `pid:role date sign message`.
 
-All processes of a server write to the same place. A file is opened for each line, as redis-server
-does, so that a rotation that renames it needs no signal; a line is one write, so that lines of
-several processes never mix.
+All processes of a server write to the same log. As in redis-server, the file is reopened for each
+line, so log rotation can rename it without sending a signal. Each line is a single write, so lines
+from different processes never mix.
 """
 
 from __future__ import annotations
@@ -26,7 +26,11 @@ logger = logging.getLogger("shardis")
 
 
 class LineFormatter(logging.Formatter):
-    """Formats a line as redis-server does. The role is M or S in the router, C in its children."""
+    """Formats log lines as redis-server does.
+
+    The role letter is M (primary) or S (replica) in the process whose PID is `router`, and C in its
+    children. `router` defaults to this process.
+    """
 
     def __init__(self, router: int = 0) -> None:
         super().__init__()
@@ -44,7 +48,7 @@ class LineFormatter(logging.Formatter):
 
 
 def message_of(record: logging.LogRecord) -> str:
-    """The text of a record, with its traceback if it has one."""
+    """Return a log record's message, followed by its traceback if it has one."""
     message = record.getMessage()
     if Redaction.enabled and record.exc_info and (error := record.exc_info[1]) is not None:
         return f"{message}\n{redacted_traceback(error)}"
@@ -91,7 +95,7 @@ class SyslogHandler(logging.Handler):
         # A child closes unknown descriptors, so the C library must forget its syslog descriptor,
         # whose number could be reused. It reconnects on the next message.
         os.register_at_fork(after_in_child=lambda: self._reopen(ident, facility))
-        # A disk job must not be holding the C library's syslog lock during a fork.
+        # A disk queue thread must not be holding the C library's syslog lock during a fork.
         os.register_at_fork(before=self.acquire, after_in_parent=self.release)
 
     @staticmethod
@@ -140,5 +144,5 @@ def file_path() -> str:
 
 
 def add_syslog(ident: str, facility: str) -> None:
-    """Log to syslog, too."""
+    """Send log messages to syslog as well as to the log file or stdout."""
     logger.addHandler(SyslogHandler(ident, facility))

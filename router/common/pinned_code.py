@@ -1,17 +1,18 @@
 """Keeps a running server on the code that it started with, when the installed files change.
 
-Importing search, JSON and their libraries at startup would multiply the idle memory, so they are
-imported on first use, possibly after `pip install`. `pin` therefore preserves ("pins") the files of
-modules that are not imported yet. Later imports, also in forked processes, read the installed file
-if it is unchanged, and the pinned one otherwise.
+Importing search, JSON and their libraries at startup would multiply an idle server's memory use.
+They are imported on first use instead, by which time `pip install` may have replaced them. `pin`
+therefore preserves ("pins") the files of modules that are not imported yet. Later imports,
+including those in forked processes, read the installed file if it is unchanged, and the pinned one
+otherwise.
 
-Our own sources are copied, and other files are mapped, which keeps a deleted file alive at no cost
-in memory. A mapping does not survive an overwrite in place, as by `cp`. Add any library that is
-imported late to SERVER_LIBRARIES.
+Our own sources are copied into memory. Other files are memory-mapped, which keeps a deleted file
+alive at no cost in memory, but does not protect against an overwrite in place, as by `cp`. Add any
+library that is imported after startup to SERVER_LIBRARIES.
 
-Importing everything at startup would also start numpy's threads, so the router could not fork
-safely. Refusing late imports would keep a restarted shard from loading its data. A copy of the
-installation would exceed 100 MB, and could not be loaded from a noexec mount.
+The alternatives are worse. Importing everything at startup would also start numpy's threads, so the
+router could not fork safely. Refusing late imports would keep a restarted shard from loading its
+data. A copy of the installation would exceed 100 MB, and could not be loaded from a noexec mount.
 """
 
 from __future__ import annotations
@@ -44,20 +45,23 @@ SERVER_LIBRARIES: Final = (
     *("cbor2", "numkong", "numpy", "orjson", "pyroaring", "re2", "Stemmer", "tqdm", "usearch"),
     *("sortedcontainers", "zmq"),
 )
-"""Third-party packages that the server imports late, in whole or in part."""
+"""Third-party packages that the server imports after startup, in whole or in part."""
 UNUSED_FOLDERS: Final = frozenset({"__pycache__", "distutils", "f2py", "tests", "testing"})
 SUFFIXES: Final = frozenset({".py", *EXTENSION_SUFFIXES})
 
 
 class PinnedFinder:
-    """A sys.meta_path finder that imports pinned modules."""
+    """A sys.meta_path finder that imports modules as they were when `add` preserved their files."""
 
     def __init__(self) -> None:
         self._modules: dict[str, PinnedFile] = {}
         self._bundled: dict[str, list[PinnedFile]] = {}  # shared libraries, by top-level package
 
     def add(self, package: str, *, copy: bool) -> None:
-        """Pin the modules of a top-level package that are not imported yet. Raises OSError."""
+        """Preserve the files of a top-level package's modules that are not imported yet.
+
+        With `copy`, .py files are copied into memory instead of memory-mapped. Raises OSError.
+        """
         if package in self._bundled:
             return
         imported = sys.modules.get(package)
@@ -93,7 +97,7 @@ class _SourceLoader(SourceFileLoader):
 
     def get_code(self, fullname: str) -> CodeType | None:
         with contextlib.suppress(OSError, SyntaxError):
-            # Checked twice, because an installer may be at work right now.
+            # Check before and after reading, because an installer may be replacing the file.
             code = super().get_code(fullname) if self._file.is_installed() else None
             if code is not None and self._file.is_installed():
                 return code
@@ -102,9 +106,10 @@ class _SourceLoader(SourceFileLoader):
 
 
 def pin(packages: Iterable[str], libraries: Iterable[str] = ()) -> None:
-    """Pin our own packages and third-party ones. Call it after the startup imports.
+    """Preserve the files of modules not yet imported, so that a reinstall cannot change them.
 
-    Our own sources are copied, so that they also survive edits in a source tree.
+    Call it after the startup imports. `packages` are our own, and `libraries` are third-party. The
+    sources in `packages` are copied, so that they also survive edits in a source tree.
     """
     finder = next((entry for entry in sys.meta_path if isinstance(entry, PinnedFinder)), None)
     if finder is None:
@@ -118,7 +123,7 @@ def pin(packages: Iterable[str], libraries: Iterable[str] = ()) -> None:
 
 
 def _modules(package: str, folder: str) -> Iterator[tuple[str, str]]:
-    """The name and path of every module in a package and its subpackages."""
+    """Yield the name and path of every module in a package and its subpackages."""
     for entry in list(os.scandir(folder)):
         stem, dot, suffix = entry.name.partition(".")
         if dot + suffix in SUFFIXES:
@@ -128,15 +133,19 @@ def _modules(package: str, folder: str) -> Iterator[tuple[str, str]]:
 
 
 def _restored_path(file: PinnedFile) -> str:
-    """Restore a pinned file in memory, and return a path to it.
+    """Copy a pinned file's original contents to a memory file, and return a path to that file.
 
-    dlopen identifies a library by its path, so the path is unique and its file stays open.
+    The descriptor is left open so that its path is never reused, because dlopen identifies a
+    library by its path.
     """
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.restore()}"
 
 
 def _load_libraries(paths: list[str]) -> None:
-    """Load libraries that may depend on each other. Extensions then find them by soname."""
+    """Load shared libraries, so that extension modules can then find them by soname.
+
+    The libraries may depend on each other in any order, so this makes several passes.
+    """
     for _ in paths:
         for path in paths:
             with contextlib.suppress(OSError):

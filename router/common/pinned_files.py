@@ -10,7 +10,7 @@ from typing import Final
 from actors.system.memory_file import memory_file
 from protocol.errors import CommandError
 
-# Python's mmap objects hold a descriptor each, and there are hundreds of files.
+# Call libc's mmap, because each Python mmap object holds a descriptor and we map hundreds of files.
 _mmap: Final = ctypes.CDLL(None, use_errno=True).mmap
 _mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_long)
 _mmap.restype = ctypes.c_ssize_t
@@ -27,7 +27,11 @@ class OverwrittenError(CommandError):
 
 
 class PinnedFile:
-    """A copy of a file, or a mapping, which takes no memory but does not survive an overwrite."""
+    """Preserves a file's contents, so that they stay readable if the file is deleted or replaced.
+
+    It holds either a copy or a memory mapping. A mapping takes no memory, but loses the contents if
+    the file is overwritten in place.
+    """
 
     __slots__ = ("_address", "_copy", "_inode", "_modified_ns", "_size", "path")
 

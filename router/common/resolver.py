@@ -16,25 +16,25 @@ NAMES_MAX: Final = 4096
 NAME_LENGTH_MAX: Final = 255
 REFRESH_SECONDS: Final = 1.0
 REST_FACTOR: Final = 2
-"""A slow lookup is repeated after this many times its duration, to leave threads for others."""
+"""After a slow lookup, wait this many times its duration, to leave threads free for other names."""
 START_SECONDS_MAX: Final = 5.0
 WAIT_SECONDS_MAX: Final = 60.0
-"""Each silent nameserver costs 5 seconds for each search domain."""
+"""The longest wait for a lookup. Each unresponsive nameserver adds 5 seconds per search domain."""
 
 
 async def look_up(host: str) -> str:
-    """Resolve a hostname. Raises OSError, ValueError.
+    """Resolve a hostname, and return one of its IP addresses. Raises OSError, ValueError.
 
-    This starts threads, so the router must not call it.
+    This starts resolver threads, so the router, which forks, must not call it.
     """
     found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
-    # IPv4 first, and independent of the order of the records, so that sentinels agree.
+    # Prefer IPv4 and ignore the order of the records, so that all sentinels pick the same address.
     return min((family, str(address[0])) for family, *_, address in found)[1]
 
 
 @dataclass(slots=True)
 class Entry:
-    ip: str = ""  # survives a failed lookup
+    ip: str = ""  # the last known address, which is kept when a lookup fails
     failing: bool = False
     expires: float = 0.0
     lookup: asyncio.Task[None] | None = None
@@ -49,7 +49,10 @@ class Resolver:
         self._started = started
 
     async def start(self) -> None:
-        """Look up the names that were requested before there was an event loop."""
+        """Enable lookups, and wait up to START_SECONDS_MAX for the names requested so far.
+
+        Before this call, there may be no event loop, so `cached` only records the names.
+        """
         self._started = True
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(START_SECONDS_MAX):
@@ -77,7 +80,10 @@ class Resolver:
         return ip if ip or self._entries.get(host, Entry()).failing else await self.resolve(host)
 
     async def resolve(self, host: str) -> str:
-        """Return the host's IP address, or "". If a lookup is due, wait briefly for it."""
+        """Return the host's last known IP address, or "" if there is none.
+
+        If a lookup is due or in flight, first wait up to WAIT_SECONDS_MAX for it.
+        """
         self.cached(host)
         entry = self._entries.get(host, Entry())
         if entry.lookup:

@@ -1,7 +1,7 @@
 """Checks for host settings that can slow the server down or get it killed.
 
 `shardis-server --check-system` shows every check, startup logs the failures, and `shardctl doctor`
-runs them for a local server. `ignore-warnings` lists the checks to leave out.
+runs the checks for a local server. `ignore-warnings` lists the checks not to warn about.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ NEVER_OVERCOMMIT: Final = "2"
 SWAPPINESS_MAX: Final = 10
 THROTTLED_SHARE_MAX: Final = 0.05
 DATA_SHARE_MAX: Final = 0.8
-"""The share of memory for data. The rest is for clients, interpreters and fragmentation."""
+"""The largest share of memory advised for data, leaving room for clients and other overhead."""
 ADDRESS_SPACE_MIN: Final = 1280 << 20
 """The address space that each process needs without data, mostly reserved but untouched."""
 LIFT_ADDRESS_SPACE: Final = (
