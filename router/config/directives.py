@@ -1,4 +1,4 @@
-"""The table of directives: all of Redis 7.2's, and our own.
+"""The table of directives: all of Redis 7.2's, some from newer servers, and our own.
 
 Each entry has a name, a value type, a default, flags and an optional alias. CONFIG GET lists
 aliases too. Directives without effect are also listed in `no_effect.py`.
@@ -48,7 +48,7 @@ from router.config.newer import ALIASES
 
 PROCESSES_MAX: Final = 1024
 WORKERS_MAX: Final = PROCESSES_MAX - 1
-"""The last worker index is the replicator's."""
+"""The maximum number of workers. The last worker index is reserved for the replicator."""
 STUCK_SECONDS_MAX: Final = 86400
 DATABASES_MAX: Final = 65536
 """Database numbers are sent to shards as 16 bits."""
@@ -143,7 +143,7 @@ OWN: Final = (
     Directive("dashboard-password", Text(unset=True, binary=True), "", Mark.SENSITIVE),
 )
 NEWER: Final = (
-    # Directives of Redis 7.4, Redis 8 and Valkey. newer.py lists the ones valid only in files.
+    # Directives of Redis 7.4, Redis 8 and Valkey. newer.py lists others, which are not implemented.
     Directive("bf-error-rate", Probability(cap=0.25), "0.01"),
     Directive("bf-expansion-factor", Integer(0, 32768), "2"),
     Directive("bf-initial-size", Integer(1, 1 << 30), "100"),
@@ -475,7 +475,7 @@ LINES_ONLY: Final = frozenset({"include", "rename-command", "user", "loadmodule"
 
 
 def lookup(name: str) -> Directive | None:
-    """The directive with this lower-case name, in Redis 7.2 or in a newer server."""
+    """Return the directive with this lower-case name or alias, or None if there is none."""
     return BY_NAME.get(ALIASES.get(name, name))
 
 

@@ -35,7 +35,10 @@ class Endpoints(Addresses):
 
 
 def availability_conflict(values: Mapping[str, Any]) -> str:
-    """Why these directives cannot work together; "" if they can."""
+    """Check `primary-port` and the sentinel directives for conflicts with other settings.
+
+    Return an error message for the first conflict, or "" if there is none.
+    """
     for name in ("primary-port", "sentinel-group"):
         if values[name] and values["cluster-enabled"]:
             return f"{name} is not allowed in cluster mode"

@@ -1,6 +1,7 @@
 """Parses the `key-group` directive, whose rules give keys an implied hash tag by prefix.
 
-The value is "" if unset ("auto"), "none", or PREFIX N pairs.
+The stored value is a string of PREFIX N pairs, or "none" for no rules. It is "" if the directive is
+unset or set to "auto".
 """
 
 from __future__ import annotations

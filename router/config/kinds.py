@@ -1,11 +1,12 @@
 """Value types of directives: how each is parsed, displayed and written to a config file.
 
-Each directive in the table has a kind. `parse` has no side effects and raises ValueRefused with
-Redis's message. It returns a bool, int, str or list of these, so values can be sent over a control
-link unchanged. `rewrite` returns the lines for CONFIG REWRITE.
+Each directive in the table has a value type, called its kind. `parse` has no side effects and
+raises ValueRefused with Redis's message. It returns a bool, number, str or list, so values can be
+sent to other processes unchanged. `rewrite` returns the lines for CONFIG REWRITE.
 
-Numbers follow C wherever a client can tell: sizes wrap at 64 bits, and `strtoll` accepts leading
-whitespace and an empty string. tests/differential/test_config.py compares this with redis-server.
+Numbers are parsed as in C wherever a client could notice: sizes wrap at 64 bits, and `strtoll`
+accepts leading whitespace and an empty string. tests/differential/test_config.py compares this with
+redis-server.
 """
 
 from __future__ import annotations
@@ -63,8 +64,8 @@ class Rewritten:
     """The lines that CONFIG REWRITE produces for a directive.
 
     They replace the directive's lines in the file, in order, and surplus old lines are removed. A
-    line with no old line to replace is appended only if `forced`, meaning that it differs from the
-    default. An existing line is kept even if it sets the default.
+    line with no old line to replace is appended only if its flag in `forced` is set, usually
+    because the value is not the default. An existing line is kept even if it sets the default.
     """
 
     lines: tuple[str, ...] = ()
@@ -87,13 +88,19 @@ class Kind(Protocol):
         """Whether repeated lines in a file add to the value instead of replacing it."""
 
     def parse(self, arguments: Sequence[str], current: Any) -> Any:
-        """Parse the arguments into a value. Raises ValueRefused."""
+        """Parse the arguments into a value. Raises ValueRefused.
+
+        `current` is the directive's value so far, for kinds that add to it or change part of it.
+        """
 
     def show(self, value: Any) -> str:
         """Format the value for CONFIG GET."""
 
     def rewrite(self, name: str, value: Any, default: Any) -> Rewritten:
-        """Return the config file lines that set the value."""
+        """Return the config file lines that set the directive `name` to `value`.
+
+        A value equal to `default` usually need not be added to a file that has no line for it.
+        """
 
 
 class TextValue:
@@ -133,11 +140,11 @@ class Integer:
     low: int = 0
     high: int = INT_MAX
     memory: bool = False
-    percent: bool = False  # a percentage is stored negative
+    percent: bool = False  # accepts N%, which is stored as -N
     octal: bool = False
     unsigned: bool = False
     multiple: int = 1
-    served: int = ULONG_MAX  # our own upper limit, where Redis accepts up to `high`
+    served: int = ULONG_MAX  # our own upper limit, if it is below Redis's limit `high`
     several: bool = False
     accumulates: bool = False
 
@@ -265,8 +272,8 @@ def _no_such_word(words: tuple[str, ...]) -> ValueRefused:
 class Text(TextValue):
     """A string.
 
-    `check` validates it, and raises ValueRefused.
-    With `unset`, an empty string means not set, and CONFIG REWRITE writes no line for it.
+    `check`, if given, validates the string and raises ValueRefused. With `unset`, an empty string
+    means not set, and CONFIG REWRITE writes no line for it.
     """
 
     unset: bool = False
@@ -288,7 +295,11 @@ class Text(TextValue):
 
 
 def file_name(what: str, noun: str = "filename", empty: bool = False) -> Callable[[str], None]:
-    """Return a validator that accepts a file name but not a path."""
+    """Return a validator that accepts a file name but not a path.
+
+    `what` is the directive's name and `noun` describes its value, both for error messages. `empty`
+    allows an empty name.
+    """
 
     def check(text: str) -> None:
         if not text and not empty:
@@ -322,7 +333,7 @@ def difference(text: str) -> None:
 
 
 def host_name(text: str) -> None:
-    """Check the name a cluster node announces."""
+    """Validate the hostname that a cluster node announces."""
     if len(text) > HOST_NAME_CHARACTERS_MAX:
         raise ValueRefused(f"Hostnames must be less than {HOST_NAME_CHARACTERS_MAX + 1} characters")
     if re.fullmatch(r"[A-Za-z0-9.-]*", text) is None:
@@ -348,7 +359,7 @@ TITLE_VARIABLES: Final = {
     **dict.fromkeys(("listen-addr", "port", "tls-port", "config-file"), "x"),
     "unixsocket": "",
 }
-"""The template variables, each with its shortest possible expansion."""
+"""The variables of proc-title-template, each with its shortest possible expansion."""
 
 
 def title_template(text: str) -> None:
@@ -544,7 +555,7 @@ class Master(TextValue):
         return Rewritten.one(f"{name} {value}", True) if value else Rewritten()
 
 
-EVENT_CLASSES: Final = "g$lshzxetd"  # the classes that A includes
+EVENT_CLASSES: Final = "g$lshzxetd"  # the event classes that the letter "A" stands for
 EVENT_LETTERS: Final = "g$lshzxetdKEmn"
 
 
@@ -582,7 +593,7 @@ def memory_bytes(text: str) -> int | None:
 
 
 def memory_text(size: int) -> str:
-    """A size in the largest unit that needs no fraction, as CONFIG REWRITE writes it."""
+    """Format a byte count in the largest unit that divides it exactly, as CONFIG REWRITE does."""
     for unit in ("gb", "mb", "kb"):
         if size and size % UNITS[unit] == 0:
             return f"{size // UNITS[unit]}{unit}"
@@ -598,9 +609,10 @@ def decimal(text: str) -> int | None:
 
 
 def c_number(text: str, pattern: re.Pattern[str] = C_NUMBER, base: int = 10) -> int | None:
-    """Parse like C's strtoll, and return None unless the whole string is consumed.
+    """Parse an integer like C's strtoll. Return None unless the whole string is consumed.
 
-    An empty string is 0; any other string needs digits. Decimal numbers saturate.
+    An empty string is 0; any other string needs digits. Decimal numbers are clamped to the signed
+    64-bit range. `pattern` must match the digits of `base`.
     """
     text = text.partition("\0")[0]
     if not text:

@@ -1,4 +1,7 @@
-"""Defines the directives of Redis's modules, and their older `loadmodule` and FT.CONFIG names."""
+"""Maps the `loadmodule` and FT.CONFIG options of Redis's modules to directives.
+
+It also lists the module directives that have no effect here.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,7 @@ TIME_SERIES_OPTIONS: Final = {
     **{option: "ts-" + option.lower().replace("_", "-") for option in TIME_SERIES.split()},
     "CHUNK_TYPE": "ts-encoding",
 }
-FLAGS: Final = ("search-no-gc", "search-no-mem-pools")  # their options take no value
+FLAGS: Final = ("search-no-gc", "search-no-mem-pools")  # take no value in a `loadmodule` line
 
 
 def _letters(name: str) -> str:
@@ -78,9 +81,9 @@ def search_directive(option: str) -> str | None:
 
 
 def directive_value(directive: str, value: str) -> str:
-    """Convert a module option's value to the directive's form.
+    """Convert the value of a `loadmodule` or FT.CONFIG option to a value for `directive`.
 
-    Only a result limit of -1 (unlimited) changes.
+    A result limit of -1 becomes RESULTS_UNLIMITED. All other values are returned unchanged.
     """
     return str(RESULTS_UNLIMITED) if directive.endswith("-results") and value == "-1" else value
 

@@ -1,9 +1,11 @@
 """Lists directives of Redis 7.4, Redis 8 and Valkey, so that their config files load here.
 
 A name in ALIASES works wherever the directive's own name does. Directives in WITHOUT_EFFECT are
-valid only in files and on the command line; CONFIG REWRITE keeps their lines. A directive that
-restricts access or changes what clients see must be marked `refuses` (only its default is
-accepted), never `harmless` (any value is ignored).
+valid in files and on the command line, and CONFIG REWRITE keeps their lines. Of these, CONFIG SET
+accepts only the module directives.
+
+A directive that restricts access or changes what clients see must be marked `refuses` (only its
+default is accepted), never `harmless` (any value is ignored).
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ SUBSTITUTES: Final = {
     ("repl-diskless-load", "flushdb"): "on-empty-db",
     ("repl-diskless-load", "flush-before-load"): "on-empty-db",
 }
-"""Newer values of older directives, and the safe value that a config file gets instead."""
+"""Maps (directive, unsupported newer value) to the safe value that is loaded instead."""
 
 TUNING: Final = """
     active-defrag-cycle-us aof-load-corrupt-tail-max-size array-slice-size array-sparse-kmax

@@ -16,9 +16,9 @@ from protocol.words import split_words, text_of
 from router.config.kinds import ValueRefused
 
 INCLUDE_DEPTH_MAX: Final = 64
-"""Catches a file that includes itself, which overflows redis-server's stack."""
+"""The limit on nested includes. It catches cycles, which overflow the stack in redis-server."""
 INCLUDED_BYTES_MAX: Final = 64 << 20
-"""Keeps a device or log file that is included by mistake from filling memory."""
+"""The size limit of a config file, in case a device or log file is included by mistake."""
 ERRORS_MAX: Final = 50
 SUGGESTED_LENGTH_MAX: Final = 100
 SIMILARITY_MIN: Final = 0.7
@@ -29,13 +29,13 @@ class ConfigError(Exception):
 
 
 class FileUnreadable(ConfigError):
-    """A config file cannot be read. redis-server reports this in its log."""
+    """A config file cannot be read. As in redis-server, this is reported as a log line."""
 
 
 def read_text(path: str, files: list[str] | None = None) -> str:
-    """The text of a file, or of all files that a pattern matches. Raises FileUnreadable.
+    """Return the text of the file `path`, or of all files that it matches as a glob pattern.
 
-    Their absolute paths are appended to `files`.
+    The files' absolute paths are appended to `files`, if it is given. Raises FileUnreadable.
     """
     paths = sorted(glob.glob(path)) if any(sign in path for sign in "*?[") else [path]
     if files is not None:
@@ -79,8 +79,10 @@ def read_lines(
     """Call `apply` for each line of a config text in order, expanding includes in place.
 
     `apply` gets the words of a line, with the first in lower case. `finish` is called at the end of
-    the text and of each included file, unless a line was bad. Both may raise ValueRefused. Raises
-    ConfigError listing all bad lines, the first exactly as Redis reports it.
+    the text and of each included file, unless a line was bad. Both may raise ValueRefused. The
+    paths of included files are appended to `files`.
+
+    Raises ConfigError, which lists the bad lines. The first is worded exactly as in Redis.
     """
     errors: list[str] = []
 

@@ -1,7 +1,7 @@
 """CONFIG REWRITE: writes the current values to the configuration file.
 
 Each directive's lines are replaced in place, and new lines are appended after MARK. Comments, line
-order and valueless directives (include, rename-command, ...) are preserved. Consecutive blank lines
+order and file-only directives (include, rename-command, ...) are preserved. Consecutive blank lines
 collapse into one, and unrecognized lines are commented out.
 """
 
@@ -98,7 +98,7 @@ def replace_file(path: str, content: bytes) -> None:
 
 
 def _keep_access(path: str, descriptor: int) -> None:
-    """Copy the old file's mode and, where permitted, its owner to the new file.
+    """Copy the mode and, where permitted, the owner of `path` to the open file `descriptor`.
 
     If the group cannot be kept, clear the group permissions, since the file may hold passwords.
     """
@@ -118,7 +118,8 @@ def _keep_access(path: str, descriptor: int) -> None:
 
 
 def _umask() -> int:
-    # The umask can only be read by setting it. That is safe in this single-threaded process.
+    # os.umask cannot read the mask without setting it. Other threads may briefly see the temporary
+    # value, so it is a restrictive one.
     umask = os.umask(0o077)
     os.umask(umask)
     return umask

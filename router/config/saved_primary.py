@@ -1,7 +1,7 @@
-"""Removes `replicaof` from the configuration that the next start will load.
+"""Removes `replicaof` from the config file, so that a restart does not resume replication.
 
-This is needed after a migration from another server has completed. A restart that replicated that
-server again would erase every write made since the cutover.
+SHARDIS MIGRATE-FROM needs this. If the server replicated the migration's source again after a
+restart, it would lose every write made since clients switched over.
 """
 
 from __future__ import annotations
@@ -20,7 +20,11 @@ DIRECTIVE: Final = "replicaof"
 
 
 def check_removable(config: Config) -> None:
-    """Raise ValueRefused if only the operator can remove `replicaof`. May raise ConfigError."""
+    """Check that the server can remove `replicaof` from its startup configuration by itself.
+
+    Raises ValueRefused if the directive is on the command line, in an included file, or in a file
+    that cannot be rewritten. Raises ConfigError if a file cannot be read.
+    """
     if DIRECTIVE in config.options and config.loaded[DIRECTIVE]:
         raise ValueRefused("replicaof is set on the command line")
     for path in filter(_names_primary, config.files):

@@ -82,11 +82,17 @@ SHARED: Final = frozenset(_SHARED.split())
 LOCAL: Final = frozenset(_LOCAL.split())
 
 LOGIN: Final = ("masteruser", "masterauth")
-"""Shared as a pair, and only while the group's users accept it."""
+"""The replication credentials. They are shared as a pair, and only if they match an ACL user."""
 OVERRIDES: Final = frozenset(
     {*LOGIN, "sentinel-auth-user", "sentinel-auth-pass"}
     | {"min-sync-replicas", "min-replicas-to-write", "min-replicas-max-lag"}
 )
-"""Shared, but a member that is cut off can change them for itself, since that may be the repair."""
+"""Shared directives that a server may change locally while it is cut off from its group.
+
+Changing them may be the only way to reconnect the server, or to let it accept writes again.
+"""
 COMPARED: Final = frozenset({"appendonly", "databases", "redis-version"})
-"""Local, but clients would notice a difference after a failover, so it counts as drift."""
+"""Local directives that are reported as drift if they differ between the group's servers.
+
+Clients would notice the difference after a failover.
+"""

@@ -1,4 +1,4 @@
-"""Computes the automatic values of `shards`, `io-workers 0` and `sched-batch auto`."""
+"""Computes the shard count, worker count and `sched-batch` when they are left automatic."""
 
 from __future__ import annotations
 
@@ -10,18 +10,22 @@ from router.config.values import Config
 
 AUTO: Final = "auto"
 SHARD_CPU_SHARE: Final = 1 / 3
-"""Shards use about a fifth of the server's CPU time for plain commands and transactions, and up to
-two fifths for pipelines and scripts. Each further shard also makes the workers' batches smaller."""
+"""The default number of shards per CPU.
+
+Shards use about a fifth of the server's CPU time for plain commands and transactions, and up to
+two fifths for pipelines and scripts. Each further shard also makes the workers' batches smaller.
+"""
 CPUS_PER_SPARE: Final = 10
 """One in this many CPUs is left for the kernel's network work, the replicator and the router."""
 WORKERS_PER_SHARD_MAX: Final = 7
-"""One shard gains nothing from more workers, whose messages only get smaller."""
+"""The most workers that one shard benefits from. More would only send it smaller batches."""
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
     """Return the shard count that uses the whole machine. `shards auto` never chooses more.
 
-    In cluster mode clients connect to the shards directly, so there is one shard per CPU.
+    With `cluster`, clients connect to the shards directly, so there is one shard per CPU. `cpus`
+    defaults to the number of CPUs available.
     """
     cpus = cpus or processors()
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
@@ -45,8 +49,9 @@ def has_explicit_shards(config: Config) -> bool:
 def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True) -> None:
     """Replace the automatic shard, worker and scheduling settings with concrete values.
 
-    Call it again once the data directory has been read: `stored_shards` is the shard count found
-    there, and `auto` is whether the stored mode lets the server choose its shard count.
+    Call it again once the data directory has been read. `stored_shards` is the shard count found
+    there, or 0 if there is none. `auto` is whether the mode stored there lets the server choose its
+    shard count.
     """
     auto = auto and not has_explicit_shards(config) and not config["cluster-enabled"]
     if not has_explicit_shards(config):

@@ -43,26 +43,26 @@ class SetError(Exception):
 
 @dataclass(slots=True)
 class Config:
-    """The values of all directives.
+    """Holds the values of all directives.
 
-    They are loaded from the file and the command line at startup. After that, only `prepare` and
-    `commit` change them, which makes CONFIG SET atomic.
+    They are loaded from the config file and the command line at startup. CONFIG SET is atomic,
+    because `prepare` validates all new values before `commit` stores any.
     """
 
     file: str = ""  # absolute path of the configuration file, or ""
     values: dict[str, Any] = field(default_factory=dict)
     accepted: list[str] = field(default_factory=list)  # directives that are set, but ignored
     remarks: list[str] = field(default_factory=list)  # messages to log at startup
-    lines: dict[str, list[list[str]]] = field(default_factory=dict)  # "user" etc.: arguments
-    derived: dict[str, Any] = field(default_factory=dict)  # the values that `derive` replaced
+    lines: dict[str, list[list[str]]] = field(default_factory=dict)  # args of `user` lines etc.
+    derived: dict[str, Any] = field(default_factory=dict)  # configured values that `derive` hid
     given: set[str] = field(default_factory=set)  # directives that were loaded, or set later
     files: list[str] = field(default_factory=list)  # every file read, includes too
     options: set[str] = field(default_factory=set)  # directives set on the command line
-    module_options: set[str] = field(default_factory=set)  # directives named by `loadmodule`
+    module_options: set[str] = field(default_factory=set)  # directives set by `loadmodule` args
     changed: set[str] = field(default_factory=set)  # directives set at run time
     loaded: dict[str, Any] = field(default_factory=dict)  # values as last loaded or rewritten
-    opens_log: bool = True  # loading checks `logfile` by creating it
-    has_temporary_link: bool = False  # CONFIG REWRITE skips LINK_DIRECTIVES
+    opens_log: bool = True  # whether `load` validates `logfile` by opening or creating it
+    has_temporary_link: bool = False  # during MIGRATE-FROM: CONFIG REWRITE skips LINK_DIRECTIVES
 
     def __post_init__(self) -> None:
         for directive in DIRECTIVES:
@@ -82,7 +82,7 @@ class Config:
         self.values[name] = value
 
     def requested(self, name: str) -> Any:
-        """The value as configured, before `derive` resolved it."""
+        """Return the directive's value as configured, ignoring any override by `derive`."""
         return self.derived.get(name, self.values[name])
 
     # Startup
@@ -157,7 +157,7 @@ class Config:
         if name == "loadmodule" and (module := _built_in(arguments[0])):
             for directive, value in directives_in(module, arguments[1:]):
                 self.module_options.add(directive)
-                if directive not in self.given:  # as in Redis, the directive wins
+                if directive not in self.given:  # as in Redis, an explicit directive wins
                     self._load_words([directive, value])
             self.remarks.append(f"{arguments[0]} is not loaded; using the built-in module")
             return
@@ -166,7 +166,7 @@ class Config:
         self.lines.setdefault(name, []).append(arguments)
 
     def _check_all(self) -> None:
-        """Validate the values as a whole. Called after each file."""
+        """Check for conflicts between directives, and clamp values. Called after each file."""
         if self["logfile"] and self.opens_log:
             try:
                 os.close(os.open(self["logfile"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666))
@@ -185,12 +185,12 @@ class Config:
     # CONFIG GET and SET
 
     def show(self, name: str) -> str:
-        """A value as CONFIG GET prints it."""
+        """Return the directive's value, formatted as in CONFIG GET."""
         directive = BY_NAME[name]
         return directive.kind.show(self.values[directive.name])
 
     def matching(self, patterns: Iterable[bytes]) -> dict[bytes, bytes]:
-        """Names and values for CONFIG GET. O(patterns * directives).
+        """Return the names and values that match CONFIG GET's `patterns`. O(patterns * directives).
 
         A name without a wildcard is returned as the client spelled it, as in Redis.
         """
@@ -226,8 +226,9 @@ class Config:
     ) -> dict[str, Any]:
         """Validate a CONFIG SET and return the new values by directive. Raises SetError.
 
-        `local`: the client is on this machine, which matters for protected directives. `loading`:
-        the dataset is still loading. `upgrading`: the values come from an older server.
+        `local` means that the client is on this machine, which matters for protected directives.
+        `loading` means that the dataset is still loading. `upgrading` means that the values come
+        from the old server in a live upgrade, so Redis 7.4's narrower ranges are not enforced.
         """
         allowed = self["enable-protected-configs"]
         protected = (
@@ -282,7 +283,10 @@ class Config:
         return changes
 
     def commit(self, changes: dict[str, Any]) -> None:
-        """Apply prepared values in this process. On SetError, nothing has changed."""
+        """Store the values that `prepare` returned, and change directory if they include `dir`.
+
+        This affects only the calling process. On SetError, nothing has changed.
+        """
         for name, value in changes.items():
             if isinstance(BY_NAME[name].kind, Directory):
                 try:
@@ -302,9 +306,10 @@ class Config:
     def rewrite(self, all_values: bool = False, users: Sequence[str] = ()) -> None:
         """Write the values and the ACL `users` lines to the config file. Raises OSError.
 
-        `all_values` also writes defaults that are not in the file. The file must stay usable by
-        redis-server, so where its default differs from ours, our default is written if and only if
-        it was set explicitly.
+        `all_values` also writes defaults that are not in the file.
+
+        The file must stay usable by redis-server. So a default of ours that differs from
+        redis-server's is added only if the directive was set to it explicitly.
         """
         skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
         new = [
