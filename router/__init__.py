@@ -1,4 +1,4 @@
 """Contains the server's entry point, its control process (control/) and I/O workers (worker/).
 
-Only main.py and table.py import both subpackages.
+The two subpackages never import each other. Only main.py imports both.
 """

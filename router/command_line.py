@@ -51,7 +51,10 @@ NO_SENTINEL: Final = (
 
 
 class Finished(Exception):
-    """Raised to exit without starting a server: for invalid arguments, or e.g. --version."""
+    """Raised to exit without starting a server, as for invalid arguments or --version.
+
+    `code` is the exit code, and `text` is the message to print.
+    """
 
     def __init__(self, code: int, text: str = "", error: bool = False) -> None:
         super().__init__(text)
@@ -108,9 +111,10 @@ def read_command_line(arguments: Sequence[str]) -> Config:
 
 
 def option_lines(words: Sequence[str], first: bool = True) -> tuple[bool, str]:
-    """Return whether to read stdin, and the options as config lines. O(words).
+    """Convert command-line options to config lines, in O(words).
 
-    `first` means that no file name precedes these arguments.
+    Return whether "-" asks to read the config from stdin, and the lines. `first` is False if a file
+    name preceded `words`, in which case only a final "-" means stdin.
     """
     from_input = False
     lines = ""
@@ -123,7 +127,7 @@ def option_lines(words: Sequence[str], first: bool = True) -> tuple[bool, str]:
             lines += ("\n" if lines else "") + word[2:] + " "
             # One argument may hold an option and its values: "--port 7000".
             complete = len(split_words(word) or []) != 1
-            # Accept scripts that omit the empty value: --save --port 7000.
+            # Accept --save without its empty value, as in "--save --port 7000".
             alone = index == last or words[index + 1].startswith("--")
             if not complete and word.lower() == "--save" and alone:
                 lines += '""'

@@ -3,9 +3,10 @@
     read arguments and config file -> open the log -> bind the listening sockets -> create shared
     memory and the IPC directory -> start shards and workers -> serve
 
-The router imports everything up front, so that the processes it forks are ready in milliseconds. It
-keeps no threads and never uses ZeroMQ, so it can safely fork a replacement whenever one dies.
-Sockets are bound before the slow imports, so that a port conflict is reported immediately.
+The router imports the workers' and shards' code up front, so that the processes it forks are ready
+in milliseconds. It uses threads only for file operations and starts no ZeroMQ context, so it can
+safely fork a replacement whenever a process dies. Sockets are bound before the slow imports, so
+that a port conflict is reported immediately.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 
 
 def load_program(config: Config) -> Program:
-    """Return the server's main program, importing everything that workers and shards need."""
+    """Import the child processes' code, and return their entry points and the command table."""
     from protocol.commands import CommandTable
     from protocol.table import NativeTable
     from replication.process.replicator import replicator_main
@@ -92,7 +93,11 @@ def load_program(config: Config) -> Program:
 
 
 def pin_program() -> None:
-    """Pin the server's code and data files, so that a later install does not affect this run."""
+    """Preserve the code and data files that the server loads on demand.
+
+    Installing another version then does not affect the running server. See
+    router/common/pinned_code.py.
+    """
     import router.control.server  # noqa: F401
     from protocol.docs_files import docs_by_group
     from router.common.pinned_code import SERVER_LIBRARIES, SERVER_PACKAGES, pin
@@ -122,7 +127,9 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     is_successor = VARIABLE in os.environ
     place = AofLocation(config, is_successor=is_successor)
     try:
-        if not is_successor:  # first, because the pid file and Unix socket may be shared too
+        # Lock the data directory first: a server that is using it may also share our pid file and
+        # Unix socket.
+        if not is_successor:
             place.claim()
     except DirectoryInUse as error:
         message = f"Can't open the data directory: {error}. Stop it, or choose another --dir"
@@ -237,7 +244,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
 
 
 def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, Acl]:
-    """Import the server and load the configured users. Raises UsersError."""
+    """Import the server's code and load the configured ACL users. Raises UsersError."""
     program = load(config)
     pin_program()
     return program, Acl(config, program.table)
@@ -246,9 +253,10 @@ def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, A
 def _inherit(
     config: Config, load: Callable[[Config], Program], predecessor: Predecessor
 ) -> tuple[Program, Acl]:
-    """Import the server, load its users, and apply the old server's runtime changes in an upgrade.
+    """Do what `_load` does, then apply the old server's runtime changes to `config` and the ACL.
 
-    Raises UpgradeError, UsersError.
+    This is for a live upgrade, in which `predecessor` is the server being replaced. Raises
+    UpgradeError, UsersError.
     """
     from router.control.lifecycle.legacy_state import probe
 
@@ -263,15 +271,16 @@ def _inherit(
 
 
 def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
-    """Read the shard count and mode from the data directory, and lower maxclients to fit.
+    """Choose the shard count from the data directory and `config`, and lower maxclients to fit.
 
-    Return the mode. Raises OSError, TooFewDescriptors.
+    Return the shard mode, which says whether the server adjusts the count automatically. Raises
+    OSError, TooFewDescriptors.
     """
     before = reserved_descriptors(config.values), router_descriptors(config.values)
     mode = ShardMode(config, place)
     mode.choose()
     settings = config.snapshot()
-    if mode.current is Mode.AUTO:  # a split must not have to lower maxclients
+    if mode.current is Mode.AUTO:  # adding shards later must not have to lower maxclients
         settings["shards"] = max(config["shards"], default_shards())
     if (reserved_descriptors(settings), router_descriptors(settings)) != before:
         config.values["maxclients"] = clients_at_start(config["maxclients"], settings)

@@ -19,7 +19,10 @@ def full_table() -> CommandTable:
 
 
 def as_of_74(command: Command) -> Command:
-    """Return the command, which is declared as in Redis 7.2, with Redis 7.4's flag changes."""
+    """Return `command` with the flag changes that Redis 7.4 made to older commands.
+
+    Those commands are declared with the flags of Redis 7.2.
+    """
     if command.name in ("WAIT", "WAITAOF"):
         return replace(command, flags=command.flags & ~F.NOSCRIPT | F.BLOCKING)
     if command.name == "SINTERSTORE":
@@ -29,9 +32,9 @@ def as_of_74(command: Command) -> Command:
 
 
 def as_before_8(command: Command) -> Command:
-    """Return the command with its Redis 7.4 flags.
+    """Return `command` without the flag changes that Redis 8 made to commands added in 7.4.
 
-    Commands that Redis 7.4 added are declared as in Redis 8, which changed some flags.
+    Those commands are declared with the flags of Redis 8.
     """
     if command.name in ("HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT"):
         return replace(command, flags=command.flags | F.DENYOOM)
