@@ -3,8 +3,8 @@
     with shardis.Server() as server:
         client = redis.Redis(port=server.port)
 
-`python -m shardis` is the command shardis-server. Importing this package starts nothing and imports
-nothing of the server, whose modules only its own processes can import.
+`python -m shardis` runs shardis-server. Importing this package starts nothing and loads none of the
+server's modules, which are imported only in the server's own processes.
 """
 
 from typing import TYPE_CHECKING

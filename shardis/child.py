@@ -36,8 +36,8 @@ def main() -> int:
     try:
         return server()
     finally:
-        # A live parent removes the directory itself. After an upgrade, our parent was the old
-        # server, so check the pipe too.
+        # Remove the directory only if the program that started us is gone, as it otherwise does so
+        # itself. After a live upgrade our parent is the old server, so check the pipe too.
         if os.getppid() != parent and _is_closed():
             shutil.rmtree(directory, ignore_errors=True)
 

@@ -33,9 +33,10 @@ def find_modules() -> None:
 
 
 def exit_on_sigterm(code: int) -> None:
-    """Exit on SIGTERM until the program installs its own handler, as PID 1 would ignore it.
+    """If this process is PID 1, exit with `code` on SIGTERM until the program sets its handler.
 
-    The image's scripts block the signal, so that it is not lost while Python starts.
+    PID 1 would otherwise ignore the signal. Also unblock SIGTERM, which the Docker image's scripts
+    block so that it is not lost while Python starts.
     """
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(code))

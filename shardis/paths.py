@@ -18,9 +18,11 @@ INCLUDE_LINE: Final = re.compile(
 
 
 def resolve_paths(directives: Mapping[str, str]) -> dict[str, str]:
-    """Give relative paths the meaning they would have for a redis-server started from here.
+    """Return `directives` with their paths adjusted for a server in another working directory.
 
-    `dir` is relative to the working directory. Other paths are relative to `dir`, if there is one.
+    Relative paths keep the meaning they would have for a redis-server started in the current
+    directory. `dir` is relative to that directory, and other paths are relative to `dir` if it is
+    set.
     """
     if "dir" in directives or _sets_dir(directives.get("include", ""), set()):
         return {**directives, "dir": str(Path(directives.get("dir", ".")).absolute())}

@@ -1,4 +1,7 @@
-"""Fixtures for tests of programs that use Redis; pytest finds them when shardis is installed."""
+"""Provides pytest fixtures for testing programs that use Redis.
+
+pytest finds them automatically when shardis is installed.
+"""
 
 from __future__ import annotations
 

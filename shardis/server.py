@@ -21,7 +21,7 @@ from urllib.parse import quote
 from shardis.paths import python_path, resolve_paths
 
 Directive = str | int | float | bool | os.PathLike[str] | Sequence[str] | None
-"""The value of a directive: True is "yes", a sequence is a line's words, and None omits it."""
+"""A directive's value: True means "yes", a sequence gives several arguments, and None omits it."""
 
 START_SECONDS: Final = 60.0
 STOP_SECONDS: Final = 30.0
@@ -48,8 +48,8 @@ class Server:
     set. The server exits when this program does, even after a crash. Ctrl-C interrupts only the
     program. A directive set to None keeps its default.
 
-    A relative `dir` starts at the current directory. As in Redis, other relative paths start at
-    `dir`, or at the current directory if `dir` is not given.
+    A relative `dir` is resolved against the current directory. As in Redis, other relative paths
+    are resolved against `dir`, or against the current directory if `dir` is not given.
     """
 
     def __init__(self, **directives: Directive) -> None:
@@ -100,9 +100,9 @@ class Server:
         return self._process is not None and self._process.poll() is None
 
     def start(self, timeout: float = START_SECONDS) -> Server:
-        """Start the server, and wait until it has loaded and accepts clients.
+        """Start the server, and wait until it has loaded its data and accepts clients.
 
-        Raises ServerError.
+        Raises ServerError if it fails to start, or is not ready after `timeout` seconds.
         """
         if self.running:
             return self
@@ -126,8 +126,8 @@ class Server:
     def stop(self, timeout: float = STOP_SECONDS) -> None:
         """Stop the server with SIGTERM, if it is running, and remove its temporary directory.
 
-        After `timeout` it is killed. If `dir` was given, that raises ServerError, because the
-        final save is missing.
+        The server is killed if it has not exited after `timeout` seconds. If `dir` was given, that
+        raises ServerError, because the data may not have been saved.
         """
         try:
             if self._process is not None:
@@ -189,7 +189,7 @@ class Server:
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,  # the terminal signals its whole foreground group
+                start_new_session=True,  # so that Ctrl-C in the terminal does not reach it
                 env={**os.environ, "PYTHONPATH": python_path(), "NOTIFY_SOCKET": f"@{name}"},
             )
             assert process.stdin is not None
