@@ -1,4 +1,4 @@
-"""Cache-aside: look into the cache first, then ask the database, and keep its answer a while."""
+"""Cache-aside: read from the cache, and on a miss query the database and cache the result."""
 
 import json
 import os
@@ -13,7 +13,7 @@ database = {1: {"name": "Ada", "city": "London"}}
 
 
 def get_user(number: int) -> dict[str, str]:
-    """A user, from the cache if it is there."""
+    """Return the user with ID `number`, from the cache if possible."""
     key = f"user:{number}"
     cached = cache.get(key)
     if cached is not None:
@@ -21,13 +21,13 @@ def get_user(number: int) -> dict[str, str]:
         return json.loads(cached)
     print("from the database")
     user = database[number]
-    # Not all at the same time: what was cached together would be asked for together again.
+    # Add jitter to the TTL, so that keys cached together do not all expire together.
     cache.set(key, json.dumps(user), ex=SECONDS + random.randrange(60))
     return user
 
 
 def save_user(number: int, user: dict[str, str]) -> None:
-    """Change a user. The next reader finds nothing old."""
+    """Update a user in the database, and invalidate the cached copy."""
     database[number] = user
     cache.delete(f"user:{number}")
 

@@ -11,8 +11,8 @@ client = redis.Redis.from_url(
 
 
 def withdraw(amount: int) -> None:
-    """Take money from an account. Two at a time might both see the old balance."""
-    # If the holder dies, the lock ends after `timeout` seconds: longer than the work may take.
+    """Withdraw `amount`, under a lock so that concurrent calls cannot read the same balance."""
+    # The lock expires after `timeout` seconds in case its holder dies, so finish before then.
     with client.lock("lock:account", timeout=30, blocking_timeout=60):
         balance = int(client.get("account"))
         if balance >= amount:

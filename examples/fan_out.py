@@ -10,7 +10,7 @@ client = redis.Redis.from_url(
 
 
 def next_message(subscriber: redis.client.PubSub) -> str:
-    """Return a subscriber's next message. Use `subscriber.listen()` to iterate over all."""
+    """Wait for a subscriber's next message. To iterate over messages, use `subscriber.listen()`."""
     while True:
         message = subscriber.get_message(ignore_subscribe_messages=True, timeout=10)
         if message is not None:
@@ -22,7 +22,7 @@ if __name__ == "__main__":
         weather.subscribe("news:weather")
         everything.psubscribe("news:*")
         for subscriber in (weather, everything):
-            subscriber.get_message(timeout=10)  # the server has confirmed the subscription
+            subscriber.get_message(timeout=10)  # wait for the subscription to be confirmed
 
         print(client.publish("news:weather", "rain"), "have heard of the rain")
         print(client.publish("news:sports", "2:1"), "has heard of the match")

@@ -1,4 +1,4 @@
-"""A leaderboard: the best, and the place of anybody, among millions of players."""
+"""A leaderboard: look up the top scores or any player's rank, even among millions of players."""
 
 import os
 
@@ -12,7 +12,7 @@ client = redis.Redis.from_url(
 
 
 def around(player: str, neighbours: int = 1) -> list[str]:
-    """A player and the neighbours in the ranking."""
+    """Return the leaderboard lines of `player` and up to `neighbours` players on either side."""
     rank = client.zrevrank(BOARD, player)
     first = max(0, rank - neighbours)
     found = client.zrange(BOARD, first, rank + neighbours, desc=True, withscores=True)

@@ -11,7 +11,7 @@ client = redis.Redis.from_url(os.environ.get("REDIS_URL", "redis://localhost:637
 
 
 def allowed(user: str) -> bool:
-    """Count a request, and say whether the user may make it."""
+    """Count a request, and return whether the user is still within the limit."""
     key = f"requests:{user}"
     with client.pipeline() as transaction:
         transaction.incr(key)

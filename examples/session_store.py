@@ -1,4 +1,4 @@
-"""Sessions of a web application: they end when they are not used, or all of a user's at once."""
+"""Web sessions that expire when idle. A user can also log out of all sessions at once."""
 
 import os
 import secrets

@@ -1,4 +1,4 @@
-"""A stream of events, shared by the consumers of a group. Each is handled until it is done."""
+"""A consumer group shares a stream of events. Each event stays pending until it is acknowledged."""
 
 import os
 
@@ -12,7 +12,7 @@ client = redis.Redis.from_url(
 
 
 def handle(consumer: str, event: str, fields: dict[str, str]) -> None:
-    """Do what an event asks for, then say that it is done."""
+    """Process the event with ID `event`, then acknowledge it."""
     print(f"{consumer} bills {fields['amount']}")
     client.xack(STREAM, GROUP, event)
 
@@ -23,7 +23,7 @@ if __name__ == "__main__":
     for amount in (10, 20, 30):
         client.xadd(STREAM, {"amount": amount}, maxlen=100_000)
 
-    # Ada is given the first event, and dies before it is done.
+    # Ada reads the first event, and dies before acknowledging it.
     client.xreadgroup(GROUP, "ada", {STREAM: ">"}, count=1)
 
     # Bob reads the entries that no consumer has received yet ...
@@ -31,7 +31,7 @@ if __name__ == "__main__":
         for event, fields in events:
             handle("bob", event, fields)
 
-    # ... and takes over what others have not done in time (here at once).
+    # ... and claims entries that have been pending for too long (here, for any time at all).
     _, events, _ = client.xautoclaim(STREAM, GROUP, "bob", min_idle_time=0)
     for event, fields in events:
         handle("bob", event, fields)

@@ -1,4 +1,4 @@
-"""A queue of jobs. Workers wait for them without polling, and none is lost when a worker dies."""
+"""A job queue. Workers wait for jobs without polling, and no job is lost when a worker dies."""
 
 import os
 
@@ -15,7 +15,7 @@ def work(name: str) -> None:
     # First requeue the jobs that this worker held when it last died.
     while client.lmove(mine, "jobs", "RIGHT", "RIGHT"):
         print(f"{name} tries again")
-    # A job is in one list or the other at any moment.
+    # BLMOVE is atomic, so an unfinished job is always in the queue or in this worker's list.
     while job := client.blmove("jobs", mine, timeout=1, src="RIGHT", dest="LEFT"):
         print(f"{name} does {job}")
         client.lrem(mine, 1, job)
@@ -24,5 +24,5 @@ def work(name: str) -> None:
 if __name__ == "__main__":
     client.delete("jobs", "jobs:worker")
     client.lpush("jobs", "send mail", "resize image", "make report")
-    client.lmove("jobs", "jobs:worker", "RIGHT", "LEFT")  # a worker that took one, and died
+    client.lmove("jobs", "jobs:worker", "RIGHT", "LEFT")  # simulate a worker that died mid-job
     work("worker")

@@ -18,7 +18,7 @@ PAGES = {
 
 
 class WordCounts(Embeddings):
-    """A real application uses an embedding model instead."""
+    """Embeds a text as its word counts. A real application would use an embedding model."""
 
     def embed_query(self, text: str) -> list[float]:
         buckets = [zlib.crc32(word.encode()) % DIMENSIONS for word in text.lower().split()]

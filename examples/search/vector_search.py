@@ -21,7 +21,7 @@ PRODUCTS = [
 
 
 def embed(text: str) -> list[float]:
-    """Count words. A real application calls an embedding model here."""
+    """Embed `text` as its word counts. A real application would call an embedding model."""
     buckets = [zlib.crc32(word.encode()) % DIMENSIONS for word in text.lower().split()]
     return np.bincount(buckets, minlength=DIMENSIONS).astype(float).tolist()
 
