@@ -9,24 +9,31 @@ class Saved(NamedTuple):
     replid: str
     replid2: str
     second_offset: int
-    start: int  # where the tail starts
+    start: int  # the offset at which the saved end of the backlog starts
     offset: int
     cursors: Cursors
 
 @final
 class Checkpoint:
-    """Created before the first fork. A save takes effect with the store of a single word."""
+    """Keeps the replication state in shared memory, so that it survives a replicator crash.
+
+    It is created before the first fork. A save is atomic, because it takes effect with a single
+    64-bit store.
+    """
 
     @property
     def is_used(self) -> bool:
-        """Whether the shards may be keeping rings for a successor."""
+        """Whether the shards may be keeping their ring buffers for a restarted replicator."""
 
     def use(self, is_used: bool) -> None: ...
     def save(self, history: History, cursors: Cursors, data: bytes = b"") -> None:
-        """Update the checkpoint after `data` has been appended to the history."""
+        """Update the checkpoint after `data` has been appended to `history`.
+
+        `cursors` says how far each shard's ring buffer has been merged into the stream.
+        """
 
     def forget(self) -> None:
-        """The offsets saved so far belong to another history."""
+        """Discard the saved state, so that a restarted replicator cannot continue from it."""
 
     def load(self) -> Saved | None: ...
     def restore(self, saved: Saved, history: History) -> None: ...

@@ -1,10 +1,11 @@
 """Tracks the replication IDs, offset and backlog, which together are called the history.
 
 A history is *resumable* while every change to the dataset is accounted for in the offset. Only then
-is there a backlog, and only then may the id and offset be offered to another server or saved.
+is there a backlog, and only then may the ID and offset be saved or offered to another server.
 
-The cluster bus and Sentinel compare bare offsets. So when a history ends, the offset moves past
-every position in it, and a stale replica can neither look caught up nor outrank a resynced one.
+The cluster bus and Sentinel compare offsets without their replication IDs. So when a history ends,
+the offset moves past its end. A stale replica can then neither look caught up nor outrank one that
+has resynced.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ NO_ID: Final = "0" * 40
 
 
 class Position(NamedTuple):
-    """A point in a history, as stored in the auxiliary fields of an RDB file."""
+    """A replication ID, offset and selected database, as stored in an RDB file's aux fields."""
 
     replid: str
     offset: int
@@ -39,8 +40,10 @@ def shared_offset() -> memoryview:
 class History:
     """The replication IDs, offset and backlog, which the replicator process owns.
 
-    Whoever sets `on_append` must trim the backlog. `next_start` is shared memory, kept at the
-    offset where a new history has to start if this process dies.
+    The backlog is never trimmed here; the component that sets `on_append` must do that.
+
+    `next_start` is one integer in shared memory. It is kept at the offset where a new history would
+    have to start if this process died.
     """
 
     def __init__(self, next_start: memoryview | None = None) -> None:
@@ -51,12 +54,12 @@ class History:
         self.replid2 = NO_ID
         self.second_offset = -1  # the highest PSYNC offset that is valid with replid2
         self.backlog: Backlog | None = None
-        self.json_rules = 0  # of the primary that writes it; see protocol/json_rules
-        self.on_record: Callable[[bytes], None] = lambda data: None  # before `on_append`
+        self.json_rules = 0  # the primary's JSON compatibility flags (protocol/json_rules)
+        self.on_record: Callable[[bytes], None] = lambda data: None  # runs before `on_append`
         self.on_append: Callable[[bytes], None] = lambda data: None
-        # Trailing bytes of new data to keep.
+        # Given the length of new data, returns how many of its last bytes the backlog needs.
         self.bytes_needed: Callable[[int], int] = lambda length: length
-        self.on_new_id: Callable[[], None] = lambda: None  # replicas must reconnect
+        self.on_new_id: Callable[[], None] = lambda: None  # must make the replicas reconnect
 
     @property
     def resumable(self) -> bool:
@@ -104,7 +107,10 @@ class History:
         self.on_new_id()
 
     def continue_as(self, replid: str) -> None:
-        """Switch to a new replication ID after a promotion. The old one stays valid up to here."""
+        """Switch to `replid` after this server or its primary has been promoted.
+
+        The old ID becomes `replid2`, and stays valid for partial resyncs up to the current offset.
+        """
         if replid != self.replid:
             self.replid2, self.second_offset = self.replid, self.offset + 1
             self.replid = replid
@@ -113,14 +119,18 @@ class History:
     def use_json_rules(self, rules: int) -> None:
         """Set the primary's JSON compatibility flags (protocol/json_rules).
 
-        A change makes chained replicas reconnect to learn them.
+        If the flags change, this server's own replicas are made to reconnect, so that they learn
+        the new ones.
         """
         if rules != self.json_rules:
             self.json_rules = rules
             self.on_new_id()
 
     def invalidate(self) -> None:
-        """Force a full sync, because the dataset no longer matches the offset."""
+        """Drop the backlog and change the replication ID, which forces full syncs.
+
+        Call it when the dataset stops matching the offset.
+        """
         self.change_id()
         if self.backlog is not None:
             self.offset += 1

@@ -1,6 +1,6 @@
 """Defines the requests that the router sends to the replicator, the replication process.
 
-The replicator answers each with its resulting `Status`.
+The replicator carries out each request, and then replies with its `Status`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ class Order:
 class Describe(Order):
     """Report the status without changing anything.
 
-    First wait up to `drain_seconds` for the offset to include all acknowledged writes.
+    First wait up to `drain_seconds` for the offset to include every write that was acknowledged to
+    a client.
     """
 
     drain_seconds: float
@@ -38,12 +39,12 @@ class Settle(Order):
 
 @dataclass(frozen=True)
 class Listen(Order):
-    """Bind the sockets that workers connect to, if they are missing."""
+    """Bind the replicator's Unix sockets for workers, or bind them again if they were deleted."""
 
 
 @dataclass(frozen=True)
 class Resume(Order):
-    """Continue replication from this position, at which the loaded data files were saved."""
+    """Continue replication from the ID and offset that were saved with the loaded dataset."""
 
     replid: str
     offset: int
@@ -60,20 +61,20 @@ class Follow(Order):
 
 @dataclass(frozen=True)
 class Detach(Order):
-    """Disconnect the primary and all replicas, so that the offset stands still for an election."""
+    """Disconnect from the primary and all replicas, so that the offset is fixed for an election."""
 
 
 @dataclass(frozen=True)
 class Promote(Order):
-    """Become a primary. Writes are paused until this is answered."""
+    """Become a primary. The router keeps writes paused until the replicator has replied."""
 
 
 @dataclass(frozen=True)
 class EndHistory(Order):
-    """End the replication history, because a shard has crashed.
+    """Drop the backlog and change the replication ID, because a shard has crashed.
 
     `crashes` is the number of shard crashes so far. `Status.crashes` reports the same number once
-    the old history is gone.
+    this request has taken effect.
     """
 
     crashes: int
@@ -81,9 +82,9 @@ class EndHistory(Order):
 
 @dataclass(frozen=True)
 class Flush(Order):
-    """Wait up to `seconds` for every replica to have all writes (`Status.is_flushed`).
+    """Wait up to `seconds` for every online replica to acknowledge all writes.
 
-    Writes have already stopped.
+    Writes must have stopped. `Status.is_flushed` in the reply says whether the wait succeeded.
     """
 
     seconds: float
@@ -91,21 +92,25 @@ class Flush(Order):
 
 @dataclass(frozen=True)
 class Freeze(Order):
-    """Stop or resume adding PING and GETACK to the stream, so that replicas can catch up."""
+    """Stop (if `frozen`) or resume adding PING and GETACK to the replication stream.
+
+    While writes are paused too, the offset then stays fixed, so that replicas can catch up with it.
+    """
 
     frozen: bool
 
 
 @dataclass(frozen=True)
 class RequestAcks(Order):
-    """Add one GETACK to the stream, even while it is frozen."""
+    """Add one REPLCONF GETACK to the replication stream, even while `Freeze` is in effect."""
 
 
 @dataclass(frozen=True)
 class Recognize(Order):
-    """Treat the replica with this client ID as a member of the group.
+    """Treat the replica with this client ID as a member of this server's Sentinel group.
 
-    This applies even if sentinel-servers does not list its address.
+    The replica's acknowledgements can then count for min-sync-replicas, even if sentinel-servers
+    does not list its address.
     """
 
     client: int
@@ -120,7 +125,7 @@ class Inject(Order):
 
 @dataclass(frozen=True)
 class Sleep(Order):
-    """Give the replicas no sign of life for `seconds`, for DEBUG SLEEP."""
+    """For DEBUG SLEEP: send replicas no PINGs, and do not reconnect to a primary, for `seconds`."""
 
     seconds: float
 

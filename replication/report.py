@@ -14,7 +14,7 @@ Fields = list[tuple[str, Any]]
 
 
 class RoleState(NamedTuple):
-    """The router's view of the replication role. Workers read it from the status board."""
+    """The router's view of the replication role, which it publishes to the workers."""
 
     primary: tuple[str, int] | None
     priority: int
@@ -23,18 +23,18 @@ class RoleState(NamedTuple):
     counts_good_replicas: bool
     backlog_size: int
     failover_state: str
-    damage: str  # its reason
+    damage: str  # why the dataset is incomplete, or "" if it is intact
     is_settled: bool  # the last change of role has taken effect
     shards_respond: bool
     has_replicator: bool
-    replicator: int  # its epoch; 0 unless it is ready
+    replicator: int  # the replicator's epoch (the number of its run); 0 unless it is ready
     is_replicator_stuck: bool
-    lost_replicas: str  # their addresses
+    lost_replicas: str  # addresses of replicas that went offline, separated by spaces
     group_size: int  # the number of sentinel-servers
     serves_stale_data: bool
     sentinel_state: str  # "" without sentinel-group
-    member_fields: list[tuple[str, str]]  # about its group, and min-sync-replicas
-    status: Status  # the last that it has reported
+    member_fields: list[tuple[str, str]]  # INFO fields on sentinel-group and min-sync-replicas
+    status: Status  # the replicator's latest report
 
     def encode(self) -> list[Any]:
         return [*self[:-1], self.status.encode()]
@@ -129,7 +129,7 @@ def _health_fields(health: Health, status: Status) -> Fields:
 def _link_fields(status: Status) -> Fields:
     link = status.link
     is_up = link.state == "connected"
-    # Sentinel ranks replicas by offset, so one without a history must not show an old one.
+    # Sentinel ranks replicas by offset, so one without a backlog must not show a stale offset.
     offset = status.offset if status.has_backlog else 0
     fields: Fields = [
         ("master_link_status", "up" if is_up else "down"),

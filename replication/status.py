@@ -1,6 +1,6 @@
 """Defines the status that the replication process reports for INFO and ROLE.
 
-Times are time.monotonic().
+Times come from time.monotonic(), unless they are marked as Unix time.
 """
 
 from __future__ import annotations
@@ -16,19 +16,25 @@ LinkState = Literal["connect", "connecting", "handshake", "sync", "connected"]
 ReplicaState = Literal["wait_bgsave", "send_bulk", "online"]
 
 STATUS_SECONDS_MAX: Final = 5.0
-"""After this long INFO shows the last known status."""
+"""How long INFO waits for the replicator before it shows the last known status."""
 DRAIN_SECONDS_MAX: Final = 2.0
-"""Long enough for the watchdog to notice a shard that holds up the stream."""
+"""How long to wait for the shards' latest writes to reach the replication stream.
+
+This is long enough for the watchdog to notice a stalled shard.
+"""
 STALL_SECONDS_MIN: Final = 2
-"""Longer than the second between a replica's acknowledgements."""
+"""The shortest stall that is reported. It must exceed the second between a replica's ACKs."""
 SILENT_REPLICA: Final = "is not acknowledging"
-"""Ends the reason of a stall that does not hold up the server's own offset."""
+"""The end of `Stall.reason` when a replica is stalled, rather than this server."""
 ANNOUNCE: Final = "announce"
-"""In place of the ID in a backup follower's PSYNC: it cannot store anything yet."""
+"""Sent as PSYNC's replication ID by a continuous backup client that cannot store anything yet.
+
+The server only records that the client exists, and starts no sync.
+"""
 
 
 class Stall(NamedTuple):
-    """The stream has input, but is not advancing."""
+    """How long and why replication has made no progress, although it has pending input."""
 
     seconds: int
     reason: str
@@ -36,20 +42,20 @@ class Stall(NamedTuple):
 
 @dataclass(slots=True)
 class LinkStatus:
-    """A replica's link to its primary."""
+    """The state and stats of a replica's connection to its primary."""
 
     state: LinkState = "connect"
     last_io: float = 0.0
     down_since: float | None = None  # None if the link is up, or has never been up
-    read_offset: int = 0  # received, but not necessarily applied
+    read_offset: int = 0  # the offset received so far, but not necessarily applied
     sync_total_bytes: int = -1  # -1: not announced yet; 0: diskless
     sync_read_bytes: int = 0
-    error: str = ""  # why it is down
+    error: str = ""  # why the link is down
     stopped: bool = False  # the error is permanent, so there are no retries
     failover: Literal["", "accepted", "rejected"] = ""  # the answer to PSYNC FAILOVER
     address: str = ""
     local_address: str = ""
-    primary_port: int = 0  # where to relay clients; 0: unknown
+    primary_port: int = 0  # the primary's port for clients that we relay to it; 0: unknown
     relay_id: str = ""  # ties the relayed clients to this link, if the primary supports it
     json_rules: int = 0  # the primary's flags from protocol/json_rules
     input_bytes: int = 0
@@ -60,17 +66,17 @@ class LinkStatus:
 
 @dataclass(slots=True)
 class ReplicaStatus:
-    """One of our replicas."""
+    """The state of one replica that is connected to this server."""
 
     client: int
     ip: str
     port: int
     state: ReplicaState
-    offset: int  # acknowledged
+    offset: int  # the last offset that it has acknowledged
     lag_seconds: int
     pending_bytes: int
-    acknowledges: bool  # not so after SYNC, or when it only wants the RDB
-    is_synced: bool = False  # it has acknowledged an offset of the current history
+    acknowledges: bool  # False if it sent SYNC instead of PSYNC, or only wants the RDB file
+    is_synced: bool = False  # it is online, and has sent an ACK on this connection
     can_promise: bool = False  # its acknowledgements count for min-sync-replicas
 
     def has_reached(self, offset: int) -> bool:
@@ -86,7 +92,7 @@ class SyncStats:
     partial_err: int = 0
     input_bytes: int = 0
     output_bytes: int = 0
-    direct_bytes: int = 0  # the part of the output that no worker has relayed and counted
+    direct_bytes: int = 0  # output that bypassed the workers, so their stats do not count it
     limit_disconnections: int = 0
 
 
@@ -94,7 +100,7 @@ class SyncStats:
 class Status:
     """The replicator's status. The defaults describe a server that has never replicated."""
 
-    version: int = 0  # grows with every status of one process
+    version: int = 0  # increases with every status that the replicator reports
     replid: str = field(default_factory=new_id)
     replid2: str = NO_ID
     offset: int = 0
@@ -103,20 +109,20 @@ class Status:
     has_backlog: bool = False
     backlog_bytes: int = 0
     good_replicas: int = 0
-    acked_replicas: int = 0  # that have all writes so far; 0 unless the stream was drained
-    fsynced_replicas: int = 0  # likewise, in their AOF
-    crashes: int = 0  # the shard crashes that the history accounts for
+    acked_replicas: int = 0  # replicas with all writes so far; 0 unless `Describe` waited for those
+    fsynced_replicas: int = 0  # the same, but only replicas that have fsynced them to their AOF
+    crashes: int = 0  # the number of shard crashes that the replicator has been told about
     is_unused: bool = False
     is_flushed: bool = False  # only in the answer to Flush
-    sends_snapshot: bool = False  # a diskless transfer, which outlasts the shards' part in it
+    sends_snapshot: bool = False  # a diskless sync is running, even if the shards are done with it
     stall: Stall | None = None
-    followers: int = 0  # backup followers, which are not among `replicas`
-    follower_offset: int | None = None  # the lowest that one of them has acknowledged
-    follower_seen_ms: int = 0  # Unix time of the first one's arrival
+    followers: int = 0  # continuous backup clients (followers), which are not among `replicas`
+    follower_offset: int | None = None  # the lowest offset that a follower has acknowledged
+    follower_seen_ms: int = 0  # Unix time at which the first follower connected
     backup_ms: int = 0  # Unix time up to which a follower has stored all writes
     replicas: list[ReplicaStatus] = field(default_factory=list)
     relays: list[str] = field(default_factory=list)  # relay IDs of the replicas that are alive
-    heard_at: float = 0.0  # the last input from a primary, on links that have been stopped
+    heard_at: float = 0.0  # when a primary was last heard from, before the link to it was stopped
     link: LinkStatus = field(default_factory=LinkStatus)
     stats: SyncStats = field(default_factory=SyncStats)
 

@@ -3,8 +3,9 @@
 The members are a primary and its replicas. A ballot is one member's report of its state, including
 its replication position.
 
-A confirmed write is on two members. So if all members but one report, and none of them has lost
-data, at least one of them has that write. The one with the highest position has all such writes.
+A write is confirmed to the client only once it is on two members. So if all members but one report,
+and none of them has lost data, at least one of them has that write. The member with the highest
+position has all confirmed writes.
 """
 
 from __future__ import annotations
@@ -27,16 +28,17 @@ K = TypeVar("K")
 
 
 class Mode(IntEnum):
-    DECIDING = 0  # it has just started, and has yet to hear from the sentinels
-    WAITING = 1  # it fails over as without the directive, until the whole group can do better
-    ENFORCING = 2  # only an election can promote it
+    DECIDING = 0  # the server has just started, and has not heard from the sentinels yet
+    WAITING = 1  # ordinary failovers apply, until the whole group can enforce min-sync-replicas
+    ENFORCING = 2  # only an election can promote the server
 
 
 @dataclass(frozen=True, slots=True)
 class Ballot:
-    """A member's report of its state in an election.
+    """One server's report of its replication state, for the election of a new primary.
 
-    Unless `is_current`, the position is the stored one, and its offset is a lower bound.
+    If `is_current` is False, `epoch` and `offset` come from the server's disk, and `offset` is only
+    a lower bound.
     """
 
     members: int
@@ -45,16 +47,16 @@ class Ballot:
     is_current: bool = False  # it has every write that it has ever acknowledged
     epoch: int = NONE
     offset: int = 0
-    since: int = NONE  # as the primary of `epoch`: the offset at which that began
+    since: int = NONE  # while it is the primary of `epoch`: the offset at which that epoch began
     priority: int = 100
-    confirmed: int = 0  # the part of the offset that its primary had stored too
+    confirmed: int = 0  # the offset up to which its primary had saved its own position too
     has_led: bool = False  # it was the primary of `epoch`
-    is_durable: bool = False  # its files have every write that it answered as the primary
+    is_durable: bool = False  # its AOF has every write that it acknowledged as the primary
     has_keys: bool = False
     is_damaged: bool = False
-    is_chosen: bool = False  # by the operator, who accepts a loss
-    lease_ms: int = 0  # how long a primary serves reads after this member last heard from it
-    silent_ms: int = 0  # since it last did; only in the reply to a leader
+    is_chosen: bool = False  # the operator has allowed it to win, at the risk of losing writes
+    lease_ms: int = 0  # how long a primary may serve reads after this member last heard from it
+    silent_ms: int = 0  # time since it last heard from its primary; 0 in INFO
 
     def __str__(self) -> str:
         return ",".join(f"{name}={int(getattr(self, name))}" for name in NAMES)
@@ -87,10 +89,11 @@ NAMES: Final = tuple(field.name for field in fields(Ballot))
 
 
 def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
-    """Return the key of the member that wins the election.
+    """Return the key of the ballot that wins the election.
 
-    Return None if more ballots or an operator's decision are needed. `named` is the primary so far.
-    It wins a tie, unless the failover is `planned`.
+    Return None if more ballots or an operator's decision are needed. `named` is the key of the
+    primary that the sentinels currently name. That server wins a tie, but loses it if the failover
+    is `planned`.
     """
     ballots = {key: one for key, one in ballots.items() if one.mode != Mode.DECIDING}
     members = max((MEMBERS_MIN, *(one.members for one in ballots.values())))
@@ -101,7 +104,8 @@ def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K
         return one.rank, one.priority != 0, (key == named) != planned, one.preference
 
     current = [key for key, one in ballots.items() if one.is_current]
-    # Any quorum will do, so a member that is failing or leaving is left out if possible.
+    # Any quorum will do, so first try one without the members that report priority 0, such as
+    # those that are failing.
     for quorum in ([key for key in current if ballots[key].priority], current):
         if len(quorum) >= needed:
             return max(quorum, key=order)
@@ -111,9 +115,9 @@ def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K
 
 
 def may_still_serve(ballots: Collection[Ballot]) -> bool:
-    """Whether the last primary may still be serving reads.
+    """Return whether the previous primary may still be serving reads.
 
-    That is so if some member has sent no ballot, and none of `ballots` is from that primary.
+    That is the case if some member has sent no ballot, and none of `ballots` is from that primary.
     """
     epoch = max(one.epoch for one in ballots)
     has_stopped = any(one.has_led and one.epoch == epoch for one in ballots)
@@ -123,7 +127,8 @@ def may_still_serve(ballots: Collection[Ballot]) -> bool:
 def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
     """Pick the winner when all members have reported, but several may have lost data.
 
-    Return None if the operator must decide. `named` is the primary so far.
+    Return its key, or None if the operator must decide. `named` is the key of the primary that the
+    sentinels currently name.
     """
     intact = {key: one for key, one in ballots.items() if not one.is_damaged}
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
@@ -140,8 +145,9 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
     """Return the key of the member with the most recent data.
 
-    The last primary had every write, so it wins unless another ballot shows that it has lost some.
-    If its files are not durable, the offset of a member that kept running is such evidence.
+    The last primary had every write, so it wins unless another ballot proves that it has lost some.
+    A `confirmed` offset beyond the primary's offset is such proof. If the primary's files are not
+    durable, so is the higher offset of a member that kept running.
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]

@@ -1,7 +1,8 @@
 """Tracks one server's state in the elections that choose a primary under min-sync-replicas.
 
-Each election has a number, its epoch. The server tracks the epoch that it has promised to take part
-in, which rules out earlier ones, and the epoch of the primary that its data came from.
+Each election has a number, its epoch. A server (member) tracks two epochs. One is the latest
+election that it has promised to take part in, which rules out all earlier ones. The other is the
+epoch of the primary that its data came from.
 """
 
 from __future__ import annotations
@@ -25,25 +26,24 @@ class Offer(NamedTuple):
 
     epoch: int
     since: int  # the offset at which the epoch began
-    end: Point  # taken after the replica connected, so it covers all that the replica ever had
+    end: Point  # read after the replica connected, so it covers all that the replica ever had
 
 
 class Elector:
-    """Tracks one member's election promises and the epoch of its data.
+    """Tracks one server's election promises and the epoch of its data.
 
-    It lives as long as the process. The caller must act on each method's result before the next
-    call.
+    Nothing is saved to disk. The caller must act on each method's result before the next call.
     """
 
     def __init__(self) -> None:
         self.promised = 0
-        self.epoch = NONE  # of the data
+        self.epoch = NONE  # the epoch of the primary that the data came from
         self.since = NONE  # while it is the primary: the offset at which its epoch began
-        self._leader = ""  # of `promised`; "" if unknown
-        self._closed = 0  # it takes no further part in elections up to this one
-        self._report: tuple[int, int] | None = None  # its epoch and offset, until either changes
+        self._leader = ""  # the sentinel that leads election `promised`; "" if unknown
+        self._closed = 0  # elections up to this epoch are over for this server
+        self._report: tuple[int, int] | None = None  # (epoch, offset) of its ballot, while valid
         self._offer: Offer | None = None
-        self._replids: set[str] = set()  # the histories in which it is current
+        self._replids: set[str] = set()  # replication IDs under which `is_current` holds
         self._is_own = False  # it was the primary, and has not followed another since
 
     def learn(self, epoch: int) -> None:
@@ -52,10 +52,11 @@ class Elector:
             self.promised, self._leader = epoch, ""
 
     def promise(self, epoch: int, leader: str) -> bool:
-        """Promise `leader` to take part in election `epoch`, and in no earlier one.
+        """Promise the sentinel `leader` to take part in election `epoch`, and in no earlier one.
 
-        Return False if the epoch is outdated, finished, or promised to another leader. After True,
-        the member must stop writing and acknowledging, and then call `report`.
+        Return False if the epoch is outdated, finished, or promised to another leader. If the
+        result is True, the server must stop accepting and acknowledging writes, and then call
+        `report`.
         """
         is_taken = epoch == self.promised and self._leader not in ("", leader)
         if epoch < self.promised or epoch <= self._closed or is_taken:
@@ -65,13 +66,14 @@ class Elector:
         return True
 
     def report(self, epoch: int, at: Point) -> None:
-        """Note that the member has sent its ballot for this epoch."""
+        """Record that this server has reported its position `at` for the election of `epoch`."""
         self._report = epoch, at.offset
 
     def lead(self, epoch: int) -> bool:
-        """Become the primary of `epoch` if that is still allowed, and return whether it was.
+        """Become the primary of `epoch` and return True, or return False if that is not allowed.
 
-        The member must have sent a ballot for that epoch, and not have changed since.
+        The server must have called `report` for that epoch. Since then, it must not have lost data,
+        followed a primary or promised a later epoch.
         """
         if self._report is None or self._report[0] != epoch or epoch < self.promised:
             return False
@@ -88,14 +90,14 @@ class Elector:
         self.since = NONE
 
     def accepts(self, epoch: int) -> bool:
-        """Whether the member may follow a primary of this epoch."""
+        """Return whether this server may replicate from a primary that was elected in `epoch`."""
         return epoch >= self.promised
 
     def follow(self, offer: Offer, at: Point, *, is_full: bool) -> None:
-        """Record that the member, at position `at`, now follows the primary that `offer` describes.
+        """Record that this server, at position `at`, starts replicating from the `offer`'s primary.
 
-        `is_full` means a full sync. Call it before applying or acknowledging any of that primary's
-        data.
+        `is_full` says whether it starts with a full sync. Call this before applying or
+        acknowledging any of that primary's data.
         """
         self._replids = {at.replid} if self.is_current(at) else set()
         if self._replids and not is_full:
@@ -128,7 +130,11 @@ class Elector:
         return self._is_own or at.replid in self._replids
 
     def ballot(self, stored: Ballot, at: Point) -> Ballot:
-        """Return the member's ballot: `stored`, updated with its promise and live position."""
+        """Return this server's ballot, which describes its state to the leader of an election.
+
+        `stored` has the position that was saved on disk. The live position `at` replaces it, unless
+        the server may have lost data.
+        """
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)
         is_stored = stored.epoch == self.epoch

@@ -17,7 +17,7 @@ class Rule(StrEnum):
     FENCE = "fence"  # a member stops writing and acknowledging before it reports
     QUORUM = "quorum"  # all members but one must report
     EPOCH_ORDER = "epoch-order"  # positions compare by epoch first
-    FIRST_BYTE = "first-byte"  # data has an epoch once it reaches that epoch's start
+    FIRST_BYTE = "first-byte"  # a replica takes on an epoch only at that epoch's first offset
     ABSTAIN = "abstain"  # a member that may have lost data does not count
     REMEMBER = "remember"  # a promise survives a restart
 

@@ -10,15 +10,18 @@ from sessions.net.poller import Poller
 
 @final
 class Confirmer:
-    """Turns acknowledgements into confirmations.
+    """Tells the workers which writes a replica has acknowledged, for min-sync-replicas.
 
-    `is_changing` says whether the role or the stream is being switched, and `is_frozen` whether
-    only writes may move the offset.
+    It publishes that in `board`, which is shared memory. Workers delay each reply until the writes
+    before it are confirmed there.
+
+    `is_changing` returns whether the role is changing, or the replication stream is being started
+    or stopped. `is_frozen` returns whether GETACK must be kept out of the stream.
     """
 
-    counts_all: Callable[[], bool]  # even replicas that cannot promise
-    is_member: Callable[[Replica], bool]  # whether an election would ask it for its data
-    poller: Poller | None  # reads the acknowledgements, instead of the event loop
+    counts_all: Callable[[], bool]  # whether to count replicas that take no part in elections
+    is_member: Callable[[Replica], bool]  # whether a replica belongs to the Sentinel group
+    poller: Poller | None  # if set, it reads the replicas' ACKs instead of the event loop
     def __init__(
         self,
         board: Confirmations,
@@ -33,14 +36,14 @@ class Confirmer:
     @property
     def is_on(self) -> bool: ...
     def refresh(self) -> None:
-        """Follow the settings and the replicas. Due several times a second."""
+        """Apply changes to the settings and the replica list. Call it several times a second."""
 
     def restart(self) -> None:
-        """Serve no data until a replica has all of the stream so far, and a GETACK after it."""
+        """Stop the workers from serving data until a replica has acknowledged a new GETACK."""
 
     def history_changed(self) -> None: ...
     def acknowledged(self) -> None:
-        """Pass a replica's acknowledgement on to held replies and WAIT."""
+        """Handle a replica's REPLCONF ACK: release the replies and WAIT calls that it satisfies."""
 
     def advance(self) -> None:
-        """Finish the confirmation in flight if possible, and begin the next if one is needed."""
+        """Confirm the pending writes if a replica has them, then start waiting for newer ones."""

@@ -29,8 +29,9 @@ _log = logging.getLogger("shardis")
 class FullSync:
     """Sends one snapshot to a set of waiting replicas.
 
-    `position` is called at the snapshot point, and returns the replication position. `hard_limit`
-    returns the output buffer limit in bytes, or 0 if there is none.
+    `position` is called at the snapshot point, and returns the replication ID and offset.
+    `hard_limit` returns the output buffer limit in bytes, or 0 if there is none. `over_limit`
+    disconnects a replica that has exceeded that limit.
     """
 
     def __init__(
@@ -47,7 +48,7 @@ class FullSync:
         self._hard_limit = hard_limit
         self._over_limit = over_limit
         self.diskless = diskless
-        self.changed = asyncio.Event()  # a replica has gone, or can take more
+        self.changed = asyncio.Event()  # set when a replica disconnects or can take more data
 
     @property
     def replicas(self) -> list[Replica]:
@@ -104,7 +105,7 @@ class FullSync:
         return marker
 
     async def _wait_for_room(self) -> None:
-        await asyncio.sleep(0)  # a file can be read without ever waiting
+        await asyncio.sleep(0)  # let other tasks run, since reading the RDB may never block
         while full := [one.full_since for one in self.replicas if one.full_since is not None]:
             if len(full) < len(self.replicas) and time.monotonic() - max(full) > STALL_SECONDS:
                 for replica in self.replicas:
@@ -117,7 +118,7 @@ class FullSync:
                     await self.changed.wait()
 
     async def _end(self, marker: bytes) -> None:
-        """Send the EOF `marker`, and complete each replica's sync once its socket has room.
+        """Send the EOF `marker`, and complete each replica's sync once its send buffer has drained.
 
         The shards have already finished their snapshots.
         """

@@ -1,8 +1,9 @@
 """Accepts the replica connections that workers hand to the replicator (the replication process).
 
-A worker connects and sends a `SyncRequest`. If the worker passes the replica's socket along, the
-worker's connection only tells each side when the other is done. Otherwise that connection carries
-the replica's traffic. The worker's side is replication/primary/relay.py.
+A worker connects and sends a `SyncRequest`, usually along with the replica's socket. The connection
+to the worker then only signals activity and disconnects. If the worker cannot pass the socket, as
+with TLS, that connection carries the replica's traffic instead. The worker's side is
+replication/primary/relay.py.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ _log = logging.getLogger("shardis")
 
 
 class Handover:
-    """Accepts replica connections from the workers at `path`, until closed. Raises OSError."""
+    """Listens at `path` for replica connections from the workers, and adds them to `owner`.
+
+    `spawn` starts a background task. The constructor raises OSError if it cannot listen.
+    """
 
     def __init__(
         self,
@@ -67,7 +71,7 @@ class Handover:
             while b"\n" not in data and (more := await loop.sock_recv(worker, READ_BYTES)):
                 data += more
             line, complete, unread = data.partition(b"\n")
-            if not complete or flags & socket.MSG_CTRUNC:  # the latter: out of descriptors
+            if not complete or flags & socket.MSG_CTRUNC:  # MSG_CTRUNC: out of file descriptors
                 return
             request = SyncRequest.decode(line)
             replica = Replica(self._owner, request, unread, worker if passed else None)

@@ -1,7 +1,7 @@
-"""Measures replica lag: how long ago a client got the reply to the oldest write a replica lacks.
+"""Measures replica lag as the age of the oldest write that a replica has not acknowledged.
 
-A replica's acknowledgements alone do not show the lag: they also arrive while the replica applies
-nothing, and while a shard holds up the stream.
+The time of the last REPLCONF ACK would not show the lag. ACKs keep arriving while the replica
+applies nothing, and while a stalled shard keeps writes out of the replication stream.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ class WriteLag:
             self._after_drain(self._drained)
 
     def reset(self) -> None:
-        """Drop the sampled offsets, which are no longer meaningful."""
+        """Drop all samples, for example because the replication ID has changed."""
         self._marks.clear()
 
     def seconds(self, acked_offset: int) -> float:
-        """Return the age of the oldest write after `acked_offset`, or 0 if none. O(log marks)"""
+        """Return the age of the oldest write after `acked_offset`, or 0 if none. O(log samples)"""
         missing = bisect_right(self._marks, acked_offset, key=itemgetter(0))
         since = self._marks[missing][1] if missing < len(self._marks) else self._draining_since
         return 0.0 if since is None else self._clock() - since

@@ -2,11 +2,11 @@
 
 The worker keeps the replica's session, so ACLs, CLIENT LIST and CLIENT KILL work as for any client.
 A plain socket is passed to the replicator. A TLS connection cannot be, so its bytes are relayed.
-The relay holds at most a window of output; the rest stays in the backlog, where the replicator
-enforces the output limit.
+The relay buffers only about WINDOW_BYTES of output. The rest stays in the backlog, where the
+replicator enforces the output buffer limit.
 
-The replicator shuts down its sending side to have the remaining output delivered, and closes the
-socket to drop the replica at once.
+To end a relayed connection after its remaining output, the replicator shuts down its sending side.
+To drop the replica at once, it closes the socket.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from sessions.host.barriers import Barriers
 
 WINDOW_BYTES: Final = knob("relay-window-bytes", 512 * 1024, lowest=64)
 INPUT_BYTES_MAX: Final = 1024 * 1024
-"""Acknowledgements that the replicator has not read yet."""
+"""A replica is dropped if this much of its input is waiting for the replicator to read it."""
 TEXT_LENGTH_MAX: Final = 1024
 POLL_SECONDS_MIN: Final = 0.001
 POLL_SECONDS_MAX: Final = 0.02
@@ -85,10 +85,10 @@ def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> Sy
 
 
 class Lease:
-    """Acts as a replica's `Session.reader` while the replicator uses the replica's socket.
+    """Keeps a replica's session open in the worker while the replicator uses the replica's socket.
 
-    `end` is the worker's connection to the replicator. Closing it makes the replicator drop the
-    replica.
+    It acts as the session's `reader`. `end` is the worker's connection to the replicator; closing
+    it makes the replicator drop the replica.
     """
 
     def __init__(self, host: Barriers, session: Session, end: socket.socket) -> None:
@@ -110,7 +110,7 @@ class Lease:
             self._session.abort()
 
     def wake(self) -> None:
-        """Do nothing: the worker no longer reads from the socket."""
+        """Do nothing: the replicator reads the replica's input, not the worker."""
 
     def leave(self) -> None:
         self._ended.set()
@@ -192,7 +192,9 @@ class Relay(asyncio.Protocol):
     def _await_output(self, delay_seconds: float) -> None:
         """Resume reading from the replicator once the session's output has been sent.
 
-        This polls, because a callback would cost every client's writes a branch.
+        End the relay instead if the replicator has finished or disconnected. While output remains,
+        check again after `delay_seconds`. Polling avoids a callback, which would add a branch to
+        every client's writes.
         """
         if self._ended.is_set():
             return

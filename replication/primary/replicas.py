@@ -19,28 +19,31 @@ from replication.status import ANNOUNCE, SyncStats
 from replication.stream.source import Stream
 
 REPLICA_CLASS: Final = 1
-"""In client-output-buffer-limit."""
+"""The index of the replica class in the client-output-buffer-limit setting."""
 RELAY_SILENCE_SECONDS_MAX: Final = 3.0
 DEFER_SECONDS: Final = 0.004
 DEFERRED_BYTES_MAX: Final = 128 << 10
-"""With min-sync-replicas, the fastest replica gets each write at once, and the rest in batches."""
+"""With min-sync-replicas, only the fastest replica gets each write at once.
+
+The other replicas get writes in batches, after DEFER_SECONDS or this many bytes.
+"""
 NO_LINK: Final = b"-NOMASTERLINK Can't SYNC while not connected with my master\r\n"
 
 _log = logging.getLogger("shardis")
 
 
 class BackupProgress(NamedTuple):
-    offset: int  # received
+    offset: int  # how much of the stream the backup client has received
     time_ms: int  # the reported time of the latest restorable state
-    clamped_ms: int  # no later than its first report
+    clamped_ms: int  # `time_ms`, but no later than when that value was first reported
 
 
 class Replicas:
     """The connected replicas of this server.
 
-    `settle` brings the offset up to the dataset while writes are stopped.
-
-    `on_change` is called when a replica comes or goes, and `on_ack` when it acknowledges.
+    `settle` waits until the replication offset matches the dataset, and is called only while writes
+    are paused. `on_change` is called when a replica connects or disconnects, or a full sync ends.
+    The `on_ack` attribute is called for each REPLCONF ACK.
     """
 
     def __init__(
@@ -63,21 +66,21 @@ class Replicas:
         self.on_ack: Callable[[], None] = on_change
         self._untrimmed_bytes = 0
         self.stats = SyncStats()
-        self.is_chained = False  # the history comes from our own primary
-        self.all: tuple[Replica, ...] = ()  # including backup followers
-        self.fastest: Replica | None = None  # see DEFER_SECONDS
+        self.is_chained = False  # this server is itself a replica, and passes its stream on
+        self.all: tuple[Replica, ...] = ()  # including continuous backup clients (followers)
+        self.fastest: Replica | None = None  # see DEFERRED_BYTES_MAX
         self._deferred_bytes = 0
         self._deferral: asyncio.TimerHandle | None = None
         self.follower_seen_ms = self.backup_ms = 0  # see Status
         self._backups: dict[Replica, BackupProgress] = {}
-        self._waiting: list[Replica] = []  # for a snapshot to begin
+        self._waiting: list[Replica] = []  # replicas whose full sync has not started yet
         self._syncs: dict[FullSync, asyncio.Task[None]] = {}
         history.on_append = self._feed
         history.bytes_needed = self._bytes_needed
 
     @property
     def counted(self) -> list[Replica]:
-        """The connected replicas, excluding backup followers, since those can never be promoted."""
+        """The connected replicas, except continuous backup clients, as those cannot be promoted."""
         return [replica for replica in self.all if not replica.request.handshake.is_backup]
 
     @property
@@ -99,15 +102,16 @@ class Replicas:
 
     def _is_good(self, replica: Replica) -> bool:
         lag_max: int = self._settings["min-replicas-max-lag"]
-        if replica.acked_offset < 0:  # Redis counts one that is still loading its snapshot
+        if replica.acked_offset < 0:  # no ACK yet, so it is still loading; Redis counts it
             return replica.lag_seconds <= lag_max and not self._settings["sentinel-group"]
         return max(replica.lag_seconds, int(self._lag.seconds(replica.acked_offset))) <= lag_max
 
     @property
     def relays(self) -> list[str]:
-        """The IDs under which the responsive replicas relay their clients to this primary.
+        """The relay IDs of the replicas that have sent something recently.
 
-        See router/worker/primary_port/members.
+        With primary-port, a replica forwards client connections to this primary, and tags them with
+        its relay ID. See router/worker/primary_port/members.py.
         """
         alive = (one for one in self.all if one.silent_seconds < RELAY_SILENCE_SECONDS_MAX)
         return list(filter(None, (one.request.handshake.relay_id for one in alive)))
@@ -177,11 +181,11 @@ class Replicas:
         self._on_change()
 
     def record_backup(self, follower: Replica, offset: int, time_ms: int) -> None:
-        """Record that a backup follower has received the stream up to `offset`.
+        """Record that `follower`, a continuous backup client, has the stream up to `offset`.
 
-        `time_ms` is the Unix time of its latest restorable state: 0 if unknown, and -1 if nothing
-        can be restored. It may decrease. A time in the future, left by a clock step, is clamped so
-        that it cannot hide a stalled backup.
+        `time_ms` is the Unix time of the backup's latest restorable state: 0 if unknown, and -1 if
+        nothing can be restored. It may decrease. After a clock adjustment it can lie in the future;
+        it is then clamped, so that it cannot hide a stalled backup.
         """
         if follower not in self.all:
             return
@@ -241,9 +245,10 @@ class Replicas:
         replica.put_online(awaits_ack=False)
 
     def _stop_buffering_for_snapshot(self, follower: Replica) -> None:
-        """Stop buffering writes for the connection on which a backup follower gets its snapshot.
+        """Stop buffering writes for the connection on which a backup client receives its snapshot.
 
-        The follower reads the writes made during its full sync on a second connection.
+        `follower` is that client's second connection, on which it reads the writes made during the
+        full sync.
         """
         for first in self.all:
             handshake = first.request.handshake
@@ -255,7 +260,10 @@ class Replicas:
     # Full sync
 
     def start_sync(self) -> None:
-        """Begin a snapshot for the waiting replicas, if it is due and none is being written."""
+        """Start a full sync for the waiting replicas, once repl-diskless-sync-delay allows it.
+
+        Do nothing while the shards are still writing the snapshot for another full sync.
+        """
         if not self._waiting or any(
             replica.state == "wait_bgsave" for sync in self._syncs for replica in sync.replicas
         ):
@@ -338,7 +346,7 @@ class Replicas:
         return length if self.all else min(length, int(self._settings["repl-backlog-size"]))
 
     def trim(self) -> None:
-        """Trim the backlog to repl-backlog-size, but keep what a replica has yet to be sent."""
+        """Trim the backlog to repl-backlog-size, but keep the bytes that a replica still needs."""
         backlog, self._untrimmed_bytes = self.history.backlog, 0
         if backlog is not None:
             needed = backlog.end - self._settings["repl-backlog-size"]

@@ -14,17 +14,20 @@ from sessions.commands.replication import Handshake
 
 
 def sync_path(directory: str, epoch: int) -> str:
-    """The socket to which workers hand their replicas."""
+    """Return the path of the socket through which workers hand replicas to the replicator.
+
+    `epoch` identifies one run of the replicator process.
+    """
     return f"{directory}/sync.{epoch}"
 
 
 def waits_path(directory: str, epoch: int) -> str:
-    """The socket for WAIT and WAITAOF."""
+    """Return the path of the socket on which the replicator serves WAIT and WAITAOF."""
     return f"{directory}/waits.{epoch}"
 
 
 def status_path(directory: str, epoch: int) -> str:
-    """The socket on which workers ask for the status, for INFO and ROLE."""
+    """Return the path of the socket on which the replicator serves its status for INFO and ROLE."""
     return f"{directory}/status.{epoch}"
 
 
@@ -39,10 +42,10 @@ def enable_nagle(descriptor: int) -> None:
 @dataclass(frozen=True, slots=True)
 class SyncRequest:
     client: int
-    description: str  # its line in CLIENT LIST
+    description: str  # the replica's line in CLIENT LIST
     handshake: Handshake
     replid: str | None  # None if the replica sent SYNC, and so never acknowledges
-    offset: int  # as in PSYNC: that of the first byte it wants, counted from 1
+    offset: int  # as in PSYNC: the offset of the first byte that it wants, counted from 1
     nagle: bool = False  # repl-disable-tcp-nodelay
 
     def encode(self) -> bytes:

@@ -22,10 +22,14 @@ class Waits:
     @property
     def asked_offset(self) -> int: ...
     def ask(self) -> None:
-        """Append a GETACK to the history."""
+        """Append REPLCONF GETACK to the replication stream."""
 
     def wake_holders(self, is_waiting: Callable[[int], bool] | None) -> None:
-        """Wake the workers that wait for a confirmation. None: all, to update their refusals."""
+        """Wake the workers that are delaying replies for min-sync-replicas.
+
+        `is_waiting` takes a worker's index and returns whether to wake it. If it is None, every
+        such worker is woken, and checks again whether it must refuse commands.
+        """
 
     def tick(self) -> None: ...
     def fail_all(self) -> None: ...

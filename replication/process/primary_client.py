@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
 
 class PrimaryClient:
-    """Drives the session that represents the primary, for the life of one connection.
+    """Drives the client session that represents the primary, for the life of one connection.
 
-    The session carries no commands.
+    The session exists only for CLIENT LIST and CLIENT KILL. No commands pass through it.
     """
 
     def __init__(self, host: Worker, link: PrimaryLink) -> None:

@@ -1,4 +1,4 @@
-"""Notices a replication stream that has work to do but is not advancing."""
+"""Detects replication stalls: input is pending, but the offset is not advancing."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ class Progress:
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
         self._is_draining = False
-        self._waiting: dict[tuple[str, int], float] = {}  # since when, by reason and offset
+        self._waiting: dict[tuple[str, int], float] = {}  # (reason, offset) -> time first seen
 
     def check(self, status: Status) -> None:
-        """Record since when each replication stage has had pending input at the same offset.
+        """Record when each stage of replication began to wait at its current offset.
 
-        Call it about once a second.
+        The stages are reading the shards' writes, applying the primary's stream, and getting each
+        replica's acknowledgement. Call this about once a second.
         """
         if not self._is_draining:
             self._is_draining = True

@@ -47,7 +47,7 @@ TICK_SECONDS: Final = 0.1
 FLUSH_POLL_SECONDS: Final = 0.005
 TICKS_PER_SECOND: Final = 10
 UNUSED_SECONDS: Final = 10.0
-"""Without a backlog, replicas or a primary for this long, the process is no longer needed."""
+"""The replicator reports itself as unused after this long without a backlog, replica or primary."""
 PING: Final = encode([b"ping"])
 
 _log = logging.getLogger("shardis")
@@ -86,7 +86,7 @@ class Replicator(Worker):
         self.link: PrimaryLink | None = None
         self._primary: orders.Follow | None = None
         self._primary_client: PrimaryClient | None = None
-        self._changing = asyncio.Lock()  # the role, or whether the stream runs
+        self._changing = asyncio.Lock()  # held to change the role, or start or stop the stream
         self.confirmer = Confirmer(
             boot.health.confirmations,
             self.settings,
@@ -97,7 +97,7 @@ class Replicator(Worker):
             is_frozen=lambda: self.waits.is_frozen or self.clients.mode == EXCLUSIVE,
         )
         self.replicas.on_ack = self.confirmer.acknowledged
-        self._recognized: set[int] = set()  # see orders.Recognize
+        self._recognized: set[int] = set()  # replicas' client IDs; see orders.Recognize
         self.confirmer.is_member = self._is_member
         self.confirmer.counts_all = boot.health.has_old_members
         if not self._is_taking_over:
@@ -113,16 +113,16 @@ class Replicator(Worker):
 
     async def _start(self) -> None:
         self.stream.poller = self.confirmer.poller = self.reactor
-        with contextlib.suppress(OSError):  # workers ask the router instead
+        with contextlib.suppress(OSError):  # without this socket, workers ask the router
             await self._serve_status()
         await super()._start()
         if self._is_taking_over:
             await self._take_over()
 
     async def _take_over(self) -> None:
-        """Continue a crashed replicator's replication history from its checkpoint.
+        """Restore a crashed replicator's replication ID, offset and backlog from its checkpoint.
 
-        If any writes are missing, the history ends instead, and replicas need a full sync.
+        If there is no checkpoint or any writes are missing, replicas need a full sync instead.
         """
         saved = None if self.replicas.is_chained else self._checkpoint.load()
         if await self.stream.take_over(saved and saved.cursors) and saved is not None:
@@ -203,7 +203,7 @@ class Replicator(Worker):
                 await self._listen()
             case orders.Resume(replid, offset, database):
                 self.history.adopt(replid, offset, database)
-                if not self.replicas.is_chained:  # the old id holds only up to this offset
+                if not self.replicas.is_chained:  # the saved ID is valid only up to this offset
                     await self._promote()
             case orders.Follow():
                 await self._follow(order)
@@ -268,12 +268,12 @@ class Replicator(Worker):
                 await self.stream.drain()
                 await self.stream.stop()
                 self.waits.fail_all()
-                self.history.database = -1  # a promoted server begins with SELECT
+                self.history.database = -1  # the new primary's stream begins with SELECT
             if primary is None:
                 self.replicas.drop_all()
                 return
             if primary.was_primary and not self.history.resumable:
-                self.history.change_id()  # the link offers this ID, and no primary may accept it
+                self.history.change_id()  # PSYNC will offer this ID, and must be refused
             self._start_link(primary)
 
     async def _promote(self) -> None:
@@ -360,7 +360,7 @@ class Replicator(Worker):
                 if self._is_source:
                     self.history.append(GETACK)
                 while self._is_source and self.stream.running:
-                    # All of them, because the sentinels rank by priority before offset.
+                    # Wait for all replicas, because sentinels rank them by priority before offset.
                     acked = self.waits.count(self.waits.write_offset, fsynced=False)
                     if acked >= replicas:
                         return True
@@ -413,7 +413,7 @@ class Replicator(Worker):
         self._report()
 
     def _ping(self) -> None:
-        if self.clients.mode == EXCLUSIVE:  # the offset stands still during an admin block
+        if self.clients.mode == EXCLUSIVE:  # an EXEC with admin commands needs a fixed offset
             return
         now = time.monotonic()
         if now - self._pinged_at >= self.settings["repl-ping-replica-period"] - TICK_SECONDS:
@@ -437,9 +437,9 @@ class Replicator(Worker):
 
     @property
     def _is_unused(self) -> bool:
-        """Return whether the replicator has been unused for UNUSED_SECONDS.
+        """Whether there has been no backlog, replica or primary for UNUSED_SECONDS.
 
-        Call it at every tick, so that the delay counts from the end of the last use.
+        Read it at every tick, because that is what records the time of the last use.
         """
         has_peers = self.replicas.is_chained or self.replicas.is_busy or self.waits.pending
         has_history = self.history.resumable or self.stream.running

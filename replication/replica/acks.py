@@ -32,15 +32,17 @@ class Acks:
         self._host = host
         self._history = history
         self._connection = connection
-        self._fsynced = -1  # until the synced dataset is in the AOF
-        self._wanted = history.offset  # a full sync is made durable under every policy
+        self._fsynced = -1  # the fsynced offset; -1 until the synced dataset is in the AOF
+        # The offset to fsync up to. A full sync is fsynced under every appendfsync policy.
+        self._wanted = history.offset
         self._sent_ahead = -1
         self._fsync: asyncio.Task[None] | None = None
 
     def send(self, *, periodic: bool = False) -> None:
-        """Acknowledge the applied offset now, and again after any fsync due to `appendfsync`.
+        """Acknowledge the applied offset now, and again after any fsync that appendfsync requires.
 
-        `periodic` marks the timer's call, which also triggers the fsync of `everysec`.
+        `periodic` is True when the link's timer calls this. Only such calls trigger the fsync of
+        `appendfsync everysec`.
         """
         if periodic or self._sent_ahead != self._history.offset:
             self._send()
@@ -53,11 +55,11 @@ class Acks:
             self._fsync = self._host.spawn(self._confirm())
 
     def send_ahead(self, offset: int) -> None:
-        """With min-sync-replicas, acknowledge `offset` before the shard confirms the commands.
+        """With min-sync-replicas, acknowledge `offset` while a shard is still applying up to it.
 
-        That saves the primary's clients two hops. It is safe because later reads are ordered after
-        those commands, and this server reports no position for an election until they have
-        finished.
+        The primary's clients then do not wait for the round trip to the shard. This is safe because
+        later reads are ordered after those commands, and because this server reports no position
+        for an election until they have finished.
         """
         if self._host.settings.get("min-sync-replicas") and self._may_send:
             self._sent_ahead, digits = offset, b"%d" % offset

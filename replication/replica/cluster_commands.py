@@ -1,7 +1,8 @@
 """Handles the cluster commands that Redis 8 and Valkey 9 primaries send to their replicas.
 
-Those that delete slots become SHARDIS.TRIMSLOTS, which runs in every shard. The others are
-*notices*: they change no data, and go to the cluster bus (cluster/bus/commands/replicated.py).
+Commands that delete the keys of slots become SHARDIS.TRIMSLOTS, which runs in every shard. The
+others change no data. They are called *notices*, and are forwarded to the cluster bus
+(cluster/bus/commands/replicated.py).
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from replication.replica.errors import BadData, printable
 
 NAMES: Final = (b"CLUSTER", b"TRIMSLOTS")
 NOTICES: Final = "cluster-notices"
-"""The control message that carries them to the router."""
+"""The name of the control message that carries notices to the router."""
 
 Notice = list[bytes]
-"""The arguments after CLUSTER."""
+"""A replicated CLUSTER command for the cluster bus, as its arguments after CLUSTER."""
 
 
 def translate(args: list[bytes]) -> tuple[list[bytes] | None, Notice | None]:

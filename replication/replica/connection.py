@@ -22,7 +22,7 @@ from sessions.net.tls_context import TlsError, outgoing_context
 
 UNREAD_BYTES_MAX: Final = knob("replica-unread-bytes", 4 << 20, lowest=16 << 10)
 UNSENT_BYTES_MAX: Final = 1 << 20
-"""Beyond this the primary is not reading, and further acknowledgements are dropped."""
+"""With this much unsent output, the primary is not reading, so further output is dropped."""
 LINE_BYTES_MAX: Final = 4096
 LOST: Final = "Connection with master lost."
 TIMEOUTS: Final = {
@@ -36,7 +36,8 @@ TIMEOUTS: Final = {
 class Connection(asyncio.Protocol):
     """A replica's connection to its primary.
 
-    Has one reader. Input that arrived before the connection was lost can still be read.
+    Only one task may read from it at a time. Input that arrived before the connection was lost can
+    still be read.
     """
 
     def __init__(self, status: LinkStatus) -> None:
@@ -44,7 +45,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._chunks: deque[bytes] = deque()
         self._arrived = asyncio.Event()
-        self.on_input: Callable[[], None] = self._arrived.set  # also called for its end
+        self.on_input: Callable[[], None] = self._arrived.set  # also called on close
         self._paused = False
         self._direct_input: DirectInput | None = None
         self._waiting_since: float | None = None
@@ -64,7 +65,7 @@ class Connection(asyncio.Protocol):
                 server_hostname=address[0] if context else None,
                 local_addr=source,
             )
-            # Outside the timeout, which silent nameservers could use up in every attempt.
+            # Resolve outside the timeout, or an unresponsive nameserver could always use it up.
             found = await loop.getaddrinfo(*address, type=socket.SOCK_STREAM)
             *others, last = (_with_scope(entry[4]) for entry in found)
             async with asyncio.timeout(settings["repl-timeout"]):
@@ -135,7 +136,7 @@ class Connection(asyncio.Protocol):
             transport.write(data)
 
     async def read(self) -> bytes:
-        """The next chunk of input. Raises LinkError."""
+        """Wait for the next chunk of input, and return it. Raises LinkError."""
         while not (data := self.take()):
             self._arrived.clear()
             await self._arrived.wait()
@@ -164,7 +165,7 @@ class Connection(asyncio.Protocol):
             self.unread_bytes += len(data)
 
     async def read_line(self) -> bytes:
-        """The next line, skipping the newlines that a busy primary sends. Raises LinkError."""
+        """Return the next line, skipping the primary's keepalive newlines. Raises LinkError."""
         data = b""
         while b"\n" not in data:
             if len(data) > LINE_BYTES_MAX:

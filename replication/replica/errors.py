@@ -1,6 +1,6 @@
 """Defines the errors of a replica's link to its primary: temporary failures, and bad data.
 
-Their messages go to the log and to INFO.
+Their messages appear in the server log and in INFO.
 """
 
 from __future__ import annotations
@@ -26,5 +26,5 @@ class PartlyApplied(BadData):
 
 
 def printable(text: bytes) -> str:
-    """Text from the primary as one bounded line of ASCII."""
+    """Truncate and escape `text` from the primary, so that it is safe to log as one ASCII line."""
     return text[:QUOTED_BYTES_MAX].decode("latin-1").encode("unicode_escape").decode()

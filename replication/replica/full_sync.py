@@ -1,8 +1,8 @@
 """Receives the primary's RDB file and replaces the dataset with it, as `repl-diskless-load` says.
 
-No mode gives up any data before the whole file is known to be good:
+No mode deletes the old data before the whole file has been validated:
 
-    disabled      spool and validate the file, then flush, then load
+    disabled      save the file to disk and validate it, then flush the old data, then load
     swapdb        load from the socket beside the old data. The old data keeps serving reads if
                   its replication ID equals the one that the primary sent for this sync
     on-empty-db   load from the socket if there are no keys, otherwise as `disabled`
@@ -46,7 +46,10 @@ logger = logging.getLogger("shardis")
 
 
 class FullSync:
-    """One attempt at a full sync. Cancelling it leaves either the old dataset or the new one."""
+    """Runs one attempt at a full sync. Cancelling it leaves either the old dataset or the new one.
+
+    `resync` is the primary's reply to PSYNC.
+    """
 
     def __init__(
         self,
@@ -196,7 +199,7 @@ class FullSync:
         placeholder = self._history.replid
         libraries = definitions_in(loading.rdb)
         if any(name == b"slot-import" for name, _ in loading.rdb.aux):
-            path = ""  # a start would refuse to load that file
+            path = ""  # do not keep the file: the server would refuse to load it at startup
         await ask_router(
             self._host, {"op": "resync", "step": "commit", "libraries": libraries, "path": path}
         )

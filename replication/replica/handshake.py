@@ -33,7 +33,7 @@ class Resync(NamedTuple):
     replid: str
     offset: int
     json_rules: int = 0
-    """Those of the primary's own primary, whose stream it passes on."""
+    """If the primary is itself a replica: its own primary's flags from protocol/json_rules."""
 
 
 def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
@@ -65,19 +65,20 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
                 option[0].decode(),
                 printable(reply),
             )
-    # Valkey sends hash field TTLs only to replicas that announce this. Redis rejects the option.
+    # Valkey sends hash field TTLs only to replicas that send a version. Redis rejects the option.
     reply = yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
     if reply.startswith(b"-ERR Unrecognized"):
         return (yield from _json_rules())
-    found = RELAYED_RULES.fullmatch(reply)  # from shardctl migrate
+    found = RELAYED_RULES.fullmatch(reply)  # only shardctl migrate's relay replies like this
     return int(found[1]) & ALL_RULES if found else 0
 
 
 def _json_rules() -> Generator[bytes, bytes, int]:
     """Probe the primary, and return its JSON compatibility flags (protocol/json_rules).
 
-    HELLO shows the RedisJSON version. SHARDIS always fails, which marks the end of HELLO's reply,
-    and its error tells shardis 0.2.0 from Redis. Unlike INFO, neither needs an ACL permission.
+    HELLO shows the RedisJSON version. It is followed by SHARDIS without arguments, which always
+    fails. That error marks the end of HELLO's reply, and its text distinguishes shardis 0.2.0 from
+    Redis. Unlike INFO, neither command needs an ACL permission.
     """
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):

@@ -30,7 +30,11 @@ TICK_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 RECONNECT_SECONDS: Final = 0.1
 FIRST_ACKS_SECONDS: Final = 0.01
-"""After a diskless sync Redis waits for an ACK, but ignores any before its child's exit."""
+"""The first interval between ACKs after a sync, which then doubles.
+
+After a diskless sync, a Redis primary waits for an ACK before it streams writes. It ignores those
+that arrive before its RDB child process has exited.
+"""
 SHARD_RESTARTED: Final = "A shard restarted during the handshake, a full sync is needed"
 
 T = TypeVar("T")
@@ -40,9 +44,11 @@ logger = logging.getLogger("shardis")
 class PrimaryLink:
     """Replicates from the primary at `address`, and reconnects after a failure.
 
-    `on_change` is called when the link's state or the answer to PSYNC FAILOVER changes. As in
-    Redis, a server that `was_primary` offers its own ID in its first PSYNC, even without a backlog.
-    Its new primary then counts the full sync in `sync_partial_err`.
+    With `failover`, the first PSYNC has the FAILOVER option. `on_change` is called when `status`
+    gets a new state or a new port for relayed clients.
+
+    As in Redis, a server that `was_primary` offers its own ID in its first PSYNC, even without a
+    backlog. Its new primary then counts the full sync in `sync_partial_err`.
     """
 
     def __init__(
@@ -65,7 +71,7 @@ class PrimaryLink:
         self._on_change = on_change
         self._relay_id = os.urandom(8).hex()
         self.status = LinkStatus(read_offset=history.offset)
-        self.asleep_until = 0.0  # it does not reconnect during DEBUG SLEEP
+        self.asleep_until = 0.0  # set by DEBUG SLEEP: do not reconnect before this time
         self._connection = Connection(self.status)
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -97,14 +103,18 @@ class PrimaryLink:
         return was_up
 
     async def between_rounds(self) -> None:
-        """Wait until the offset covers all that the shards have applied. Writes must be paused."""
+        """Wait for the batch of commands in flight, so that the offset matches the dataset.
+
+        Writes must be paused, or the next batch could start right away.
+        """
         if self._applier is not None:
             await self._applier.between_rounds()
 
     async def _run(self) -> None:
         status = self.status
         while not status.stopped:
-            # A replica that has just connected counts as good, without having acknowledged.
+            # Do not connect while this server is unhealthy. The primary would count it for
+            # min-replicas-to-write at once, even without an ACK.
             while self._health.fault:  # noqa: ASYNC110
                 await asyncio.sleep(RECONNECT_SECONDS)
             started = time.monotonic()
@@ -164,18 +174,20 @@ class PrimaryLink:
             await self._follow()
         finally:
             connection.close()
-            if self._acks is not None and self._acks.is_ahead:  # the round was refused for now
-                self._history.invalidate()  # or an election would trust this position
+            # Commands that were acknowledged early may not have run, for example on a busy shard.
+            # An election must not trust this replica's position then.
+            if self._acks is not None and self._acks.is_ahead:
+                self._history.invalidate()
             self._applier = self._acks = None
             if self._timer is not None:
                 self._timer.cancel()
 
     async def _seek_admission(self, resync: handshake.Resync | None) -> None:
-        """Ask the router whether this group member may follow the primary. Raises LinkError if not.
+        """Ask the router whether this server may follow the primary. Raises LinkError if not.
 
-        Before PSYNC (`resync` is None), the member also exchanges the shared configuration with its
-        primary. With min-sync-replicas, the router checks that the primary was elected, and is
-        asked again after PSYNC.
+        This applies only with sentinel-group. The call before PSYNC, in which `resync` is None,
+        also exchanges the group's shared configuration with the primary. With min-sync-replicas,
+        the router checks that the primary was elected, both before and after PSYNC.
         """
         host, history = self._host, self._history
         is_due = resync is None or host.settings.get("min-sync-replicas")
@@ -229,7 +241,10 @@ class PrimaryLink:
         await self._applier.run()
 
     def _tick(self, delay: float) -> None:
-        """Check repl-timeout, send the primary a keepalive, and schedule the next tick."""
+        """Check repl-timeout, send the primary a keepalive, and run again in `delay` seconds.
+
+        The delay doubles each time, up to TICK_SECONDS.
+        """
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._host.loop.call_later(delay, self._tick, min(2 * delay, TICK_SECONDS))

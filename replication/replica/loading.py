@@ -1,4 +1,7 @@
-"""Loads the primary's RDB file into the shards' staging areas, then makes it the dataset."""
+"""Loads the primary's RDB file into the shards' staging databases, which clients cannot see.
+
+full_sync.py then has the router swap them in.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +29,10 @@ logger = logging.getLogger("shardis")
 
 
 async def ask_router(host: Host, request: ResyncRequest) -> bool:
-    """Ask the router to run one step of a full sync. Raises LinkError if the step fails.
+    """Ask the router to run the `request`'s step, such as beginning or committing a full sync.
 
-    Return the answer of an "is-empty", "fsync" or "has-aof-error" step.
+    Return the result of an "is-empty", "fsync" or "has-aof-error" step, and True for any other.
+    Raises LinkError if the step fails.
     """
     assert host.control is not None
     try:
@@ -63,9 +67,11 @@ def check_metadata(host: Host, rdb: RdbLoader) -> int:
 
 
 class Loading:
-    """Loads the primary's RDB file into the shards' staging areas. Methods raise LinkError.
+    """Loads the primary's RDB file into the shards' staging databases. Methods raise LinkError.
 
-    Create it after the "begin" step, which freezes the slot map.
+    Create it after the router has run the sync's "begin" step, which keeps slots from moving.
+    `total_bytes` is the file's size for progress reports, or 0 if unknown. `checked` says whether
+    to verify the file's checksum.
     """
 
     def __init__(self, host: Host, total_bytes: int, *, checked: bool) -> None:
@@ -104,7 +110,7 @@ class Loading:
                 reply = await call
             except ShardLost:
                 raise LinkError(INTERRUPTED) from None
-            if reply == b":1\r\n":  # it has paused, to serve its clients
+            if reply == b":1\r\n":  # the shard paused the load to serve its clients; resume it
                 self._stage(shard, b"", is_last=True)
             if reply.startswith(b"-ERR "):
                 raise BadData(printable(reply[5:-2]))

@@ -1,6 +1,6 @@
-"""The SHARDIS.APPLY command, which runs a batch of replicated commands in a shard.
+"""Defines constants for SHARDIS.APPLY, and parses its reply.
 
-Also parses its reply.
+That internal command runs one shard's part of a batch of replicated commands.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from router.worker.transactions.merge import bulk
 from router.worker.transactions.shard_client import ShardLost
 
 APPENDS: Final = -1
-"""In place of a step's command ID: its arguments are a list of (ID, arguments) of appends."""
+"""A pseudo command ID for consecutive time series writes, such as TS.ADD, that run together.
+
+Its args are a list of (command ID, args), one for each write. See steps.py.
+"""
 APPLY: Final = b"SHARDIS.APPLY"
 ORDERED: Final = b"ORDERED"
 """The SHARDIS.APPLY option that returns keyspace events and messages instead of publishing them."""
 APPLIED: Final = b"*3\r\n$0\r\n\r\n*0\r\n*0\r\n"
-"""SHARDIS.APPLY's reply when there are no exports, announcements or failures."""
+"""SHARDIS.APPLY's usual reply, in which all fields of `Outcome` are empty."""
 
 Failures = list[tuple[bytes, bytes]]
 """The name and error of each command that failed."""
@@ -25,9 +28,9 @@ Failures = list[tuple[bytes, bytes]]
 
 class Outcome(NamedTuple):
     exported: bytes
-    """Raw replies."""
+    """The concatenated raw replies of the commands that were marked with the annotation `#>`."""
     announcements: list[tuple[int, bytes]]
-    """A place in the stream, and a part that publishes what happened there."""
+    """With ORDERED: (a command's position in the batch, commands that publish its events)."""
     failures: Failures
 
 

@@ -26,7 +26,7 @@ class Payload:
         self.mark = found[2] or b""
         self.size = self._left = int(found[1] or 0)
         self.done = not self.mark and not self.size
-        self.rest = b""  # once done: what followed the file
+        self.rest = b""  # once `done`: the input that followed the file
 
     def feed(self, data: bytes) -> bytes:
         """Consume input from the primary, and return the bytes now known to be RDB data.

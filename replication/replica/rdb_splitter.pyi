@@ -11,7 +11,10 @@ class Output: ...
 
 @final
 class RdbSplitter(RdbLoader):
-    """Validates an RDB file as it arrives or, given slot ranges, divides it among the shards."""
+    """Validates an RDB file as it arrives or, given slot `ranges`, divides it among the shards.
+
+    `checked` says whether to verify the file's checksum.
+    """
 
     def __init__(
         self, databases: int, ranges: Iterable[tuple[int, int, int]] = (), *, checked: bool = True

@@ -6,7 +6,7 @@ class Part: ...
 
 @final
 class Round:
-    """Consecutive commands of the primary's stream, divided among the shards; see round.pxd."""
+    """A batch of consecutive commands from the primary, divided among the shards; see round.pxd."""
 
     raw: bytes
     length: int

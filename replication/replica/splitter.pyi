@@ -7,7 +7,7 @@ from sessions.stats.feed import Feed
 
 @final
 class Splitter:
-    """Cuts the primary's stream into rounds; see splitter.pyx."""
+    """Splits the primary's stream into batches of commands, called rounds; see splitter.pyx."""
 
     old_json_rules: int
     def __init__(self, routing: Routing, database: int, round_bytes: int = ...) -> None: ...

@@ -1,6 +1,7 @@
-"""Runs a replicated command by itself, as a separate step in the middle of a batch.
+"""Runs a replicated command that cannot be split into independent commands for each shard.
 
-The batch has already locked all shards.
+Such a command is called a *step*. It runs by itself in the middle of a batch of replicated
+commands. The batch has already locked all shards.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
 
 BEFORE_ANY_EXPIRY_MS: Final = 1
-"""The clock of a step. Only the primary decides when a key has expired."""
+"""The clock while a step runs, so that no key expires. Only the primary may expire keys."""
 
 
 async def run_step(shards: Shards, database: int, id: int, args: list[Any]) -> Outcome:
@@ -33,7 +34,7 @@ async def run_step(shards: Shards, database: int, id: int, args: list[Any]) -> O
     try:
         reply = await run(shards, command, args)
     finally:
-        shards.context.copy_budget.release(shards.transaction)  # the round only releases the locks
+        shards.context.copy_budget.release(shards.transaction)  # the batch releases only the locks
     return Outcome(b"", [], [(command.name.encode(), reply[1:-2])] if is_error(reply) else [])
 
 
@@ -57,7 +58,7 @@ async def run_as_on_primary(shards: Shards, command: Command, args: list[bytes])
 async def run_beside_source(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """Run a command such as SORT BY on the shard of its source key, and return the raw reply.
 
-    Keys that its patterns refer to are copied from other shards as the command asks for them.
+    Keys that the command's patterns refer to are copied from other shards on demand.
     """
     first, *others = shards.positions(command, args)
     source, home = args[first], shards.of(args[first])
@@ -81,7 +82,7 @@ async def run_beside_source(shards: Shards, command: Command, args: list[bytes])
 
 
 async def evaluate(shards: Shards, parts: dict[int, list[list[bytes]]]) -> list[bytes]:
-    """Run the commands in `parts` on their shards, and return all raw replies in order.
+    """Run the commands that `parts` lists for each shard, and return all raw replies in order.
 
     The commands also see expired keys, because only the primary decides when a key expires.
     """

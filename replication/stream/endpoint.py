@@ -18,8 +18,8 @@ WAKEUPS_AT_ONCE: Final = 4096
 
 class SnapshotReply(TypedDict):
     error: str
-    directory: str  # for the temporary file
-    checked: bool  # rdbchecksum
+    directory: str  # where to write the temporary RDB file, unless the sync is diskless
+    checked: bool  # whether rdbchecksum is on
     sizes: list[list[tuple[int, int, int]]]  # by shard: (database, keys, keys with a TTL)
 
 
@@ -33,7 +33,7 @@ def record_from_boot(directory: str) -> None:
 
 
 def listen(path: Path) -> socket.socket:
-    """A non-blocking listener that atomically replaces whatever is at `path`. Raises OSError."""
+    """Listen on a non-blocking Unix socket that atomically replaces `path`. Raises OSError."""
     listener = socket.socket(socket.AF_UNIX)
     temporary = path.with_name("new")
     try:

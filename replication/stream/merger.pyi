@@ -6,32 +6,42 @@ class StreamBroken(Exception): ...
 
 @final
 class Merger:
-    """Merges the shards' rings into one replication stream."""
+    """Merges the writes in the shards' ring buffers into one replication stream.
+
+    Each write has a stamp, which is its position in the order that all shards share.
+    """
 
     def __init__(self, queue_bytes_max: int = ...) -> None: ...
     def add(self, ring: Ring) -> None:
-        """Read this ring too, until it is closed and empty."""
+        """Add a shard's ring buffer, which is then read until it is closed and empty."""
 
     def merge(self, limit: int, defers: bool = False) -> bytes:
-        """The next commands, stamped `limit` at most. O(bytes). Raises StreamBroken."""
+        """Return the next commands with stamps up to `limit`. O(bytes). Raises StreamBroken.
+
+        Merging stops at a cross-shard transaction that still lacks some shard's writes. With
+        `defers`, it skips that transaction instead, and emits it once it is complete.
+        """
 
     def cursors(self) -> tuple[dict[int, int], dict[int, tuple[int, bool]]] | None:
         """Return the state for `rewind`, or None while a transaction is deferred. O(rings)
 
-        The first dict has each ring's merged position, by ring ID. The second covers transactions
-        with frames on both sides of those positions: how many frames precede them, and whether it
-        was sent.
+        The first dict maps each ring's ID to the number of its bytes that have been merged. The
+        second has the cross-shard transactions with records both before and after those positions.
+        It maps each one's number to (records before the positions, whether it has been emitted).
         """
 
     def rewind(self, rings: dict[int, int], split: dict[int, tuple[int, bool]]) -> None:
-        """Resume where another merger of the same rings stopped. Call before the first merge."""
+        """Resume from the `cursors` of an earlier merger of the same ring buffers.
+
+        Call this before the first `merge`.
+        """
 
     def reselect(self) -> None:
         """Put a SELECT before the next command."""
 
     @property
     def merged(self) -> int:
-        """The last merge left no published record with this stamp or a lower one."""
+        """The stamp up to which the last `merge` emitted every write that shards had published."""
 
     @property
     def blocked_on(self) -> int:
@@ -39,6 +49,6 @@ class Merger:
 
     @property
     def idle(self) -> bool:
-        """Whether the last merge found nothing new and left nothing behind."""
+        """Whether the last `merge` read no new data, and left no writes queued."""
 
     def check(self) -> None: ...

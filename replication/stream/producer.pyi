@@ -6,7 +6,11 @@ from shards.keyspace.keyspace import Keyspace
 
 @final
 class Producer:
-    """Writes a shard's records to its ring."""
+    """Writes a shard's replication records to its shared ring buffer.
+
+    Records that do not fit are spilled to private memory, up to `spill_bytes_max`. Beyond that they
+    are discarded, which breaks the replication stream.
+    """
 
     def __init__(self, ring: Ring, spill_bytes_max: int = ...) -> None: ...
     def attach(self, keyspace: Keyspace, *, published: bool) -> None:
@@ -14,10 +18,10 @@ class Producer:
 
     def detach(self) -> None: ...
     def count_in(self, board: Confirmations) -> None:
-        """Count each record there, after it is published."""
+        """Count each record in `board` after publishing it, for min-sync-replicas."""
 
     def wake_through(self, fd: int) -> None:
-        """Wake the replicator by writing to this socket. The caller still owns it."""
+        """Use socket `fd` to wake the replicator, or none if -1. The caller still owns `fd`."""
 
     def add(
         self, stamp: int, transaction: int, database: int, last_database: int, data: bytes
@@ -25,9 +29,9 @@ class Producer:
         """Publish a record that does not come from a keyspace. O(bytes)"""
 
     def flush(self) -> bool:
-        """Move spilled bytes into the ring. Return whether none are left."""
+        """Move spilled bytes into the ring buffer, and return whether all of them fit."""
 
     def close(self) -> None:
-        """Detach, and mark the ring as closed unless records are missing from it."""
+        """Stop recording, and mark the ring buffer as closed unless it is missing records."""
 
     def check(self) -> None: ...

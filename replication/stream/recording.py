@@ -30,7 +30,8 @@ EXIT_POLL_SECONDS: Final = 0.001
 class Recording:
     """Records a shard's writes in a shared ring buffer, which the replicator reads.
 
-    `published` says whether PUBLISH is replicated too.
+    `published` says whether PUBLISH is replicated too. `board` is the shared memory in which writes
+    are counted for min-sync-replicas.
     """
 
     def __init__(
@@ -57,11 +58,11 @@ class Recording:
         """Start recording changes, now that the shard has loaded its data."""
         self._loaded = True
         self.follow()
-        self._board.note_uncounted()  # the replicator may refuse this shard's ring
+        self._board.note_uncounted()  # the replicator may refuse the ring, and so miss writes
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Stop recording writes within the block, for a replay that the replicas already have."""
+        """Stop recording within the block, to replay AOF writes that the replicas already have."""
         self._suspended = True
         if self._producer is not None:
             self._producer.detach()
@@ -73,9 +74,9 @@ class Recording:
                 self._producer.attach(self._keyspace, published=self._published)
 
     def follow(self) -> None:
-        """Start recording, and connect to the replicator, if the stream is on. Raises OSError."""
+        """Start recording and connect to the replicator, if replication is on. Raises OSError."""
         if self._connection is not None:
-            self._on_readable()  # it may belong to a stream that has ended
+            self._on_readable()  # detect a connection that the replicator has closed
         if self._connection is not None or not self._loaded or not self._path.exists():
             return
         producer = self._producer or self._attach()
@@ -138,7 +139,7 @@ class Recording:
             self._replicator_left()
 
     def _replicator_left(self) -> None:
-        if self._ring is not None and self._ring.kept:  # see replication/checkpoint
+        if self._ring is not None and self._ring.kept:  # see replication/checkpoint.pyx
             self._disconnect()
         else:
             self.stop()

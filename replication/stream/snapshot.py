@@ -28,7 +28,7 @@ from replication.stream.endpoint import SnapshotReply
 CHUNK_BYTES: Final = knob("sync-chunk-bytes", 256 << 10, lowest=512)
 QUEUED_CHUNKS_MAX: Final = 8
 SPOOL_BYTES: Final = knob("sync-spool-bytes", 1 << 20, lowest=1024)
-"""Written to the temporary file, or read from it, at a time."""
+"""The size of each write to and read from the temporary RDB file."""
 FRAME: Final = Struct("=QQ")
 SELECTDB: Final = b"\xfe"
 RESIZEDB: Final = b"\xfb"
@@ -44,7 +44,7 @@ class Rdb:
     """An RDB file as a stream of chunks. It can be iterated once, and may raise SyncError."""
 
     chunks: AsyncIterator[bytes]
-    size: int | None = None  # unknown if it is diskless
+    size: int | None = None  # in bytes; None for a diskless sync
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self.chunks
@@ -54,7 +54,8 @@ class Rdb:
 async def receive(listener: socket.socket, reply: SnapshotReply) -> AsyncIterator[Rdb]:
     """Accept every shard's snapshot on `listener`, and yield them merged into one RDB stream.
 
-    All shards must already have connected. Raises OSError, SyncError.
+    `reply` is the router's reply to the snapshot request. All shards must already have connected.
+    Raises OSError, SyncError.
     """
     queue: asyncio.Queue[bytes | SyncError | None] = asyncio.Queue(QUEUED_CHUNKS_MAX)
     turn = asyncio.Lock()
@@ -95,8 +96,8 @@ async def _forward(
 ) -> None:
     """Put one shard's snapshot chunks on `queue`, followed by None or a SyncError.
 
-    The `turn` lock keeps other shards' chunks out of the middle of a value. After a failure inside
-    a value, it stays held.
+    All shards share the `turn` lock, which keeps their chunks out of the middle of each other's
+    values. If the snapshot fails inside a value, the lock is never released.
     """
     ending = None
     try:

@@ -20,17 +20,17 @@ from replication.stream.snapshot import Rdb, SyncError, receive, spool
 from sessions.net.poller import Poller
 
 OnCut = Callable[[], Awaitable[tuple[str, int, int]]]
-"""Yields the replication id, offset and selected database that a snapshot corresponds to."""
+"""A callback that returns the replication ID, offset and selected database at a snapshot point."""
 Cursors = tuple[dict[int, int], dict[int, tuple[int, bool]]]
-"""The state of a merger: each ring's merged bytes by inode, and the split transactions."""
+"""How far the shards' ring buffers have been merged into the stream; see `Merger.cursors`."""
 
 
 class Stream:
-    """The merged stream of all shards' writes.
+    """The replication stream, merged from all shards' writes.
 
-    `emit` gets whole commands and transactions. `ask` sends a request to the router.
-
-    If records are lost, the stream stops and calls `broken` with the reason.
+    `emit` is called with the stream's data, always in whole commands and transactions. `ask` sends
+    a request to the router. If any writes are lost, the stream stops and calls `broken` with the
+    reason.
     """
 
     def __init__(
@@ -49,9 +49,9 @@ class Stream:
         self._broken = broken
         self._ask = ask
         self.collector: Collector | None = None
-        self.poller: Poller | None = None  # gets the shards' wake-ups sooner than the loop
+        self.poller: Poller | None = None  # gets the shards' wake-ups sooner than the event loop
         self._is_urgent = self._outlasts_shards = False
-        self.cursors: Cursors | None = None  # after all that has been emitted, while it is urgent
+        self.cursors: Cursors | None = None  # matches what was emitted; see `set_urgent`
         self.on_cursors: Callable[[], None] = lambda: None  # called when `cursors` changes
         self._on_poll: Callable[[], None] | None = None
         self._snapshot_names = (f"rdb.{boot.epoch}.{number}" for number in itertools.count())
@@ -63,7 +63,7 @@ class Stream:
 
     @property
     def has_gap(self) -> bool:
-        """Whether the stream lacks writes, because a crashed shard's successor is not recorded."""
+        """Whether a shard has crashed, so that the stream lacks the writes of its replacement."""
         return self.collector is not None and self.collector.has_gap
 
     async def start(self) -> None:
@@ -81,8 +81,8 @@ class Stream:
     async def take_over(self, cursors: Cursors | None) -> bool:
         """Take over the shards' ring buffers from a crashed replicator, at its saved `cursors`.
 
-        On success, return True: nothing is emitted until `resume`. Otherwise, or if `cursors` is
-        None, return False and make the shards discard their buffers.
+        Return True on success; nothing is then emitted until `resume` is called. If that fails or
+        `cursors` is None, make the shards discard their buffers and return False.
         """
         with contextlib.suppress(OSError, ControlFailure):
             if cursors is not None and await self._rewind(cursors):
@@ -93,7 +93,7 @@ class Stream:
         return False
 
     async def _rewind(self, cursors: Cursors) -> bool:
-        self._is_urgent = True  # as in the predecessor, so that turning it off drops the cursors
+        self._is_urgent = True  # as before the crash, so that turning it off drops the cursors
         collector = self._open()
         collector.is_suspended = True
         await self._ask({"op": "stream-switch", "on": True})
@@ -101,7 +101,8 @@ class Stream:
         if collector.closed or rings.keys() != cursors[0].keys():
             return False
         collector.merger.rewind(*cursors)
-        # After this round trip, a write that has overlapped with the copy is visible.
+        # A shard may have been overwriting its ring while `rewind` copied from it. After this round
+        # trip, `still_has` detects that.
         await self._ask({"op": "stream-switch", "on": True})
         is_intact = all(rings[id].still_has(position) for id, position in cursors[0].items())
         self.cursors = cursors
@@ -134,7 +135,7 @@ class Stream:
             self.on_cursors()
 
     async def stop(self) -> None:
-        """Stop recording, and discard what has not been emitted."""
+        """Make the shards stop recording writes, and discard those that have not been emitted."""
         self._close()
         path = stream_path(self._directory)
         from_boot = path.is_file()
@@ -143,7 +144,7 @@ class Stream:
             await self._ask({"op": "stream-switch", "on": False})
 
     def after_drain(self, callback: Callable[[], None]) -> None:
-        """Call back when every write so far has been emitted, or the stream has stopped."""
+        """Call `callback` once every write so far has been emitted, or the stream has stopped."""
         if self.collector is None:
             callback()
         else:
@@ -174,8 +175,8 @@ class Stream:
         """Configure how the stream handles stalls and crashes.
 
         With `is_urgent`, a stalled shard delays the other shards' writes only briefly, and the
-        stream can survive a crash of this process. With `outlasts_shards`, a shard's crash breaks
-        the stream only after some seconds.
+        stream can survive a crash of this process. With `outlasts_shards`, the stream continues for
+        some seconds after a shard crashes, so that the replicas get the remaining writes.
         """
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):
             return
@@ -201,7 +202,7 @@ class Stream:
         if self.collector is None:
             return
         self.collector.shards = shards
-        if not (self.has_gap or stream_path(self._directory).exists()):  # a new shard needs it
+        if not (self.has_gap or stream_path(self._directory).exists()):  # new shards need it
             self._break("the socket of the replication stream was deleted")
 
     def _close(self) -> None:
@@ -220,11 +221,14 @@ class Stream:
     ) -> AsyncIterator[Rdb]:
         """Snapshot all shards, and yield the result as one RDB stream. Raises SyncError.
 
-        Leaving the block aborts the snapshot. `on_cut` is called while the shards are paused, after
-        every write in the snapshot has been emitted. With `record`, the replication stream starts
-        at that point if it is off.
+        Unless `diskless`, the RDB is first written to a temporary file. With `only_functions`, it
+        has the function libraries but no keys. Leaving the block aborts the snapshot.
+
+        `on_cut` is called at the snapshot point: the shards are paused, and every write in the
+        snapshot has been emitted. With `record`, the replication stream starts at that point if it
+        is off.
         """
-        await self.drain()  # so that little is left to wait for while the shards are held
+        await self.drain()  # so that little is left to drain while the shards are paused
         path = Path(self._directory, next(self._snapshot_names))
         request = SnapshotRequest(
             op="stream-snapshot",
@@ -241,7 +245,8 @@ class Stream:
                 listener = stack.enter_context(listen(path))
                 reply: SnapshotReply = await self._ask(request)
                 if reply["error"]:
-                    if request["starts_stream"] and self.running:  # perhaps after the hold ended
+                    # The stream may have started after the shards resumed, and so lack writes.
+                    if request["starts_stream"] and self.running:
                         self._break(reply["error"])
                     raise SyncError(reply["error"])
                 rdb = await stack.enter_async_context(receive(listener, reply))
@@ -252,10 +257,10 @@ class Stream:
             yield rdb
 
     async def cut(self, path: str) -> tuple[str, int, int] | None:
-        """Tell the snapshot whose socket is `path` that the router has paused all shards.
+        """Handle the router's notice that all shards are paused at a snapshot point.
 
-        Return the (replication ID, offset, database) of that moment, or None if the snapshot is
-        unknown or has failed.
+        `path` is the snapshot's socket, and identifies it. Return the (replication ID, offset,
+        database) of that point, or None if the snapshot is unknown or has failed.
         """
         try:
             return await self._cuts[path]() if path in self._cuts else None
