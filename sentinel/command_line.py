@@ -1,4 +1,4 @@
-"""The command line of shardis-sentinel and of shardis-server --sentinel."""
+"""Parses the command line of shardis-sentinel and of shardis-server --sentinel."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ Examples:
 
 
 def read_command_line(arguments: Sequence[str]) -> tuple[str, str]:
-    """Return the config file's path, and the options as config lines. Raises Finished."""
+    """Return the config file's path, and the command line options as config file lines.
+
+    Raises Finished for --help, --version and usage errors.
+    """
     words = [
         word
         for at, word in enumerate(arguments)

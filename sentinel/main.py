@@ -1,4 +1,4 @@
-"""The sentinel process: start-up, the tick loop and shutdown."""
+"""Runs the sentinel process: start-up, the periodic timer loop and shutdown."""
 
 from __future__ import annotations
 

@@ -18,7 +18,10 @@ EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
 def _adapted(command: Command) -> Callable[..., Any] | None:
-    """Return a command's handler, wrapping an admin handler to use the sentinel's components."""
+    """Return a server command's handler, in a form that the sentinel can call.
+
+    An admin handler takes router components as parameters, so it is wrapped to get the sentinel's.
+    """
     if (handler := command.handler) is None or command.place is not Place.ADMIN:
         return handler
     return lambda service, caller, args, reply: handler(

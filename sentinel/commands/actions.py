@@ -1,4 +1,4 @@
-"""Sentinel commands that change the monitored primaries, vote, accept hellos or fail over."""
+"""Implements the commands that change the monitored primaries, vote, accept hellos or fail over."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SENTINEL SET, CONFIG, DEBUG and FLUSHCONFIG."""
+"""Implements SENTINEL SET, CONFIG, DEBUG and FLUSHCONFIG."""
 
 from __future__ import annotations
 

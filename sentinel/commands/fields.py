@@ -8,7 +8,7 @@ from sentinel.core.state import State
 
 
 def fields_of(state: State, group: Group, node: Node) -> dict[str, object]:
-    """Return the fields that describe a node. Those that do not apply are None."""
+    """Return the fields that describe a server or sentinel. Fields that do not apply are None."""
     now, endpoint, policy = state.now, node.endpoint, group.policy
     is_primary = node is group.primary
 

@@ -1,4 +1,4 @@
-"""INFO on a sentinel."""
+"""Implements INFO on a sentinel."""
 
 from __future__ import annotations
 

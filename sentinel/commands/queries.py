@@ -1,4 +1,4 @@
-"""The SENTINEL subcommands that change nothing."""
+"""Implements the SENTINEL subcommands that only read state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handlers for the server commands that behave differently on a sentinel."""
+"""Implements HELLO, ROLE, ACL LOG and SHUTDOWN, which behave differently on a sentinel."""
 
 from __future__ import annotations
 

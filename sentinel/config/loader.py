@@ -1,4 +1,4 @@
-"""Reads sentinel.conf: the server's directives, plus the `sentinel` lines."""
+"""Reads sentinel.conf, which has shardis-server's directives plus the `sentinel ...` lines."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class SentinelConfig(Config):
                     reason := self._failure.reasons.get(len(self.statements) - 1)
                 ):
                     raise ValueRefused(reason)
-            case ["tls-replication" | "tls-cluster" as name, value]:  # the server rejects these
+            case ["tls-replication" | "tls-cluster" as name, value]:
                 self.values[name] = BY_NAME[name].kind.parse([value], None)
             case _:
                 super()._load_words(words)
@@ -41,7 +41,7 @@ def load(state: State, path: str, overrides: str = "") -> Config:
     """
     path, directory = os.path.realpath(path), os.getcwd()
     text = f"{read_text(path)}\n{overrides}"
-    # The server's reader skips whatever follows a NUL. Here that could be a vote.
+    # The config reader ignores the rest of a line after a NUL, which here could lose a saved vote.
     before, nul, _ = Path(path).read_bytes().partition(b"\0")
     if nul:
         line = before.count(b"\n") + 1
@@ -50,10 +50,10 @@ def load(state: State, path: str, overrides: str = "") -> Config:
     try:
         try:
             config.load(text)
-        finally:  # bad statements are reported along with bad directives
+        finally:  # report bad `sentinel` lines along with other bad directives
             restore(state, config.statements)
     except StatementError as failure:
-        # Statements are applied out of order. Read again to report their line numbers.
+        # `sentinel` lines are applied out of order. Parse again to get the errors' line numbers.
         os.chdir(directory)
         SentinelConfig(path, failure).load(text)
         raise ConfigError(str(failure)) from None

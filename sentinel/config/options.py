@@ -1,4 +1,4 @@
-"""The options shared by sentinel.conf, SENTINEL SET and SENTINEL CONFIG, with their parsers."""
+"""Defines and parses the options of sentinel.conf, SENTINEL SET and SENTINEL CONFIG."""
 
 from __future__ import annotations
 
@@ -89,10 +89,10 @@ GROUP_IN_FILE: Final[dict[str, Parser]] = {
     **SCRIPTS,
 }
 ALIASES: Final = {"primary-reboot-down-after-period": "master-reboot-down-after-period"}
-"""Valkey's option names. Valkey also reads the older names, so we write those."""
+"""Maps Valkey's option names to Redis's. Rewrites use Redis's names, which Valkey also reads."""
 GROUP_AT_RUNTIME: Final[dict[str, Parser]] = {**GROUP_IN_FILE, "quorum": parse_quorum}
 
 
 def canonical(option: str) -> str:
-    """An option's name in lower case, with aliases resolved."""
+    """Return an option's name in lower case, with aliases resolved."""
     return ALIASES.get(option.lower(), option.lower())

@@ -1,6 +1,6 @@
 """Converts between a sentinel's state and the `sentinel ...` lines of its config file.
 
-A line is represented by its words after `sentinel`.
+Each line is represented as the list of its arguments, without the leading `sentinel`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ NAMES: Final = {
 
 class Statement(NamedTuple):
     words: list[str]
-    is_default: bool = False  # written only if the file already has such a line
+    is_default: bool = False  # if True, it is written only to update an existing line
 
 
 class StatementError(Exception):
@@ -49,7 +49,7 @@ def restore(state: State, lines: Sequence[Sequence[str]]) -> None:
         return 0 if name == "myid" or name in options.GLOBAL_IN_FILE else 1 + (name != "monitor")
 
     reasons: dict[int, str] = {}
-    failed_groups: set[str] = set()  # their other lines are not at fault
+    failed_groups: set[str] = set()  # names with a bad `monitor` line; report only that line
     for index in sorted(range(len(lines)), key=phase):
         option, *values = lines[index]
         try:
@@ -69,7 +69,7 @@ def dump(state: State) -> Iterator[Statement]:
     def place(address: Address) -> tuple[str, str]:
         if state.settings.resolve_hostnames:
             return state.words(address)
-        return address.ip or address.host, str(address.port)  # a hostname would not load
+        return address.ip or address.host, str(address.port)  # a hostname would fail to load
 
     yield Statement(["myid", state.id])
     yield Statement(["current-epoch", str(state.epoch)])

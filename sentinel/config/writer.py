@@ -23,10 +23,9 @@ Directives = Mapping[str, Sequence[str]]
 class ConfigWriter:
     """Saves the sentinel's state to its config file.
 
-    `directives` returns the lines of the server directives that can change at run time.
-
-    These are written only once they have changed: a needless `user default` line would override
-    a `requirepass` that is added or edited later.
+    `directives` returns the current config lines, by name, of the other directives that can change
+    at run time, such as `user`. Those lines are written only after they have changed. Otherwise a
+    needless `user default` line would override a `requirepass` that is added or edited later.
     """
 
     def __init__(self, path: str, directives: Callable[[], Directives]) -> None:
@@ -47,7 +46,11 @@ class ConfigWriter:
 
 
 def merge(old: str, statements: Iterable[Statement], directives: Directives) -> str:
-    """Return the old file's text, updated with these statements and directives. O(lines)"""
+    """Return the config text `old`, updated with `statements` and `directives`. O(lines)
+
+    `statements` replace all `sentinel` lines. `directives` has the new lines of any other
+    directives that have changed, by name.
+    """
     new: dict[tuple[str, ...], deque[tuple[str, bool]]] = defaultdict(deque)
     for name, replacements in directives.items():
         new[name,].extend((line, False) for line in replacements)

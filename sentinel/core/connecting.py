@@ -1,4 +1,4 @@
-"""Keeps a sentinel's connections up: reconnects, sends handshakes and drops half-open ones."""
+"""Maintains a sentinel's connections: reconnects, authenticates, and closes unresponsive ones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from sentinel.core.model import Group, Node, Peer, Server
 from sentinel.core.state import State
 
 MISSED_HELLOS_MAX: Final = 3
-"""A subscription receives at least our own hellos, so silence means that it is broken."""
+"""A pub/sub connection is reopened after this many hello periods without a message.
+
+It should receive at least our own hellos, so silence means that it is broken.
+"""
 
 
 def maintain(state: State, group: Group, node: Node) -> None:
@@ -46,8 +49,8 @@ def _open_commands(state: State, group: Group, node: Node) -> None:
         return
 
     def verify(reply: Value) -> None:
-        # If another sentinel, or this one, has inherited the address, its vote would count twice.
-        # Sentinels before 6.2 lack MYID and are trusted.
+        # Another sentinel, or this one, may have taken over the peer's address. Its vote would then
+        # count twice. Sentinels before 6.2 lack MYID and are trusted.
         endpoint.is_misaddressed = isinstance(reply, str) and reply != endpoint.run_id
 
     node.link.send(["SENTINEL", "myid"], verify)
@@ -61,7 +64,7 @@ def _subscribe(state: State, group: Group, server: Server) -> None:
             case ["message", _, str(text)]:
                 gossip.receive(state, text)
             case ErrorReply(text):
-                if not text.startswith("NOAUTH"):  # the command link reports that
+                if not text.startswith("NOAUTH"):  # the command connection logs NOAUTH
                     log_error(state, group, server, "SUBSCRIBE", value)
                 link.close()
 
@@ -81,7 +84,7 @@ def _log_in(state: State, group: Group, node: Node, link: Link, purpose: str) ->
 
     def on_auth(reply: Value) -> None:
         if isinstance(reply, ErrorReply):
-            # Only the code: an "unknown command" error would echo the password.
+            # Log only the error code: an "unknown command" error would echo the password.
             log_error(state, group, node, "AUTH", ErrorReply(reply.text.partition(" ")[0]))
 
     if password:

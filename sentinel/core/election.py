@@ -46,10 +46,11 @@ def announce_vote(state: State, group: Group) -> None:
 
 
 def answer(state: State, host: str, port: int, wanted: Vote) -> tuple[int, str, int]:
-    """Answer IS-MASTER-DOWN-BY-ADDR, first casting the `wanted` vote if possible.
+    """Answer SENTINEL IS-MASTER-DOWN-BY-ADDR about the primary at `host` and `port`.
 
-    Return (1 if the primary is down else 0, leader, epoch). The leader and epoch are those of our
-    latest vote, or "*" and 0 if no vote was requested or the primary is unknown.
+    First cast the `wanted` vote if possible, unless its leader is "*". Return (1 if the primary is
+    down else 0, leader, epoch). The leader and epoch are those of our latest vote, or "*" and 0 if
+    no vote was requested or the primary is unknown.
     """
     address = state.address(host, port)
     for group in state.groups.values():

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias
 
 NEVER: Final = -(2**80)
-"""A time further in the past than any configurable period."""
+"""The time of an event that has never happened. Every configurable period has elapsed since."""
 
 
 @dataclass(frozen=True, slots=True)

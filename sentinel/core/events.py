@@ -36,7 +36,7 @@ def emit(state: State, event: str, text: str, group: Group | None = None) -> Non
 def notify(
     state: State, group: Group, event: str, node: Node | None = None, detail: str = ""
 ) -> None:
-    """Emit an event about a node, by default the primary."""
+    """Emit an event about `node`, by default the primary. `detail` is appended to its text."""
     text = describe(state, group, node or group.primary)
     emit(state, event, f"{text} {detail}" if detail else text, group)
 

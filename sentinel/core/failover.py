@@ -1,10 +1,10 @@
 """Runs a failover on the sentinel that was elected to lead it.
 
-    ELECTION -> SELECTION -> PROMOTION -> RECONFIGURATION -> switch
+    ELECTION -> SELECTION -> PROMOTION -> RECONFIGURATION -> +switch-master
 
-The commit point is the chosen replica reporting the primary role. Before it, a timeout aborts the
-attempt. After it, the new configuration is saved and advertised, and any sentinel can finish the
-work through `roles.repair`.
+The failover commits when the chosen replica reports that it is a primary. Until then, a timeout
+aborts the attempt. Afterwards, the new configuration is saved and advertised, and any sentinel can
+finish the work through `roles.repair`.
 
 With min-sync-replicas, fencing.py runs the SELECTION and PROMOTION steps.
 """
@@ -35,18 +35,20 @@ def is_due(state: State, group: Group) -> bool:
     if fencing.applies(state, group):
         if not fencing.can_succeed(state, group):
             return False
-        # The last leader may have died with the members stopped. Superseding it is always safe.
-        # The delay doubles with each attempt, so that a slow election can finish.
+        # Retry early, because the last leader may have died and left the servers stopped. A new
+        # election is always safe. The delay doubles with each attempt, so a slow one can finish.
         delay = min(delay, max(fencing.ELECTION_MS, group.attempted_at - group.odown_since))
     return state.now - group.attempted_at >= delay
 
 
 def start(state: State, group: Group, *, forced: bool, coordinated: bool = False) -> bool:
-    """Start a failover attempt by voting for ourselves in the next epoch.
+    """Start a failover by voting for ourselves in the next epoch. Return False if saving fails.
 
-    Return False if the vote cannot be saved. A `forced` failover needs no other votes, except with
-    min-sync-replicas, where a restarted server learns from the votes which epoch it has promised. A
-    `coordinated` failover hands over the primary role without losing writes.
+    A `forced` failover needs no votes from other sentinels. A `coordinated` failover hands over the
+    primary role without losing writes.
+
+    With min-sync-replicas, a forced failover becomes a coordinated one, and so needs votes. A
+    restarted server relies on those votes to learn which elections it may have taken part in.
     """
     if fenced := fencing.applies(state, group):
         forced, coordinated = False, coordinated or forced
@@ -106,9 +108,11 @@ def _select(state: State, group: Group, failover: Failover) -> None:
 
 
 def _has_resumed(state: State, group: Group) -> bool:
-    """Whether a restarted primary has found no eligible replica, and is taking writes again.
+    """Return whether the primary has restarted and taken its role back, so no failover is needed.
 
-    Its replicas become eligible as they sync, possibly before it has answered our next PING.
+    A primary with sentinel-group does that if none of its replicas is eligible for promotion. The
+    replicas then become eligible as they sync, possibly before the primary has answered our next
+    PING.
     """
     primary = group.primary
     if not primary.asks_sentinels:
@@ -138,10 +142,10 @@ def _promote(state: State, group: Group, failover: Failover) -> None:
     elif handover.has_failed(group, failover):
         _abort(state, group, "refused")
     elif chosen.reported_at < chosen.link.dialed_at:
-        return  # it may have restarted without its data
+        return  # wait for a fresh INFO: the replica may have restarted without its data
     elif failover.coordinated:
         handover.request(state, group, failover, chosen)
-    # Once per connection: the command may have been lost with the previous one.
+    # Send REPLICAOF NO ONE once per connection: it may have been lost with the previous one.
     elif ordered_at < chosen.link.dialed_at and roles.assign(state, group, chosen, None):
         failover.ordered_at[chosen] = state.now
         notify(state, group, "+failover-state-wait-promotion", chosen)
@@ -173,11 +177,11 @@ def _promote_fenced(state: State, group: Group, failover: Failover) -> None:
             log_error(state, group, chosen, "SHARDIS ELECT", reply)
             _abort(state, group, "refused")
             return
-        # It may have counted as down, because it answered PING with an error until now.
+        # The new primary may be in SDOWN, because it answered PING with an error until now.
         chosen.role, chosen.role_since, chosen.ballot = "master", state.now, None
         chosen.down_since = chosen.endpoint.waiting_since = None
         _commit(state, group, failover, chosen)
-        # The members are all stopped, so parallel-syncs would only prolong the pause.
+        # Ignore parallel-syncs: all servers are stopped, so it would only prolong the outage.
         for server in group.servers:
             is_other = server.ballot is not None and not roles.is_alias(server, chosen)
             if is_other and roles.assign(state, group, server, chosen):
@@ -226,7 +230,7 @@ def _reconfigure(state: State, group: Group, failover: Failover) -> None:
             syncs[replica], failover.ordered_at[replica] = Sync.SENT, state.now
             event = "+slave-reconf-sent-be" if overdue else "+slave-reconf-sent"
             notify(state, group, event, replica)
-    # If the new primary has failed too, finishing is what allows the next failover.
+    # If the new primary is down too, end this failover so that the next one can start.
     if overdue or not remaining or primary.is_down:
         notify(state, group, "+failover-end")
         switch_primary(state, group, primary.address)

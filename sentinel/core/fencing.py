@@ -19,9 +19,12 @@ from sentinel.core.state import State
 ELECT: Final = "SHARDIS", "ELECT"
 DENIALS: Final = "NOPERM", "ERR unknown"
 BALLOT_AGE_MS_MAX: Final = 3000
-"""Members are polled every second."""
+"""A server counts as answering for this long after an INFO reply. It is polled every second."""
 STUCK_MS_MAX: Final = 1500
-"""Longer than the ballots in two members' INFO can be apart."""
+"""How long a group must seem to need an election before its primary counts as down.
+
+Servers are polled at different times, so their ballots can disagree briefly. This outlasts that.
+"""
 FLUSH_MS_MAX: Final = 3000
 ELECTION_MS: Final = FLUSH_MS_MAX + 1000
 """How long the first leader has before another sentinel may start an election."""
@@ -41,9 +44,9 @@ def applies(state: State, group: Group) -> bool:
 
 
 def can_succeed(state: State, group: Group) -> bool:
-    """Return whether the servers' states (ballots) in INFO would let an election pick a primary.
+    """Return whether an election could pick a primary, judging by the servers' latest INFO.
 
-    If not, starting a failover would only stop the group.
+    If it could not, a failover would only stop the servers without promoting one.
     """
     return _winner(group, _shown(state, group), planned=False) is not None
 
@@ -51,8 +54,9 @@ def can_succeed(state: State, group: Group) -> bool:
 def is_stuck(state: State, group: Group) -> bool:
     """Return whether the primary answers, but the group has needed an election for STUCK_MS_MAX.
 
-    That happens if the primary has restarted or stepped down, or if another server has promised a
-    later epoch and so cannot follow it. Updates `group.stuck_since`.
+    That happens if the primary has restarted or stepped down. It also happens if another server has
+    joined a later election, and so refuses to replicate from this primary. Updates
+    `group.stuck_since`.
     """
     ballots = _shown(state, group)
     own = ballots.get(group.primary)
@@ -92,9 +96,11 @@ def collect(
 ) -> Server | None:
     """Ask the servers to stop and report their state (ballot), and return the one to promote.
 
-    Return None while there is no winner yet; `on_ballot` is called for each ballot that arrives. A
-    healthy primary is asked first, so that its replicas can get its last writes. A primary that
-    does not answer may serve reads until its lease ends, so no winner is returned before then.
+    Return None while there is no winner yet. `on_ballot` is called for each ballot that arrives.
+
+    A healthy primary is asked first, so that its replicas can get its last writes. A primary that
+    does not answer may keep serving reads for a limited time, its lease. No winner is returned
+    until that lease has ended.
     """
     ballots, primary = failover.ballots, group.primary
     is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
@@ -159,18 +165,18 @@ def _ask(
 
 
 def _is_unasked(failover: Failover, server: Server) -> bool:
-    """Return whether the server is connected, and has not been asked on this connection.
+    """Return whether `server` is connected, with no election request open on that connection.
 
-    A request that was in flight on an earlier connection is lost.
+    A request on an earlier connection does not count, because its reply is lost.
     """
     return server.link.ready and failover.asking.get(server) != server.link.dialed_at
 
 
 def _answering(state: State, group: Group) -> list[Server]:
-    """Return the servers with sentinel-group that answered INFO recently, on their current link.
+    """Return the servers that have sentinel-group set and have answered INFO recently.
 
-    SDOWN is ignored, because a server without a role answers PING with an error. A reply on an
-    earlier connection may be from before a restart.
+    Only replies on the current connection count, because older ones may predate a restart. SDOWN is
+    ignored, because a server that is waiting for its role answers PING with an error.
     """
     return [
         one

@@ -1,4 +1,4 @@
-"""Hello messages, through which sentinels discover each other and spread configurations."""
+"""Sends and receives hello messages, which announce a sentinel and its configuration."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def greet(state: State, group: Group, node: Node) -> None:
 def _pauses_writes(group: Group, node: Node) -> bool:
     """Return whether `node` may have paused writes for a failover.
 
-    A PUBLISH sent to it would then block the connection, and any FAILOVER ABORT queued behind.
+    A PUBLISH sent to such a node would block the connection, and with it any later FAILOVER ABORT.
     """
     failover = group.failover
     if node is group.primary and failover and (failover.coordinated or failover.flushes):
@@ -41,7 +41,7 @@ def _pauses_writes(group: Group, node: Node) -> bool:
 
 
 def receive(state: State, text: str) -> None:
-    """Process a hello. Malformed ones, our own, and those for unknown groups are ignored."""
+    """Process a hello message, unless it is malformed, our own, or about an unknown primary."""
     hello = Hello.parse(text)
     if hello is None or hello.id == state.id or hello.group not in state.groups:
         return
@@ -84,11 +84,12 @@ def _meet(state: State, group: Group, id: str, address: Address) -> Peer | None:
 def _adopt(state: State, group: Group, sender: Peer, hello: Hello) -> None:
     old, new = group.primary.address, state.address(hello.primary_host, hello.primary_port)
     if new is None or not new.ip:
-        return  # keep the old epoch too, so that the next hello is another chance
+        return  # keep the old epoch too, so that the next hello retries this
     group.config_epoch = hello.config_epoch
     group.failover = None
     if new.matches(old):
-        if group.primary.ballot is not None:  # elected again, so all that we have seen is outdated
+        # With min-sync-replicas, the same primary was elected again. Discard older observations.
+        if group.primary.ballot is not None:
             membership.switch_primary(state, group, old)
         state.save()
         return

@@ -15,11 +15,14 @@ from sentinel.core.model import Failover, Group, Server
 from sentinel.core.state import State
 
 PAUSE_MS_MIN: Final = 3000
-"""Replicas acknowledge their offset only once a second."""
+"""The shortest TIMEOUT for FAILOVER. Replicas acknowledge their offset only once a second."""
 
 
 def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
-    """Send the primary FAILOVER TO `chosen`, unless already sent, and poll both servers again."""
+    """Send FAILOVER TO `chosen` to the primary, unless it has been sent already.
+
+    Each call also makes INFO due on both servers, to track their progress.
+    """
     primary = group.primary
     for server in (primary, chosen):
         if server.answered_at is not None:
@@ -31,10 +34,10 @@ def request(state: State, group: Group, failover: Failover, chosen: Server) -> N
         failover.answered_at = state.now
         log_error(state, group, primary, "FAILOVER", reply)
 
-    # FAILOVER compares names, so use the one that the primary knows.
+    # FAILOVER compares hosts as strings, so use the host that the primary lists for the replica.
     names = [one for one in primary.listed if chosen.address.matches(state.address(*one))]
     host, port = names[0] if names else (chosen.address.host, chosen.address.port)
-    # The pause holds up the other sentinels' hellos, and the PINGs behind them.
+    # Keep the write pause short: it blocks other sentinels' hellos, and the PINGs behind them.
     timeout = min(
         group.policy.failover_timeout, max(group.policy.down_after_milliseconds // 2, PAUSE_MS_MIN)
     )

@@ -32,7 +32,8 @@ def update_sdown(state: State, group: Group, node: Node) -> None:
     now, since = state.now, node.endpoint.waiting_since
     silent = since is not None and now - since > group.policy.down_after_milliseconds
     down = silent or (node is group.primary and _is_unfit_primary(state, group))
-    # A server that is down but replies, as with DAMAGED, can and must be reconfigured.
+    # `last_down_at` delays `roles.repair`, so do not advance it for a server that is down but still
+    # replies, as with a DAMAGED error. Such a server can and must be reconfigured.
     is_replying = now - node.endpoint.replied_at <= 2 * state.timings.ping_period
     if down and not (node.is_down and is_replying):
         node.last_down_at = now
@@ -42,7 +43,7 @@ def update_sdown(state: State, group: Group, node: Node) -> None:
 
 
 def log_error(state: State, group: Group, node: Node, command: str, reply: Value) -> None:
-    """Log an error reply, unless it repeats the node's previous one."""
+    """Log `reply` if it is an error, unless it repeats the last error logged for `node`."""
     if isinstance(reply, ErrorReply) and reply.text != node.endpoint.last_error:
         node.endpoint.last_error = reply.text
         text = f"{command} failed on {describe(state, group, node)}: {reply.text}"
@@ -52,8 +53,8 @@ def log_error(state: State, group: Group, node: Node, command: str, reply: Value
 def _is_unfit_primary(state: State, group: Group) -> bool:
     """Return whether the primary should count as down although it responds.
 
-    That is so if it has been a replica, loading after a restart, or in need of an election for too
-    long.
+    That is the case if one of these has lasted too long: it reports itself as a replica, it is
+    loading after a restart, or its group needs a min-sync-replicas election.
     """
     primary, policy = group.primary, group.policy
     if primary.ballot is not None and fencing.is_stuck(state, group):
@@ -73,7 +74,7 @@ def _on_pong(state: State, group: Group, node: Node, reply: Value) -> None:
     if (reply == "PONG" or code in HEALTHY_ERRORS) and not endpoint.is_misaddressed:
         endpoint.healthy_at, endpoint.waiting_since = state.now, None
     elif code == "NOAUTH":
-        if not endpoint.last_error:  # a rejected AUTH has already explained it
+        if not endpoint.last_error:  # otherwise a rejected AUTH has already been logged
             log_error(state, group, node, "PING", reply)
         node.link.close()  # reconnecting retries AUTH
     if not isinstance(node, Server):

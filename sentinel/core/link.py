@@ -1,4 +1,4 @@
-"""A pipelined connection that matches replies to requests and can be reopened."""
+"""Defines `Link`, a pipelined connection that matches replies to requests and can be reopened."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sentinel.core.address import Address, literal_ip
 from sentinel.core.environment import NEVER, Connection, Environment, Value
 
 PENDING_MAX: Final = 100
-"""Unanswered requests per group. At this limit the link is not `ready` for more."""
+"""The limit on unanswered requests, for each group that shares a link; see `Link.ready`."""
 
 OnReply = Callable[[Value], None]
 
@@ -28,7 +28,7 @@ class Link:
         self.is_open = False
         self.local_ip = ""
         self.dialed_at = NEVER
-        self.active_at = NEVER  # the last reply, or the request that ended an idle period
+        self.active_at = NEVER  # time of the last reply, or of the first request after being idle
 
     @property
     def is_closed(self) -> bool:

@@ -1,4 +1,4 @@
-"""The sentinel's periodic tick, and TILT mode, in which the sentinel observes but does not act."""
+"""Runs the sentinel's periodic tick, and manages TILT mode, in which it only observes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from sentinel.core.model import Group, Server
 from sentinel.core.state import State
 
 TICK_MS: Final = (50, 100)
-"""The interval is random, so that sentinels rarely stand for election at the same moment."""
+"""The range of the random tick interval, so that sentinels rarely start elections together."""
 SAVE_RETRY_MS: Final = 1000
 
 
@@ -58,7 +58,10 @@ def _observe(state: State, group: Group) -> None:
 
 
 def _react(state: State, group: Group, reporter: Server | None = None) -> None:
-    """Act on a vote or an INFO reply without waiting for the next tick."""
+    """Act on a vote or an INFO reply without waiting for the next tick.
+
+    `reporter` is the server that sent the INFO reply, or None for a vote.
+    """
     if not state.is_tilted:
         if reporter is not None:
             roles.repair(state, group, reporter)

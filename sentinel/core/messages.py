@@ -31,7 +31,7 @@ class Replication:
     priority: int = 100
     offset: int = 0
     announced: bool = True
-    replid: str = ""  # the history that `offset` belongs to
+    replid: str = ""  # the replication ID that `offset` belongs to
     is_blank: bool = False  # it has no keys, and has not synced since it started
 
 
@@ -43,10 +43,10 @@ class Report:
     role: str
     replicas: list[tuple[str, int]]
     replication: Replication
-    failover_state: str = ""  # "": it has no FAILOVER command
-    asks_sentinels: bool = False  # it has sentinel-group set
-    member_id: str = ""  # stored with its data
-    ballot: Ballot | None = None  # it has min-sync-replicas set
+    failover_state: str = ""  # master_failover_state; "" if the server has no FAILOVER command
+    asks_sentinels: bool = False  # the server has sentinel-group set
+    member_id: str = ""  # stored in the server's data directory, so it changes if that is lost
+    ballot: Ballot | None = None  # its election state; None without min-sync-replicas
 
     @classmethod
     def parse(cls, text: str) -> Report:
@@ -88,7 +88,7 @@ class Report:
 def _is_blank(fields: dict[str, str]) -> bool:
     if "# Keyspace" not in fields or any(map(DATABASE_FIELD.fullmatch, fields)):
         return False
-    if fields.get("member_position", "").startswith("epoch="):  # empty, but not lost
+    if fields.get("member_position", "").startswith("epoch="):  # it has no keys, but lost none
         return False
     if fields.get("role") == "master":  # restarted without `replicaof`, rather than promoted
         return fields.get("master_replid2") == "0" * ID_LENGTH

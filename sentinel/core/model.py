@@ -22,7 +22,8 @@ class Vote(NamedTuple):
 class Endpoint:
     """The address, connection and PING history of a server or another sentinel.
 
-    A sentinel that monitors several of our groups has one endpoint, shared by those groups.
+    If another sentinel monitors several of the same primaries, their groups share one endpoint for
+    it.
     """
 
     def __init__(self, environment: Environment, address: Address, run_id: str = "") -> None:
@@ -43,7 +44,7 @@ class Node:
     """A server or another sentinel, as seen within one monitored group."""
 
     endpoint: Endpoint
-    down_since: int | None = None  # SDOWN
+    down_since: int | None = None  # when it entered SDOWN; None while it is up
     last_down_at: int = NEVER
     greeted_at: int = NEVER
 
@@ -67,7 +68,7 @@ class Node:
 @dataclass(slots=True, eq=False, kw_only=True)
 class Server(Node):
     subscription: Link
-    role: str  # as last reported
+    role: str  # "master" or "slave", as last reported
     role_since: int
     upstream_since: int
     replication: Replication = field(default_factory=Replication)
@@ -77,19 +78,19 @@ class Server(Node):
     answered_at: int | None = NEVER  # None while an INFO is in flight
     reported_at: int = NEVER
     repaired_at: int = NEVER
-    rebooted_at: int | None = None  # set until it serves commands again
+    rebooted_at: int | None = None  # when a restart was noticed; None once it replies PONG
     script_kill_sent: bool = False
-    listed: list[tuple[str, int]] = field(default_factory=list)  # its replicas, as it names them
+    listed: list[tuple[str, int]] = field(default_factory=list)  # the replicas in its INFO
     failover_state: str = ""
     asks_sentinels: bool = False
     member_id: str = ""
-    ballot: Ballot | None = None  # with min-sync-replicas
+    ballot: Ballot | None = None  # its election state from INFO; None without min-sync-replicas
     checked_at: int = NEVER
-    refusal: str = ""  # why this sentinel could not fence it
+    refusal: str = ""  # an error text if it denies SHARDIS ELECT to this sentinel
 
     @property
     def is_failing_over(self) -> bool:
-        """Whether it is running FAILOVER, which pauses writes and refuses REPLICAOF."""
+        """Whether the server is running FAILOVER, and so pauses writes and refuses REPLICAOF."""
         return self.failover_state not in ("", "no-failover")
 
     @property
@@ -122,7 +123,10 @@ class Stage(Enum):
 
 
 class Sync(Enum):
-    """A replica's progress towards the new primary. The values appear in `flags`."""
+    """A replica's progress in switching to the new primary.
+
+    The values appear as `flags` in SENTINEL REPLICAS.
+    """
 
     SENT = "reconf_sent"
     RUNNING = "reconf_inprog"
@@ -131,7 +135,10 @@ class Sync(Enum):
 
 @dataclass(slots=True)
 class Failover:
-    """The state of one failover attempt led by this sentinel. Dropping the object aborts it."""
+    """The state of one failover attempt led by this sentinel.
+
+    Setting `Group.failover` to None aborts the attempt.
+    """
 
     epoch: int
     forced: bool
@@ -145,8 +152,9 @@ class Failover:
     syncs: dict[Server, Sync] = field(default_factory=dict)
     # With min-sync-replicas: see fencing.py.
     fenced: bool = False
-    flushes: bool = False  # the primary is healthy
-    asking: dict[Server, int] = field(default_factory=dict)  # requests in flight, by `dialed_at`
+    flushes: bool = False  # the primary is healthy, so it first sends the replicas its last writes
+    # For each server with a request in flight: the `dialed_at` of the connection that carries it.
+    asking: dict[Server, int] = field(default_factory=dict)
     retry_at: dict[Server, int] = field(default_factory=dict)
     ballots: dict[Server, Ballot] = field(default_factory=dict)
     decided_at: int | None = None
@@ -164,7 +172,7 @@ class Group:
     vote: Vote = field(default_factory=Vote)
     odown_since: int | None = None
     stuck_since: int | None = None  # see fencing.is_stuck
-    attempted_at: int = NEVER  # the last failover that this sentinel started or voted for
+    attempted_at: int = NEVER  # when this sentinel last started or voted for a failover
     failover: Failover | None = None
     has_unresolved: bool = False  # the primary lists a replica whose hostname is not resolved yet
 

@@ -1,4 +1,4 @@
-"""Polling servers with INFO for their role, replication progress and replicas."""
+"""Polls servers with INFO for their role, replication progress and replicas."""
 
 from __future__ import annotations
 
@@ -20,17 +20,18 @@ REPLIDS_MAX: Final = 16
 
 
 def poll(state: State, group: Group, server: Server, on_report: Callable[[], None]) -> None:
-    """Send INFO if it is due. Setting `polled_at` to NEVER makes it due at once.
+    """Send INFO to `server` if it is due, and call `on_report` once the reply has been recorded.
 
-    The period starts at the last reply. Otherwise requests would pile up at a slow server, and
-    delay the PINGs behind them until it counts as down.
+    Setting `server.polled_at` to NEVER makes INFO due at once. Otherwise the period counts from the
+    last reply. If it counted from the last request, INFOs would pile up at a slow server, and delay
+    the PINGs behind them until the server counted as down.
     """
     if server is group.primary:
         urgent = group.has_unresolved
     else:
         urgent = bool(group.primary.is_down or group.failover or server.replication.link_down_ms)
     period = state.timings.info_period
-    # A server that asks the sentinels changes its priority at every start, sync and shutdown.
+    # Poll a server with sentinel-group often: its priority changes at each start, sync and stop.
     if urgent or server.asks_sentinels or server.reported_at < server.polled_at:
         period = min(period, URGENT_PERIOD_MS)
     is_due = server.answered_at is not None and state.now - server.answered_at >= period
@@ -77,8 +78,8 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
             server.upstream_since = state.now
         server.replication = report.replication
     else:
-        # The server keeps its rank, so if the leader crashes after promoting it, the next leader
-        # makes the same choice.
+        # Keep the priority and offset that the server had as a replica. If the leader crashes after
+        # promoting it, the next leader then makes the same choice.
         server.replication = replace(
             server.replication, link_down_ms=0, is_blank=report.replication.is_blank
         )

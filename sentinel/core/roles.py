@@ -1,4 +1,4 @@
-"""Changing a server's role, and repairing servers that disagree with the configuration."""
+"""Changes servers' roles, and reconfigures servers that disagree with the sentinel's view."""
 
 from __future__ import annotations
 
@@ -41,22 +41,26 @@ def assign(state: State, group: Group, server: Server, primary: Server | None) -
 
 
 def follows(state: State, replica: Server, primary: Server) -> bool:
-    if not replica.replication.upstream[1]:  # a placeholder, which must not be resolved
+    if not replica.replication.upstream[1]:  # port 0 marks a placeholder; do not resolve its host
         return False
     upstream = state.address(*replica.replication.upstream)
     return replica.role == "slave" and primary.address.matches(upstream)
 
 
 def is_alias(server: Server, other: Server) -> bool:
-    """Return whether two servers are the same process (run ID), which must not replicate itself."""
+    """Return whether two entries have the same run ID, and so are one server with two addresses.
+
+    Such a server must not be told to replicate from itself.
+    """
     return bool(server.endpoint.run_id) and server.endpoint.run_id == other.endpoint.run_id
 
 
 def repair(state: State, group: Group, server: Server) -> None:
     """Make `server` replicate the group's primary if it reports a different role or primary.
 
-    Our configuration may be the stale one, so the disagreement must outlast a grace period: long
-    enough for a newer configuration to arrive, or for a leader to work through parallel-syncs.
+    This sentinel's configuration may be the stale one, so it acts only after a grace period. That
+    leaves time for a newer configuration to arrive, or for the leader of a failover to reconfigure
+    all replicas at the pace of parallel-syncs.
     """
     primary, now, timings = group.primary, state.now, state.timings
     if server is primary or is_alias(server, primary) or follows(state, server, primary):

@@ -1,4 +1,4 @@
-"""Choosing the replica to promote."""
+"""Chooses the replica to promote in a failover."""
 
 from __future__ import annotations
 
@@ -12,18 +12,23 @@ from sentinel.core.state import State
 MISSED_PINGS_MAX: Final = 5
 MISSED_REPORTS_MAX: Final = 3
 LINK_DOWN_FACTOR: Final = 10
-"""A replica cut off this many times down-after-milliseconds before the failure is too stale."""
+"""Limits how long a promotable replica's link may have been down before the primary failed.
+
+The limit is this many times down-after-milliseconds.
+"""
 
 
 def best_replica(state: State, group: Group) -> Server | None:
     """Return the replica to promote, or None if none is eligible.
 
-    The lowest priority number wins, then the highest offset, then the lowest run ID. Offsets start
-    lower again when a primary restarts, so among equal priorities, replicas with an older
-    replication ID of the primary rank behind those with its newest.
+    The lowest priority number wins, then the highest offset, then the lowest run ID.
+
+    A primary's offset can go back when it restarts. So among replicas of equal priority, those that
+    have one of the primary's older replication IDs rank last, whatever their offset.
     """
     candidates = [replica for replica in group.replicas if _is_eligible(state, group, replica)]
-    for one in candidates:  # a handover whose leader has failed: the target is taking writes
+    # If a coordinated failover lost its leader, its target may already be taking writes. Keep it.
+    for one in candidates:
         if one.role == "master" and follows(state, group.primary, one):
             return one
     held = {one.replication.replid for one in candidates if one.replication.offset}

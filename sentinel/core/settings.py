@@ -29,7 +29,7 @@ class Timings:
 
 @dataclass(slots=True)
 class Settings:
-    """Settings of the whole sentinel."""
+    """The settings that apply to the whole sentinel, not to one monitored primary."""
 
     resolve_hostnames: bool = False
     announce_hostnames: bool = False
@@ -45,7 +45,7 @@ class Settings:
 
 @dataclass(slots=True)
 class Policy:
-    """Settings of one monitored group."""
+    """The settings of one monitored primary and its replicas."""
 
     quorum: int
     down_after_milliseconds: int = Timings().default_down_after

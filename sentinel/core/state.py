@@ -21,12 +21,12 @@ class State:
     settings: Settings = field(default_factory=Settings)
     timings: Timings = field(default_factory=Timings)
     groups: dict[str, Group] = field(default_factory=dict)
-    endpoints: dict[str, Endpoint] = field(default_factory=dict)  # of peers, by ID
+    endpoints: dict[str, Endpoint] = field(default_factory=dict)  # other sentinels, by ID
     ticked_at: int | None = None
     tilt_since: int | None = None
-    dirty: bool = False  # the next tick saves
+    dirty: bool = False  # there are unsaved changes, which the next tick writes to the config file
     save_failed_at: int = NEVER
-    crash_points: set[str] = field(default_factory=set)  # SENTINEL SIMULATE-FAILURE
+    crash_points: set[str] = field(default_factory=set)  # set by SENTINEL SIMULATE-FAILURE
 
     def __post_init__(self) -> None:
         self.id = self.id or self.rng.randbytes(ID_LENGTH // 2).hex()
@@ -48,7 +48,7 @@ class State:
         return self.tilt_since is not None or self.has_stalled
 
     def save(self) -> bool:
-        """Save the state now, and return whether that succeeded. Ticks retry a failed save."""
+        """Save the state now, and return whether that succeeded. If not, `machine.tick` retries."""
         self.dirty = not self.environment.save()
         if self.dirty:
             self.save_failed_at = self.now

@@ -20,7 +20,11 @@ CLOSE_SECONDS_MAX: Final = 1.0
 
 
 class Outbound(asyncio.Protocol):
-    """An outgoing connection. A malformed or oversized reply closes it and affects nothing else."""
+    """A connection to a server or another sentinel, which passes each reply to `receiver`.
+
+    `source` is the local IP address to connect from, or "" for any. A malformed or oversized reply
+    closes only this connection.
+    """
 
     def __init__(
         self, ip: str, port: int, receiver: Receiver, tls: ssl.SSLContext | None, source: str

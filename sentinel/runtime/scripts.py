@@ -20,7 +20,7 @@ from sentinel.core.state import State
 QUEUED_MAX: Final = 256
 RUNNING_MAX: Final = 16
 SPAWN_MS_MAX: Final = 20
-"""Per tick. Spawning blocks, and a burst of it on a busy machine must not trigger TILT."""
+"""How long one tick may spend starting scripts. That blocks, and must not trigger TILT mode."""
 ATTEMPTS_MAX: Final = 10
 EXIT_RETRY: Final = 1
 EXIT_NOT_STARTED: Final = 2
@@ -29,7 +29,7 @@ EXIT_NOT_STARTED: Final = 2
 @dataclass(slots=True, eq=False)
 class Job:
     argv: Sequence[str]
-    start_at: int  # in the past while it runs
+    start_at: int  # when the script is due; while it runs, when it started
     attempts: int = 0
     process: subprocess.Popen[bytes] | None = None
 
@@ -44,7 +44,7 @@ class Scripts:
         return sum(job.process is not None for job in self.jobs)
 
     def add(self, argv: Sequence[str]) -> None:
-        """Queue a script. A full queue drops its oldest waiting job."""
+        """Queue a script to run. If the queue is full, drop the oldest job that is not running."""
         self.jobs.append(Job(argv, self._state.now))
         if len(self.jobs) > QUEUED_MAX:
             self.jobs.remove(next(job for job in self.jobs if job.process is None))

@@ -1,4 +1,4 @@
-"""Serves clients with the server's session layer, in one process and without shards."""
+"""Serves a sentinel's clients, by running shardis-server's session layer without shards."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from sessions.push.subscriptions import Subscriptions
 from sessions.push.tracking import Trackers
 
 CHANNELS: Final = 0
-"""The index of plain channels in `by_kind`."""
+"""The index of channel subscriptions, as opposed to patterns, in `Subscriptions.by_kind`."""
 
 
 class LocalDispatcher(Dispatcher):
@@ -40,9 +40,10 @@ class LocalDispatcher(Dispatcher):
 
 
 class Service(Barriers):
-    """Hosts the sentinel's client sessions, and is passed to ADMIN command handlers.
+    """Hosts the sentinel's client sessions, and is the first argument of admin command handlers.
 
-    It stands in for the components that the server's ACL and CLIENT handlers use.
+    The ACL and CLIENT handlers are shared with shardis-server. This object stands in for the router
+    components that they use.
     """
 
     def __init__(self, system: System) -> None:
@@ -108,7 +109,7 @@ class Service(Barriers):
     ) -> bytes:
         command, reply = self.table.by_id[self._native.lookup(args)], Reply(session.resp)
         assert command.handler is not None
-        # With "exec", CLIENT PAUSE does not wait for shards.
+        # "exec" keeps CLIENT PAUSE from waiting for shards, which a sentinel does not have.
         caller = {"id": session.id, "user": session.user, "exec": True}
         try:
             await command.handler(self, caller, args, reply)

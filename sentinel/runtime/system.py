@@ -27,7 +27,10 @@ SIMULATED_CRASH_CODE: Final = 99
 
 class System:
     def __init__(self, path: str, overrides: str, table: CommandTable) -> None:
-        """Load the config file. Raises ConfigError, OSError, TlsError, UsersError."""
+        """Load the config file at `path`, followed by the config lines in `overrides`.
+
+        Raises ConfigError, OSError, TlsError, UsersError.
+        """
         self.resolver = Resolver()
         self.state = State(self, SystemRandom())
         self.scripts = Scripts(self.state)
@@ -43,7 +46,7 @@ class System:
         self._tls = client_context(self.config.values) if self.config["tls-replication"] else None
 
     def now(self) -> int:
-        # This clock includes suspended time, so a resumed machine enters TILT.
+        # This clock keeps running while the machine is suspended, so resuming triggers TILT mode.
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     def connect(self, ip: str, port: int, receiver: Receiver) -> Outbound:
