@@ -1,6 +1,7 @@
-"""Alerts for stats that exceed a threshold.
+"""Defines the dashboard's alerts, which fire when a stat reaches a threshold.
 
-Each rule has a warning and a critical threshold. `make reference` lists them in the manual.
+Each rule has a warning and a critical threshold. `make reference` lists the rules in
+docs/reference/metrics.md.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Facts:
     """The input to the alert rules."""
 
     now: InfoSample
-    earlier: InfoSample  # about a minute ago
+    earlier: InfoSample  # a sample from about a minute ago
     restarts: int  # process restarts in the last hour
     frame: dict[str, Any]  # the stats sent to the page
 
@@ -46,16 +47,16 @@ class Rule:
     """An alert rule: a value, its warning and critical thresholds, and the message."""
 
     name: str
-    meaning: str  # of the value, for the reference
+    meaning: str  # describes the value in docs/reference/metrics.md
     value: Callable[[Facts], float]
     warning: float
     critical: float
-    text: str | Callable[[Facts], str]  # may contain {value}
+    text: str | Callable[[Facts], str]  # the message; a str may contain {value}
     advice: str
 
 
 def percent(facts: Facts, part: str, whole: str) -> float:
-    """Return one INFO field as a percentage of a limit field, or 0 if there is no limit."""
+    """Return the INFO field `part` as a percentage of the field `whole`, or 0 if `whole` is 0."""
     limit = facts.now.number(whole)
     return 100 * facts.now.number(part) / limit if limit else 0.0
 

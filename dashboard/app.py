@@ -90,7 +90,10 @@ class SafeHeaders:
 
 
 class Pages:
-    """The handlers of all routes. `is_protected` returns whether protected-mode is on."""
+    """The handlers of all HTTP routes.
+
+    `cookie` is the name of the session cookie. `is_protected` returns whether protected-mode is on.
+    """
 
     def __init__(
         self,
@@ -153,7 +156,7 @@ class Pages:
         return self.sessions.find(request.cookies.get(self.cookie, ""))
 
     def _may_skip_login(self, request: Request) -> bool:
-        """Return whether this request may skip the login page, provided the server has no password.
+        """Return whether this request may use the dashboard when the server has no password.
 
         The server sees all dashboard connections as local, so the dashboard itself must enforce
         protected-mode and guard against DNS rebinding.
@@ -161,7 +164,7 @@ class Pages:
         return is_literal(request) and (is_local(request) or not self.is_protected())
 
     def _read(self, handler: Handler) -> Callable[[Request], Awaitable[Response]]:
-        """Wrap a handler to require a session, and to pass on the server's error replies."""
+        """Wrap a handler to require a session, and to turn error replies into HTTP errors."""
 
         async def handle(request: Request) -> Response:
             session = self._session(request)
@@ -181,7 +184,10 @@ class Pages:
         return handle
 
     async def _check(self, session: Session, request: Request) -> None:
-        """End the session if the server now rejects its user. Raises HTTPException, OSError."""
+        """End the session and raise HTTPException 401 if the server rejects the session's user.
+
+        Raises OSError if the server is unreachable.
+        """
         try:
             await session.check()
         except Refusal as refusal:
@@ -211,7 +217,7 @@ class Pages:
         return handle
 
     async def _enter(self, credentials: Credentials, request: Request, answer: Response) -> None:
-        """Sign in, and set the session cookie on the response. Raises Refusal, OSError."""
+        """Sign in, and set the session cookie on the response `answer`. Raises Refusal, OSError."""
         secret, _ = await self.sessions.enter(credentials, self._ask)
         answer.set_cookie(
             self.cookie,
@@ -232,7 +238,8 @@ class Pages:
     async def page(self, request: Request) -> Response:
         """Serve the main page, or redirect to /login if the request has no session.
 
-        If the server has no password, a request that may skip the login is signed in automatically.
+        If the server has no password and `_may_skip_login` allows the request, start an anonymous
+        session instead of redirecting.
         """
         answer = asset("index.html")
         if self._session(request) is None:
@@ -318,7 +325,10 @@ class Pages:
         return StreamingResponse(stream(), media_type="text/event-stream")
 
     async def shard_history(self, request: Request, session: Session) -> Response:
-        """Return the per-shard chart data for one time range; with ?since=, only newer points."""
+        """Return the per-shard chart data for the time range that the URL gives in seconds.
+
+        With ?since=, return only the points from that Unix time on.
+        """
         return self._history(request, self.sampler.timelines)
 
     async def replication_history(self, request: Request, session: Session) -> Response:
@@ -350,8 +360,8 @@ class Pages:
     async def metrics(self, request: Request) -> Response:
         """Serve the Prometheus metrics, if the server accepts the request's credentials.
 
-        Scrapers often use a service name as the host, so any name is accepted without
-        protected-mode.
+        Scrapers often put a service name in the Host header. So, unlike the page, this route
+        accepts any host name when protected-mode is off.
         """
         credentials = basic_credentials(request)
         own = is_local(request) and is_literal(request)
@@ -369,9 +379,9 @@ class Pages:
         return Response(text, media_type=metrics.CONTENT_TYPE)
 
     async def health(self, request: Request) -> Response:
-        """Report whether all server processes are serving.
+        """Serve /healthz: status 200 if the server can serve clients, or else 503 with the reason.
 
-        A server that refuses INFO counts as up.
+        A server that answers INFO with an error reply, such as NOAUTH, counts as up.
         """
         await self.sampler.refresh()
         look = self.sampler.look
@@ -382,7 +392,7 @@ class Pages:
         down = [
             f"{process['kind']} {process['index']}"
             for process in look.status.processes
-            if process["kind"] != "replicator"  # clients are served without it
+            if process["kind"] != "replicator"  # clients are served even if it is down
             if process["state"] not in SERVING
         ]
         if look.status.replication.damaged:

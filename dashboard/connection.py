@@ -17,7 +17,7 @@ from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
 
 TIMEOUT_SECONDS: Final = 10.0
-"""Must exceed the time that INFO waits for a busy process."""
+"""The timeout for connecting and for replies. Must exceed INFO's wait for a busy process."""
 REPLY_BYTES_MAX: Final = 64 << 20
 RECEIVE_BYTES: Final = 64 * 1024
 DEPTH_MAX: Final = 8
@@ -53,7 +53,7 @@ class Credentials:
 
     @property
     def words(self) -> tuple[Word, ...]:
-        """The AUTH arguments for HELLO."""
+        """The AUTH arguments for HELLO, or () if the username and password are both empty."""
         if not self.user and not self.password:
             return ()
         return "AUTH", bytes_of(self.name), bytes_of(self.password)
@@ -61,9 +61,11 @@ class Credentials:
 
 @dataclass(frozen=True, slots=True)
 class Polls:
-    """Counts the polling commands that the dashboard has sent and finished on all connections.
+    """Counts the dashboard's own polling commands, such as INFO, across all its connections.
 
-    The counters are keyed by the command's name in INFO commandstats.
+    The counts are used to leave those calls out of the list of busiest commands. `sent` is
+    incremented before a command is sent, and `finished` once it has completed or failed. Both are
+    keyed by the command's name in INFO commandstats.
     """
 
     sent: Counter[str] = field(default_factory=Counter)
@@ -72,7 +74,7 @@ class Polls:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The address at which the server is reachable from its own machine."""
+    """The local address and TLS settings with which the dashboard connects to the server."""
 
     host: str = "127.0.0.1"
     port: int = 6379
@@ -82,14 +84,18 @@ class Target:
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Target:
-        """Create from the server's directives. Raises OSError if a certificate is unreadable."""
+        """Create a Target from the server's config directives.
+
+        The plain TCP port is preferred, then the Unix socket, then the TLS port. Raises OSError if
+        a certificate is unreadable.
+        """
         host = (values["bind"].split() or ["*"])[0].removeprefix("-")
         host = EVERYWHERE.get(host, host)
         if values["port"]:
             return cls(host, values["port"])
         if values["unixsocket"]:
             return cls(path=values["unixsocket"])
-        # The server is local, and its certificate need not cover this address.
+        # Skip verification: the server is local, and its certificate may not cover this address.
         context = ssl.create_default_context()
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -109,7 +115,7 @@ class Connection:
         self._writer = writer
         self._parser = ReplyReader(bytes, _refusal, REPLY_BYTES_MAX, DEPTH_MAX)
         self._turn = asyncio.Lock()
-        self.broken = False  # the next reply may belong to an earlier request
+        self.broken = False  # True once closed, or out of sync after a failed call
 
     @classmethod
     async def open(cls, target: Target, credentials: Credentials) -> Connection:
@@ -144,7 +150,10 @@ class Connection:
         return reply
 
     async def pipeline(self, commands: Sequence[Sequence[Word]]) -> list[Any]:
-        """Pipeline commands and return their replies, with errors as Refusals. Raises OSError."""
+        """Send commands as one pipeline and return their replies. Raises OSError.
+
+        An error reply is returned as a Refusal, not raised.
+        """
         async with self._turn:
             if self.broken:
                 raise ConnectionError("the connection is closed")

@@ -10,13 +10,16 @@ from typing import Any, Final
 STEP_SECONDS: Final = 10
 POINTS_MAX: Final = 360
 MEANS: Final = ("ops", "memory", "clients", "cpu", "received", "sent")
-"""Stats for which a point holds the mean of its samples."""
+"""Stats for which a chart point holds the mean of its samples."""
 HIGHEST: Final = ("p99", "latency")
-"""Stats for which a point holds the maximum."""
+"""Stats for which a chart point holds the maximum of its samples."""
 
 MINUTES_MAX: Final = 60
 MINUTES_APART: Final = 3
-"""Slot sampling interval while no page is open. A sample also fills the minutes it skipped."""
+"""Minutes between slot samples while no page is open.
+
+A sample fills up to this many rows of the chart: its own minute and the unsampled ones before it.
+"""
 SLOTS_TOGETHER: Final = 32
 """Slots per column of the page's slot history chart."""
 
@@ -35,7 +38,11 @@ class History:
         self._looks = 0  # samples in the last point
 
     def add(self, at: float, totals: Mapping[str, Any], restarts: int) -> Point:
-        """Merge a sample into the chart point for time `at`, and return a copy of that point."""
+        """Merge a sample into the chart point for Unix time `at`, and return a copy of the point.
+
+        `totals` holds the sample's server-wide stats. `restarts` is the total number of shard and
+        worker restarts so far.
+        """
         time = at // STEP_SECONDS * STEP_SECONDS
         if not self._points or self._points[-1]["time"] != time:
             self._points.append(
@@ -55,7 +62,7 @@ class History:
 
     @property
     def restarts(self) -> int:
-        """The number of process restarts in the last hour."""
+        """The number of shard and worker restarts in the last hour."""
         return max(self._restarts[-1] - self._restarts[0], 0) if self._restarts else 0
 
     def columns(self) -> dict[str, list[float | None]]:
@@ -66,7 +73,7 @@ class History:
 
 
 class Minute:
-    """One minute of slot stats, summed over adjacent slots and averaged over the samples."""
+    """One minute of slot stats, summed over groups of adjacent slots and averaged over samples."""
 
     def __init__(self, time: float) -> None:
         self.time = time
@@ -74,7 +81,10 @@ class Minute:
         self._looks = 0
 
     def add(self, columns: Sequence[Sequence[float]]) -> None:
-        """Add a sample: one sequence of per-slot values for each measure. O(slots)"""
+        """Add a sample to the averages. O(slots)
+
+        `columns` holds three sequences, indexed by slot: keys, bytes and ops per second.
+        """
         found = [
             [
                 sum(column[first : first + SLOTS_TOGETHER])
@@ -97,16 +107,18 @@ class SlotHistory:
         self._minutes: deque[Minute] = deque(maxlen=MINUTES_MAX)
 
     def add(self, at: float, columns: Sequence[Sequence[float]]) -> None:
-        """Add a sample. O(slots)"""
+        """Record a sample taken at the Unix time `at`. See Minute.add for `columns`. O(slots)"""
         time = at // 60 * 60
         if not self._minutes or self._minutes[-1].time != time:
             self._minutes.append(Minute(time))
         self._minutes[-1].add(columns)
 
     def rows(self, at: float, measure: int) -> bytes:
-        """Return one row of 32-bit floats per minute: its age in minutes, then a value per column.
+        """Return the hour before the Unix time `at`, as one row of 32-bit floats per minute.
 
-        A column covers adjacent slots. `measure` selects keys (0), bytes (1) or operations (2).
+        A row holds its age in minutes, then one value for each group of SLOTS_TOGETHER adjacent
+        slots. `measure` selects keys (0), bytes (1) or ops per second (2). Minutes without data
+        have no row.
         """
         now = int(at // 60)
         found = []

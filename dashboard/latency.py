@@ -1,11 +1,12 @@
-"""Computes the dashboard's main latency figure.
+"""Computes the headline latency that the dashboard displays.
 
-The figure is the recent p99 of the slowest command, or the queueing time if that is longer.
+It is the recent p99 of the slowest command, or the time that commands spend queued for a shard if
+that is longer.
 
 A percentile over all calls would hide a slow command behind a frequent fast one. The shards' own
 histograms would also miss the time that a cross-shard command waits for locks and other shards. No
-histogram includes the time that a single-shard command spends queued, so the I/O workers measure it
-with probes.
+histogram includes the time that a single-shard command spends queued, so the workers measure it by
+timing round trips to the shards.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from dashboard.stats import Histogram, InfoSample, grown, parse_histogram, perce
 SECTION: Final = "commandlatency"
 FIELD: Final = "latency_histogram_usec_"
 INTERVAL_SECONDS: Final = 1.5
-"""The minimum interval between samples. Each makes the server merge all its histograms."""
+"""The minimum interval between fetches of SECTION, which makes the server merge all histograms."""
 
 
 class CommandLatency:
@@ -50,9 +51,11 @@ class CommandLatency:
             samples.popleft()
 
     def totals(self) -> dict[str, Any]:
-        """Return the highest recent p99 of any command, in microseconds, and that command's name.
+        """Return the highest recent p99 of any command, and that command's name.
 
-        If the queueing time is longer, it is the "latency", and "slowest_command" is None.
+        The keys are "latency", in microseconds, and "slowest_command". If the queueing time is
+        longer than that p99, "latency" is the queueing time and "slowest_command" is None. Both are
+        None if there is no data.
         """
         latency: float | None = self._queue_wait
         slowest = None

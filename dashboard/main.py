@@ -1,8 +1,8 @@
-"""Runs the dashboard process. router/control/process/dashboard.py starts it as `main.py FD...`.
+"""Runs the dashboard process: `python -m dashboard.main FD...`.
 
-The arguments are inherited listening sockets. Each line on stdin is a JSON object with the
-dashboard's config directives, and the first line is sent at startup. The process exits when the
-router, the server's main process, does.
+The router starts it (router/control/process/dashboard.py), and it exits when the router does. The
+arguments are the file descriptors of inherited listening sockets. Each line on stdin is a JSON
+object with the config directives that the dashboard needs. The first line is sent at startup.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from sessions.net.tls_context import TlsError, server_context
 
 SWEEP_SECONDS: Final = 30.0
 NICENESS: Final = 5
-"""Give the server's own processes priority."""
+"""The dashboard's nice increment, which gives the server's other processes priority."""
 
 logger = logging.getLogger("shardis")
 
 
 class Server(uvicorn.Server):
-    """A uvicorn server without signal handlers. The router handles signals and stops it."""
+    """A uvicorn server that installs no signal handlers, because the router stops this process."""
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -50,7 +50,7 @@ class Server(uvicorn.Server):
 
 
 class Settings:
-    """The directives most recently received from the router."""
+    """The config directives most recently received from the router."""
 
     def __init__(self, values: dict[str, Any]) -> None:
         self.values = values
@@ -72,7 +72,8 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
     """Serve the dashboard on `sockets` until the router exits."""
     sessions = Sessions(lambda: settings.target)
     sampler = Sampler(settings.target, lambda: [settings.credentials, *sessions.credentials()])
-    port = sockets[0].getsockname()[1]  # in the cookie name: browsers ignore the port
+    # The port goes into the cookie name, because browsers share cookies across a host's ports.
+    port = sockets[0].getsockname()[1]
     pages = Pages(
         sampler, sessions, f"shardis_{port}", lambda: bool(settings.values["protected-mode"])
     )
@@ -96,7 +97,7 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
     loop = asyncio.get_running_loop()
 
     def told() -> None:
-        """Apply new directives from the router, or exit if it has closed the pipe."""
+        """Read and apply new directives from stdin, or exit if the router has closed the pipe."""
         line = read_line()
         if not line:
             os._exit(0)
@@ -120,7 +121,10 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
 
 
 def read_line() -> bytes:
-    """Read one line from the router, unbuffered so that the event loop sees any further lines."""
+    """Read one line from the router on stdin. Return b"" if the pipe is closed.
+
+    The read is unbuffered, so any further lines stay in the pipe, where the event loop sees them.
+    """
     with open(0, "rb", buffering=0, closefd=False) as told:
         return told.readline()
 
@@ -140,7 +144,8 @@ def main(arguments: list[str]) -> int:
     except ProcessLookupError:
         return 1
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)  # Ctrl-C signals the group; the router handles it
+        # Ctrl-C signals the whole process group. Leave it to the router to stop this process.
+        signal.signal(number, signal.SIG_IGN)
     os.nice(NICENESS)
     settings = Settings(json.loads(read_line()))
     values = settings.values

@@ -1,8 +1,8 @@
 """Builds the /metrics response: the server's stats, under redis_exporter's metric names.
 
-These metrics cover the whole server and keep redis_exporter's labels, so existing alerts and
+The `redis_` metrics cover the whole server and keep redis_exporter's labels, so existing alerts and
 aggregations still work. Metrics with no Redis equivalent, mainly per shard and per worker, start
-with `shardis_`. A process that has not yet reported its stats has no metrics.
+with `shardis_`. Until a process has reported its stats, only its state and restart count appear.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ OF_HELD_REPLIES: Final = {
     "sync_replicas": "sync_replicas",
     "sync_lease": "sync_lease",
 }
-"""The INFO fields of min-sync-replicas, and their names after `shardis_`."""
+"""Maps the INFO fields about min-sync-replicas to metric names, without the `shardis_` prefix."""
 OF_SHARDS: Final = (
     ("slots", "slots", "Hash slots owned by the shard."),
     ("keys", "keys", "Keys in the shard."),
@@ -207,10 +207,10 @@ class Down(Collector):
 
 @dataclass(frozen=True, slots=True)
 class Extras:
-    """Scrape data from commands other than INFO. A field is empty if its command was denied."""
+    """The replies that a scrape needs besides INFO. A field is empty or 0 if its command failed."""
 
     slow_count: int
-    slow: Sequence[Any]  # the newest slow command
+    slow: Sequence[Any]  # SLOWLOG GET 1
     spikes: Sequence[Any]  # LATENCY LATEST
     durations: Sequence[Any]  # LATENCY HISTOGRAM
     limits: dict[str, str]  # values of LIMITS
@@ -218,7 +218,7 @@ class Extras:
 
 
 class Scrape(Collector):
-    """The metric families of one scrape."""
+    """Builds the metric families of one successful scrape, which took `seconds` to fetch."""
 
     def __init__(self, look: InfoSample, extras: Extras, seconds: float) -> None:
         self._look = look
@@ -499,14 +499,17 @@ def gauge(name: str, help_text: str, value: float) -> Metric:
 
 
 def counter(name: str, help_text: str, value: float) -> Metric:
-    """Return a counter, or a gauge if redis_exporter's name lacks the required _total suffix."""
+    """Return a counter, or a gauge if `name` lacks the _total suffix.
+
+    prometheus_client would append that suffix to a counter, changing redis_exporter's name.
+    """
     if not name.endswith("_total"):
         return GaugeMetricFamily(name, help_text, value=value)
     return CounterMetricFamily(name, help_text, value=value)
 
 
 def labelled(name: str, help_text: str, labels: list[str]) -> Any:
-    """Return a metric family with redis_exporter's prefix."""
+    """Return an empty metric family with these labels, named `name` with the prefix redis_."""
     return family_of(f"redis_{name}", help_text, labels)
 
 
@@ -517,9 +520,10 @@ def family_of(name: str, help_text: str, labels: list[str]) -> Any:
 
 
 async def scrape(target: Target, credentials: Credentials | None) -> bytes:
-    """Collect all metrics with the scraper's credentials. Raises Refusal.
+    """Fetch the server's stats with the scraper's credentials, and return them as Prometheus text.
 
-    A server without a password needs no credentials.
+    `credentials` may be None if the server has no password. If the server is unreachable, the text
+    reports redis_up 0. Raises Refusal if the server rejects the credentials or INFO.
     """
     began = time.monotonic()
     try:
@@ -536,8 +540,8 @@ async def scrape(target: Target, credentials: Credentials | None) -> bytes:
 
 
 async def _extras(connection: Connection, *, in_cluster: bool) -> Extras:
-    """Fetch the scrape data that INFO lacks. Raises OSError."""
-    questions: list[tuple[Sequence[Word], Any]] = [  # each with its fallback for an error
+    """Fetch the slow log, latency, config and cluster data that INFO lacks. Raises OSError."""
+    questions: list[tuple[Sequence[Word], Any]] = [  # (command, value to use if it fails)
         (("SLOWLOG", "LEN"), 0),
         (("SLOWLOG", "GET", 1), []),
         (("LATENCY", "LATEST"), []),

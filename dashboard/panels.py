@@ -61,7 +61,7 @@ async def _key_groups(session: Session) -> KeyGroups:
 
 
 async def keys_of_slot(request: Request, session: Session) -> Response:
-    """List the first keys of a slot across all databases, with their type, TTL and size."""
+    """List up to KEYS_SHOWN keys of a slot across all databases, with their type, TTL and size."""
     slot = request.path_params["slot"]
     if slot >= SLOTS:
         raise HTTPException(404, f"Slot must be between 0 and {SLOTS - 1}.")
@@ -99,7 +99,7 @@ async def keys_of_slot(request: Request, session: Session) -> Response:
 async def _in_database(session: Session, database: int, *commands: Sequence[Word]) -> Sequence[Any]:
     """Run commands in a database and return their replies, including errors.
 
-    Raises Refusal if SELECT is denied, because the commands have then run in the wrong database.
+    Raises Refusal if SELECT fails, because the pipelined commands have then run in database 0.
     """
     if database == 0:
         return await session.run(*commands)
@@ -110,9 +110,11 @@ async def _in_database(session: Session, database: int, *commands: Sequence[Word
 
 
 async def _scan(session: Session, database: int, slot: int, groups: KeyGroups) -> list[bytes]:
-    """Return keys of one slot. Raises Refusal.
+    """Scan one slot of a database, and return the keys found. Raises Refusal.
 
-    SCAN visits the slots in order, and a slot number is the cursor for the start of that slot.
+    SCAN visits the slots in order, and a slot number is the cursor for the start of that slot. The
+    scan stops early after KEYS_SHOWN keys or SCAN_STEPS_MAX calls. `groups` holds the server's key
+    group rules, which affect the slot that a key hashes to.
     """
     found: list[bytes] = []
     cursor = slot
@@ -178,7 +180,11 @@ async def clients(request: Request, session: Session) -> Response:
 
 
 async def configuration(request: Request, session: Session) -> Response:
-    """List the directives that the user may read, with their defaults."""
+    """List the directives that CONFIG GET shows this user, with their values and defaults.
+
+    Passwords are masked. In each entry, "fixed" means that a change needs a restart, and "idle"
+    that the directive has no effect in shardis.
+    """
     words = await session.call("CONFIG", "GET", "*")
     found = []
     for name, value in zip(words[::2], words[1::2], strict=True):
@@ -225,7 +231,8 @@ async def configure(request: Request, session: Session) -> Response:
     if not isinstance(name, str) or not isinstance(value, str):
         raise HTTPException(400, "Expected a name and a value.")
     directive = BY_NAME.get(name.lower())
-    # The server sees every dashboard request as local, so enforce "local" here.
+    # The server sees every dashboard request as local, so the dashboard itself must enforce
+    # `enable-protected-configs local`.
     if (
         directive is not None
         and Mark.PROTECTED in directive.marks

@@ -1,4 +1,4 @@
-"""Charts replication lag over time, with one line for the primary and one per replica."""
+"""Records replication lag for the chart, which has one line per connected primary or replica."""
 
 from __future__ import annotations
 
@@ -10,18 +10,24 @@ from shardctl.common.replication import Replication, address
 
 SERIES: Final = (Series("lag", "Replication lag", "bytes", peak=True),)
 LINES_MAX: Final = 16
-"""Beyond this, a new peer takes over the line of a disconnected one, or is not charted."""
+"""The maximum number of chart lines.
+
+At the limit, a new peer takes over the line of a disconnected one, or is not charted.
+"""
 
 
 class ReplicationHistory:
-    """The lag history of each replication peer, which keeps its chart line across reconnects."""
+    """The lag history of each replication peer, that is, this server's primary and replicas.
+
+    A peer keeps its chart line across reconnects.
+    """
 
     def __init__(self) -> None:
-        self.peers: list[str] = []  # by line
+        self.peers: list[str] = []  # addresses, indexed by chart line
         self.timelines = {span: Timeline(span, step, SERIES) for span, step in RANGES.items()}
 
     def add(self, at: float, replication: Replication) -> list[dict[str, Any]]:
-        """Record each peer's lag, and return the rows of the page's replication table.
+        """Record each peer's lag at the Unix time `at`, and return the replication table's rows.
 
         A row's "line" is the index of the peer's chart line, or None if the peer is not charted.
         """

@@ -17,7 +17,7 @@ from dashboard.connection import Credentials
 from protocol.words import bytes_of
 
 BODY_BYTES_MAX: Final = 1 << 20
-"""Large enough for a rebalancing plan that covers all slots."""
+"""The maximum size of a request body. It fits a rebalancing plan that covers all slots."""
 FORWARDED: Final = frozenset({"forwarded", "x-forwarded-for", "x-real-ip"})
 """Headers that proxies add."""
 SUBSCRIBER_BITS: Final = 64
@@ -55,7 +55,7 @@ def is_literal(request: Request) -> bool:
 
 
 def address_of(request: Request) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Return the client's IP address, if it has one."""
+    """Return the client's IP address, or None if it is unknown."""
     try:
         address = ipaddress.ip_address(request.client.host if request.client is not None else "")
     except ValueError:

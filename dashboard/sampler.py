@@ -1,7 +1,7 @@
-"""Samples the server periodically, more often while a page is open.
+"""Samples the server's stats with INFO, more often while a dashboard page is open.
 
-Nothing is sent between samples. An open page costs the server one INFO per second; an idle
-dashboard costs one every ten seconds, for the history.
+Sampling costs the server one INFO per second while any page is open. Otherwise it costs one every
+ten seconds, to keep the history for the charts.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from shardctl.common.status import SERVING, parse_info
 WATCHED_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 10.0
 WINDOW_SECONDS: Final = 10.0
-"""The period that percentiles and the busiest commands cover."""
+"""The time window over which percentiles, the hit rate and the busiest commands are computed."""
 WINDOW_LOOKS: Final = 10
 MINUTE_LOOKS: Final = 7
 """The number of samples, ten seconds apart, that span a minute."""
 PERCENTILES_EVERY: Final = 5
-"""Every Nth sample also fetches INFO latencystats."""
+"""While a page is open, every Nth sample also fetches INFO latencystats."""
 SURVEY_SECONDS: Final = 170.0
-"""Interval between slot samples for the history. An open page samples more often."""
+"""Interval between samples of the slot stats while no page is open."""
 VIEWERS_MAX: Final = 64
 
 logger = logging.getLogger("shardis")
@@ -44,8 +44,10 @@ logger = logging.getLogger("shardis")
 class Sampler:
     """Polls the server with INFO, and delivers the resulting stats to open pages.
 
+    The stats that the pages receive for one sample are called a frame.
+
     `credentials` returns the credentials to try, the dashboard's own first. If none work, the page
-    shows the error. `target` may change at any time.
+    shows the error. `target` is the server's address, and may be replaced at any time.
     """
 
     def __init__(self, target: Target, credentials: Callable[[], Iterable[Credentials]]) -> None:
@@ -66,7 +68,7 @@ class Sampler:
         self._percentiles: dict[str, str] = {}
         self._latency = CommandLatency(WINDOW_SECONDS)
         self._slots: list[array[float]] = []
-        self._slots_at = -SURVEY_SECONDS  # monotonic
+        self._slots_at = -SURVEY_SECONDS  # time.monotonic() of the last slot sample
         self._slots_turn = asyncio.Lock()
         self._is_surveyed = False
         self._count = 0
@@ -104,7 +106,10 @@ class Sampler:
 
     @contextlib.contextmanager
     def watched(self) -> Any:
-        """Sample every second within this context. Raises OverflowError with too many viewers."""
+        """Count a page as open within this context, so that a sample is taken every second.
+
+        Raises OverflowError if VIEWERS_MAX pages are already open.
+        """
         if self._viewers >= VIEWERS_MAX:
             raise OverflowError("too many dashboard tabs are open")
         self._viewers += 1
@@ -116,7 +121,10 @@ class Sampler:
             self._viewers -= 1
 
     async def frames(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield the page's stats now and after each sample, or the error if sampling failed."""
+        """Yield the latest stats for the page, immediately and then after each sample.
+
+        If sampling failed, yield {"problem": error message} instead.
+        """
         while True:
             yield {"problem": self.problem} if self.problem else self.frame
             async with self._looked:
@@ -128,16 +136,17 @@ class Sampler:
             self.connection = await self._connected()
         try:
             reply: bytes = await self.connection.call("INFO", *sections)
-        except ConnectionError:  # closed by `timeout`, or the worker restarted
+        except ConnectionError:  # the server's idle timeout expired, or the worker restarted
             self.connection = await self._connected()
             reply = await self.connection.call("INFO", *sections)
         return reply.decode("utf-8", "surrogateescape")
 
     async def _survey(self) -> None:
-        """Sample the slot stats if they are due. Raises Refusal, OSError.
+        """Add a sample to the slot history if one is due. Raises Refusal, OSError.
 
-        Shards collect slot stats only for a minute after a request. So the first call starts the
-        collection, and the next one reads the results.
+        Shards collect slot stats only for a minute after an INFO slotstats request. A sample
+        therefore takes two calls: the first starts the collection, and the second reads the
+        results.
         """
         if time.monotonic() - self._slots_at < SURVEY_SECONDS:
             return

@@ -26,7 +26,7 @@ def search_metrics(info: dict[str, str]) -> Iterator[Metric]:
     for field, name in TOTALS.items():
         if field in info:
             yield GaugeMetricFamily(name, f"INFO {field}", value=float(info[field]))
-    # Binary names may print alike, and Prometheus rejects a repeated series.
+    # Two binary index names may escape to the same label, and Prometheus rejects duplicate series.
     indexes = {index["name"]: index for index in parse_indexes(info)}
     for field, name, help_text in PER_INDEX:
         family = GaugeMetricFamily(f"shardis_search_index_{name}", help_text, labels=["index"])

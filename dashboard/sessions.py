@@ -1,7 +1,7 @@
-"""Dashboard sessions. Each belongs to an ACL user and has its own connection to the server.
+"""Manages dashboard sessions. Each belongs to an ACL user and has its own server connection.
 
-Every read and action runs as that user, so the server's ACLs apply. The dashboard only decides
-which buttons to show.
+The panels' reads and actions run as that user, so the server's ACLs apply. The dashboard checks
+permissions only to decide which buttons to show.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ATTEMPTS_AT_ONCE: Final = 4
 FAILURE_SECONDS: Final = 1.0
 """Delay after a wrong password, to slow down guessing."""
 ATTEMPTS_WAITING_MAX: Final = 20
-"""The maximum number of queued sign-in attempts per origin."""
+"""The maximum number of queued sign-in attempts per client address."""
 RIGHTS: Final[dict[str, tuple[Word, ...]]] = {
     "save": ("BGSAVE",),
     "configure": ("CONFIG", "SET", "maxmemory", "0"),
@@ -37,7 +37,7 @@ RIGHTS: Final[dict[str, tuple[Word, ...]]] = {
 
 
 class Session:
-    """A dashboard session."""
+    """A signed-in browser's credentials, CSRF token, permissions and connection to the server."""
 
     def __init__(self, credentials: Credentials, target: Callable[[], Target]) -> None:
         self.credentials = credentials
@@ -63,9 +63,10 @@ class Session:
         self.seen_at = time.monotonic()
 
     async def check(self) -> None:
-        """Revalidate the credentials if a check is due. Raises Refusal, OSError.
+        """Check that the credentials still work, at most once every CHECK_SECONDS.
 
-        This needs a new connection, because an open one survives a password change.
+        This needs a new connection, because an open one survives a password change. Raises Refusal
+        if the server rejects the credentials or INFO, and OSError if it is unreachable.
         """
         now = time.monotonic()
         if now - self._checked_at < CHECK_SECONDS:
@@ -78,7 +79,12 @@ class Session:
             connection.close()
 
     async def run(self, *commands: Sequence[Word]) -> list[Any]:
-        """Run commands and return their replies, including errors. Raises Refusal, OSError."""
+        """Pipeline commands as this session's user, and return their replies.
+
+        An error reply is returned as a Refusal, not raised. If the connection is lost, reconnect
+        and retry once. Raises Refusal if the server rejects a new connection, and OSError if it is
+        unreachable.
+        """
         self.seen_at = self.used_at = time.monotonic()
         async with self._turn:
             if self._connection is None or self._connection.broken:
@@ -108,7 +114,7 @@ Found = TypeVar("Found")
 
 
 class TooManyAttempts(Exception):
-    """Too many sign-in attempts from one origin are queued."""
+    """Too many sign-in attempts from one client address are queued."""
 
 
 @dataclass(slots=True)
@@ -122,16 +128,17 @@ class Turn:
 class Gate:
     """Throttles sign-ins per client address.
 
-    It allows one attempt at a time, and adds a delay after a wrong password.
+    Each address gets one attempt at a time, and a delay after a wrong password.
     """
 
     def __init__(self) -> None:
         self._turns: dict[str, Turn] = {}
 
     async def attempt(self, origin: str, enter: Callable[[], Awaitable[Found]]) -> Found:
-        """Queue behind other sign-ins from the address `origin`, then return the result of `enter`.
+        """Run the sign-in function `enter` and return its result.
 
-        Raises TooManyAttempts if too many attempts from that address are queued.
+        First wait for earlier attempts from the client address `origin` to finish. Raises
+        TooManyAttempts if too many of them are queued.
         """
         turn = self._turns.setdefault(origin, Turn())
         if turn.waiting >= ATTEMPTS_WAITING_MAX:
@@ -152,7 +159,7 @@ class Gate:
 
 
 class Sessions:
-    """All sessions, by the secret in their cookie."""
+    """All dashboard sessions, keyed by the secret in their cookie."""
 
     def __init__(self, target: Callable[[], Target]) -> None:
         self._target = target
@@ -160,7 +167,7 @@ class Sessions:
         self._attempts = asyncio.Semaphore(ATTEMPTS_AT_ONCE)
 
     def find(self, secret: str) -> Session | None:
-        """Return the session for this cookie, or None if it is unknown or has expired."""
+        """Return the session with this cookie secret, or None if it is unknown or has expired."""
         session = self._by_secret.get(secret)
         if session is None or time.monotonic() - session.seen_at > IDLE_SECONDS_MAX:
             self.forget(secret)
@@ -176,10 +183,11 @@ class Sessions:
         credentials: Credentials,
         ask: Callable[..., Awaitable[Any]] | None = None,
     ) -> tuple[str, Session]:
-        """Sign in, and return the cookie secret and the session. Raises Refusal, OSError.
+        """Sign in, and return the cookie secret and the new session. Raises Refusal, OSError.
 
-        The user must be allowed to run INFO. `ask` runs commands as the dashboard's own user, which
-        can check another user's permissions without adding entries to ACL LOG.
+        The user must be allowed to run INFO. `ask` runs a command on the dashboard's own
+        connection. The user's permissions are checked with ACL DRYRUN through `ask` first, because
+        running it as a user who is denied that command would add an entry to ACL LOG.
         """
         async with self._attempts:
             session = Session(credentials, self._target)
@@ -189,7 +197,8 @@ class Sessions:
                 session.rest()
                 raise
         session.rights = await self._rights(session, ask)
-        session.rest()  # a health probe of the page never returns
+        # Close the connection: a health check that fetches the page never uses its session again.
+        session.rest()
         while len(self._by_secret) >= SESSIONS_MAX:
             self.forget(min(self._by_secret, key=lambda one: self._by_secret[one].rank))
         secret = secrets.token_urlsafe(32)

@@ -25,7 +25,7 @@ CROSS_SHARD: Final = (
     ("batches", "batches", 1, "Batches of cross-shard requests."),
     ("batch_usec", "batch_seconds", 1e-6, "Time that batches waited for or held their locks."),
 )
-"""The INFO field, the name after `shardis_cross_shard_`, the scale and the help text."""
+"""Counters: the INFO field, the name after `shardis_cross_shard_`, a scale and the help text."""
 
 
 def shape_metrics(look: InfoSample) -> Iterator[Metric]:
@@ -52,7 +52,7 @@ def shape_metrics(look: InfoSample) -> Iterator[Metric]:
     info = GaugeMetricFamily(
         "shardis_shape_info", "Why it has this shard count, and what would change it.", labels=texts
     )
-    # The texts quote measurements, each of which would start a new series.
+    # Mask the numbers in these label values, or every new measurement would start a new series.
     info.add_metric([NUMBER.sub("N", shape[name]) for name in texts], 1)
     yield info
     decisions = CounterMetricFamily(

@@ -1,6 +1,6 @@
-"""Per-shard time series for the charts, kept in memory at one resolution per time range.
+"""Keeps per-shard time series for the charts in memory, at one resolution per time range.
 
-To chart another value, add a line to SERIES: the page builds its charts from that table.
+To chart another stat, add an entry to SERIES: the page builds its charts from that table.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, Final, Literal
 class Series:
     """The definition of one charted stat: its field name, title, unit and aggregation."""
 
-    name: str  # a field of the shard in the frame, or of its line in INFO shards
+    name: str  # a per-shard stat from stats.shown(), or a field of a line in INFO shards
     title: str
     unit: Literal["count", "bytes", "percent", "microseconds", "milliseconds"]
     peak: bool = False  # a point holds the maximum of its samples instead of their average
@@ -36,12 +36,12 @@ SERIES: Final = (
     Series("unsynced", "AOF fsync lag", "milliseconds", peak=True),
 )
 RANGES: Final = {300: 2, 3600: 10, 86400: 240}
-"""Seconds per point, by the length of the time range in seconds."""
+"""Maps the length of each time range to the interval between its points, both in seconds."""
 GAP_SECONDS: Final = 30
-"""Lines are interrupted where no sample was taken for this long."""
+"""A chart shows a gap where no sample was taken for this long."""
 
 Sample = Sequence[Mapping[str, Any]]
-"""The values of each shard. A value that is missing or None is unknown."""
+"""The stats of each shard, keyed by series name. A missing or None value means unknown."""
 
 
 @dataclass(slots=True)
@@ -61,19 +61,23 @@ class Point:
 
 
 class Timeline:
-    """The points of one time range, oldest first. The last one is still collecting samples."""
+    """The chart points of the last `seconds` seconds, one per `step` seconds, oldest first.
+
+    The last point is still collecting samples.
+    """
 
     def __init__(self, seconds: int, step: int, series: Sequence[Series] = SERIES) -> None:
         self._series = series
         self._seconds = seconds
         self._step = step
         self._points: deque[Point] = deque()  # at most seconds / step + 1
-        self._weights: list[float] = []  # seconds behind each value of the last point
+        self._weights: list[float] = []  # seconds sampled so far for each value of the last point
 
     def add(self, at: float, seconds: float, shards: Sample) -> None:
-        """Record a sample that covers the `seconds` before `at`. O(shards * series)
+        """Record a sample that covers the `seconds` before the Unix time `at`. O(shards * series)
 
-        Averages are weighted by time, because sampling speeds up while a page is open.
+        `shards` holds the stats of each chart line: a shard or a replication peer. Averages are
+        weighted by time, because sampling speeds up while a page is open.
         """
         values = self._point_at(at).values
         missing = len(shards) * len(self._series) - len(values)

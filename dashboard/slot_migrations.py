@@ -1,6 +1,6 @@
 """Lists, plans, starts and cancels slot migrations between shards for the dashboard.
 
-The plan comes from the code of `shardctl rebalance`. That code blocks, so it runs in a thread and
+Planning reuses the code of `shardctl rebalance`. That code blocks, so it runs in a thread and
 sends its commands through the dashboard session's connection.
 """
 
@@ -24,7 +24,7 @@ MEASURES: Final = ("keys", "slots", "memory", "operations")
 
 
 class Line:
-    """Adapts a session's connection to shardctl's blocking client, for use in a thread."""
+    """A blocking wrapper around a session's connection, so that a thread can run shardctl code."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -43,7 +43,10 @@ async def moves(request: Request, session: Session) -> Response:
 
 
 async def plan(request: Request, session: Session) -> Response:
-    """Return a plan that would balance the shards."""
+    """Return the slot migrations that would balance the shards, without starting them.
+
+    ?by= selects what to balance: keys (the default), slots, memory or operations.
+    """
     by = request.query_params.get("by", "keys")
     if by not in MEASURES:
         raise HTTPException(400, f"'by' must be one of {', '.join(MEASURES)}.")
@@ -66,7 +69,7 @@ def _planned(client: Client, by: str) -> dict[str, Any]:
 
 
 async def move(request: Request, session: Session) -> Response:
-    """Start the requested slot migrations."""
+    """Start the slot migrations listed in the request body, and return their IDs."""
     wanted = (await body_of(request)).get("moves")
     if not isinstance(wanted, list) or not all(isinstance(one, dict) for one in wanted):
         raise HTTPException(400, "Expected a list of moves.")
@@ -78,7 +81,10 @@ async def move(request: Request, session: Session) -> Response:
 
 
 async def cancel(request: Request, session: Session) -> Response:
-    """Cancel a migration. Slots that have not moved yet stay on their shard."""
+    """Cancel the slot migration whose ID is in the request body.
+
+    Slots that have not moved yet stay on their shard.
+    """
     number = (await body_of(request)).get("id")
     if not await session.call("SHARDIS", "CANCEL-MOVE", str(number)):
         raise HTTPException(404, "This move has already finished.")

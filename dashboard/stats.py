@@ -31,7 +31,7 @@ SLOT_LINE: Final = re.compile(r"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=(
 PERCENTILES: Final = "latency_percentiles_usec_"
 COMMANDS_SHOWN: Final = 12
 SKEW_MIN: Final = 1.4
-"""Skew is reported when the largest shard's value is this many times the mean."""
+"""Skew is reported when one shard's value is at least this many times the mean of all shards."""
 SKEWED: Final = {"ops": 100.0, "memory": 16 << 20, "keys": 1000}
 """The stats checked for skew, each with the smallest total at which skew is meaningful."""
 
@@ -41,13 +41,14 @@ Histogram = dict[float, int]
 
 @dataclass(slots=True)
 class InfoSample:
-    """One sample of INFO."""
+    """One parsed INFO reply. `at` is the Unix time of the sample."""
 
     info: dict[str, str]
     status: Status
     histograms: list[Histogram]  # by shard
     at: float = field(default_factory=time.time)
-    # Sent before INFO's reply, and finished before its request: its stats lie between the two.
+    # Bounds on how many of the dashboard's own commands this sample's commandstats include.
+    # `finished` was read before INFO was sent, and `sent` after its reply arrived.
     polls: Polls = field(default_factory=Polls)
 
     @classmethod
@@ -79,7 +80,10 @@ class InfoSample:
         return self.number("loading_loaded_perc") if self.number("loading_total_bytes") else None
 
     def since(self, earlier: InfoSample, name: str) -> float:
-        """Return a counter's increase since `earlier`, allowing for CONFIG RESETSTAT."""
+        """Return the increase of the INFO counter `name` since the sample `earlier`.
+
+        If the counter has decreased, as after CONFIG RESETSTAT, return its current value.
+        """
         now, before = self.number(name), earlier.number(name)
         return now - before if now >= before else now
 
@@ -90,7 +94,10 @@ def parse_histogram(text: str) -> Histogram:
 
 
 def grown(now: Histogram, before: Histogram) -> Histogram:
-    """Return the calls since an earlier histogram, or all calls if the stats were reset."""
+    """Return the histogram `now` minus the histogram `before`.
+
+    If the stats were reset in between, return `now` unchanged.
+    """
     if sum(now.values()) < sum(before.values()):
         return now
     return {
@@ -110,7 +117,7 @@ def merged(histograms: Sequence[Histogram]) -> Histogram:
 
 
 def percentile(histogram: Histogram, percent: float) -> float | None:
-    """Return the given percentile, or None if the histogram is empty."""
+    """Return a latency percentile in microseconds, or None if the histogram is empty."""
     left = percent / 100 * sum(histogram.values())
     for highest, calls in sorted(histogram.items()):
         left -= calls
@@ -145,13 +152,14 @@ def shown(
 ) -> dict[str, Any]:
     """Return the stats that the page displays for the INFO sample `look`.
 
-    `before` is the previous sample, used for rates. `window` is an older one, used for percentiles,
-    which are too noisy over one second. `percentiles` is INFO latencystats, which is fetched less
-    often.
+    `before` is the previous sample, used for rates. `window` is an older one, used for stats that
+    are too noisy over one second: latency percentiles, the hit rate and the busiest commands.
+    `percentiles` holds the fields of INFO latencystats, which is fetched less often.
     """
     status = look.status
     add_rates(status, before.status)
-    then: list[Histogram] = [*window.histograms, *({} for _ in look.histograms)]  # for new shards
+    # Pad with empty histograms for the shards that were added after `window` was taken.
+    then: list[Histogram] = [*window.histograms, *({} for _ in look.histograms)]
     recent = [grown(now, old) for now, old in zip(look.histograms, then, strict=False)]
     shards = [
         {**_process(shard), **_shard(shard), **_latency(histogram)}
@@ -223,9 +231,9 @@ def slot_columns(text: str) -> list[array[float]]:
 
 
 def _with_latency(command: dict[str, Any], info: dict[str, str]) -> dict[str, Any]:
-    """Return a command's stats with its latency percentiles from `info` added.
+    """Return a command's stats plus its percentiles from `info`, the INFO latencystats fields.
 
-    If the server did not time the calls, add none, and set the time per call to None.
+    If the server did not time the calls, add no percentiles, and set the time per call to None.
     """
     if not command["microseconds_per_call"]:
         return {**command, "microseconds_per_call": None}
