@@ -2,7 +2,7 @@
 
     python3 scripts/check_machine.py [VENV]     exit code 1 if something is missing
 
-It runs on any Python 3, so that it can report that the version is too old.
+This script avoids recent syntax, so that it can run on an old Python and report that it is too old.
 """
 
 import os
@@ -17,7 +17,10 @@ OLDEST = (3, 11)
 
 
 def missing(venv):
-    """Yield the reasons why the build would fail, each with its remedy."""
+    """Yield the reasons why the build would fail, each with its remedy.
+
+    `venv` is the path of the virtual environment that the build will create, or "" for none.
+    """
     found, oldest = (".".join(map(str, version[:2])) for version in (sys.version_info, OLDEST))
     if sys.version_info < OLDEST:
         yield f"Python {found} is too old: {oldest} or later is needed (make PYTHON=...)"
@@ -44,7 +47,7 @@ def missing(venv):
 
 
 def has_venv():
-    """Whether a venv with pip can be created: Debian ships `venv` without `ensurepip`."""
+    """Return whether a venv with pip can be created. Debian ships `venv` without `ensurepip`."""
     return (
         subprocess.call([sys.executable, "-c", "import venv, ensurepip"], stderr=subprocess.DEVNULL)
         == 0

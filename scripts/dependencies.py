@@ -1,7 +1,9 @@
-"""Print the requirements in pyproject.toml, one per line: `dependencies.py [extra ...]`.
+"""Print the requirements in pyproject.toml, one per line.
 
-With `--only` first, the server's own dependencies are left out. The Makefile uses this to install
-the dependencies without the project itself.
+    dependencies.py [--only] [EXTRA ...]
+
+With `--only`, print only the requirements of the extras, and not the server's own. The Makefile
+uses this script to install the dependencies without the project itself.
 """
 
 import sys

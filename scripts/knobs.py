@@ -1,9 +1,9 @@
 """List the knobs: thresholds that select one of two code paths (protocol/knobs.py).
 
-python -m scripts.knobs [REPORT_FOLDER]
+    python -m scripts.knobs [REPORT_FOLDER]
 
-Given the report folder of a test run, also show which paths the tests took. The exit code is then 1
-unless they took both paths of every knob.
+REPORT_FOLDER is written by a test run with SHARDIS_KNOBS=report=FOLDER. If it is given, also show
+which code paths the tests took, and exit with 1 unless they took both paths of every knob.
 """
 
 from __future__ import annotations

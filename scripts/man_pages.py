@@ -2,7 +2,7 @@
 
     python -m scripts.man_pages FOLDER      one page per program, and shardis.conf.5
 
-The pages have no text of their own, so they stay as accurate as those sources.
+The pages have almost no text of their own, so they stay as accurate as those sources.
 """
 
 import re
@@ -33,7 +33,7 @@ def escaped(text: str) -> str:
 
 
 def inline(text: str) -> str:
-    """Convert inline Markdown to roff: code and strong text become bold, links their text."""
+    """Convert inline Markdown to roff. Code spans become bold, and links keep only their text."""
     parts, end = [], 0
     for match in INLINE.finditer(text):
         code, strong, stressed, link = match.groups()
@@ -94,7 +94,7 @@ def joined(text: str) -> str:
 
 
 def page(name: str, section: int, summary: str, lines: Iterable[str], others: str) -> str:
-    """Assemble a complete man page."""
+    """Assemble a man page from the roff `lines` of its body. `others` is the SEE ALSO text."""
     return "\n".join(
         [
             f'.TH "{name.upper()}" {section} "" "shardis {SHARDIS_VERSION}"',
@@ -135,7 +135,11 @@ def option_lines(parameters: Iterable[click.Parameter], context: click.Context) 
 
 
 def command_lines(command: click.Command, path: str, shared: set[str]) -> Iterator[str]:
-    """Yield the roff for a subcommand, or for every subcommand of a group."""
+    """Yield the roff for a subcommand, or for every subcommand of a group.
+
+    `path` is the command's full name, starting with "shardctl". The options named in `shared` are
+    left out, because the page lists them once for all subcommands.
+    """
     context = click.Context(command, info_name=path)
     if isinstance(command, click.Group):
         for name, one in sorted(command.commands.items()):
@@ -170,7 +174,8 @@ def control_page() -> str:
 
 NAMES = f"(?:{'|'.join(one.name for one in DIRECTIVES)}) "
 EXPLAINED = re.compile(
-    # Comment lines, then directives; "# unixsocket /run/shardis.sock" is one without a default.
+    # Matches comment lines followed by directive lines. A directive without a default is commented
+    # out, as in "# unixsocket /run/shardis.sock", and counts as a directive line.
     rf"((?:^#(?! {NAMES}).*\n)*)((?:^(?:# )?{NAMES}.*\n)+)",
     re.MULTILINE,
 )

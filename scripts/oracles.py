@@ -1,10 +1,11 @@
-"""Find or install the servers to compare against, and the other programs that tests run.
+"""Find or install the reference servers (oracles) and the other programs that tests run.
 
     python -m scripts.oracles [redis72] [redis8] [valkey9] [python314] [helm] ...
 
-Packages come from conda-forge, through whichever of micromamba, mamba and conda is on PATH, and go
-into build/oracles/NAME. SHARDIS_ORACLES names another folder. Without an installer, a matching
-server on PATH is used. A missing server is not an error: whatever needs it is skipped.
+Packages are installed from conda-forge with micromamba, mamba or conda, whichever is on PATH. Each
+goes into build/oracles/NAME, or into $SHARDIS_ORACLES/NAME if that variable is set. Without an
+installer, a matching server on PATH is used. A missing program is not an error: the tests that need
+it are skipped.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ INSTALL_SECONDS_MAX: Final = 600
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """A release series of a program."""
+    """A release series of a server or of Python, such as Redis 7.2."""
 
     program: str  # also the name of its conda-forge package
     series: str
@@ -43,7 +44,7 @@ RELEASES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A program that is used only from its private copy, so its version needs no check."""
+    """A program that is never taken from PATH, so its version needs no check."""
 
     program: str
     series: str
@@ -62,8 +63,8 @@ TOOLS: Final = {
 def find(name: str = "redis72") -> Path | None:
     """Return the path of the program `name`, or None if it is not installed.
 
-    The copy that this script installed comes first. For a server in RELEASES, a matching version on
-    PATH is accepted too.
+    `name` is a key of RELEASES or TOOLS. The copy that this script installed is preferred. For a
+    program in RELEASES, a matching version on PATH is accepted too.
     """
     if name in TOOLS:
         path = _prefix(name) / "bin" / TOOLS[name].program
@@ -77,13 +78,16 @@ def find(name: str = "redis72") -> Path | None:
 
 
 def tool(program: str) -> Path | None:
-    """Return redis-cli, redis-benchmark or the like: the private 7.2 copy, else any on PATH."""
+    """Return the path of a Redis tool such as redis-cli, or None if it is not installed.
+
+    The copy that this script installed with Redis 7.2 is preferred to one on PATH.
+    """
     found = shutil.which(program, path=_prefix("redis72") / "bin") or shutil.which(program)
     return Path(found) if found else None
 
 
 def version(server: Path) -> str:
-    """Return a version such as "7.2.11", or "" if the server is missing or does not run."""
+    """Return a program's version, such as "7.2.11", or "" if it is missing or does not run."""
     try:
         shown = subprocess.run([server, "--version"], capture_output=True, text=True, check=False)
     except OSError:
@@ -96,7 +100,7 @@ def version(server: Path) -> str:
 
 
 def advice(name: str = "redis72") -> str:
-    """Tell the user how to get a missing program."""
+    """Return a message that tells the user how to install the missing program `name`."""
     if name in TOOLS:
         return f"{name} not found. Install micromamba and run `make oracles ORACLES={name}`."
     release = RELEASES[name]
@@ -107,7 +111,10 @@ def advice(name: str = "redis72") -> str:
 
 
 def install(name: str) -> None:
-    """Install the private copy if it is missing and an installer is on PATH."""
+    """Install the program `name` from conda-forge, unless this script has already installed it.
+
+    Do nothing if no installer is on PATH. A failure is printed, not raised.
+    """
     prefix = _prefix(name)
     if name in TOOLS:
         package, is_installed = f"{TOOLS[name].package}={TOOLS[name].series}", bool(find(name))

@@ -1,10 +1,10 @@
-"""Build the release artifacts: an sdist, and from it a wheel for this Python. `make release`
+"""Build the release artifacts for `make release`: an sdist, and from it a wheel for this Python.
 
     python -m scripts.release FOLDER
 
-The build is reproducible for the same commit and tools. It uses only committed files, all
-timestamps are the commit's or SOURCE_DATE_EPOCH, and the sdist's entries are sorted and have no
-owner. auditwheel tags the wheel with the oldest C library that it supports.
+The build is reproducible for the same commit and tools. It uses only committed files. All
+timestamps are SOURCE_DATE_EPOCH, which defaults to the commit's time. The sdist's entries are
+sorted and have no owner. auditwheel tags the wheel with the oldest C library that it can run with.
 """
 
 import gzip
@@ -21,9 +21,9 @@ EPOCH = "SOURCE_DATE_EPOCH"
 
 
 def committed(folder: Path) -> tuple[Path, str]:
-    """Export the last commit below `folder`, and return the tree's path and the commit's Unix time.
+    """Export HEAD into `folder`, and return the exported tree's path and the commit's Unix time.
 
-    In an unpacked sdist, return the sdist itself and the mtime of its PKG-INFO.
+    When run from an unpacked sdist, return the sdist's root and the mtime of its PKG-INFO.
     """
     if not (ROOT / ".git").exists():
         return ROOT, str(int((ROOT / "PKG-INFO").stat().st_mtime))
@@ -37,7 +37,10 @@ def committed(folder: Path) -> tuple[Path, str]:
 
 
 def pack_anew(archive: Path, seconds: int) -> None:
-    """Repack a .tar.gz reproducibly, so that it depends only on the contents of its files."""
+    """Repack a .tar.gz reproducibly: sort its entries, and normalize their owners and modes.
+
+    All timestamps are set to the Unix time `seconds`.
+    """
     packed = archive.with_suffix(".new")
     with (
         tarfile.open(archive) as old,

@@ -62,7 +62,7 @@ CHAPTERS = {
 
 
 def anchor(heading: str) -> str:
-    """The anchor of a heading, as GitHub and mkdocs make it."""
+    """Return the URL anchor that GitHub and mkdocs generate for a heading."""
     text = re.sub(r"\[([^\]]+)\]\([^)]*\)", r"\1", heading).lower()
     return re.sub(r"[^\w\- ]", "", text).strip().replace(" ", "-")
 
@@ -80,17 +80,17 @@ def summaries() -> dict[str, str]:
 
 
 def naming(command: str) -> re.Pattern[str]:
-    """Return a regex for a command's name that skips subcommands (the SET of CONFIG SET)."""
+    """Return a regex that matches a command's name, but not as a subcommand (SET in CONFIG SET)."""
     return re.compile(rf"(?<![\w-])(?<![A-Z]\s){re.escape(command)}(?![\w-])")
 
 
 @cache
 def sections() -> dict[str, str]:
-    """Map a Markdown link to each section of docs/ to that section's text."""
+    """Return the text of each section of docs/*.md, keyed by a Markdown list item linking to it."""
     found: dict[str, str] = {}
     for page in sorted(DOCS.glob("*.md")):
         if page.stem in ("differences", "configuration", "compatibility"):
-            continue  # these list everything, or are shown anyway
+            continue  # these pages mention nearly every name, or are quoted elsewhere
         title = heading = ""
         in_code = False
         for line in page.read_text().splitlines():
@@ -107,7 +107,7 @@ def sections() -> dict[str, str]:
 
 
 def mentions(name: str, wanted: re.Pattern[str]) -> list[str]:
-    """Return links to the sections of docs/ that mention a name, as matched by `wanted`."""
+    """Return links to the sections of docs/ that contain `name` and match the regex `wanted`."""
     return [link for link, text in sections().items() if name in text and wanted.search(text)]
 
 
@@ -150,7 +150,10 @@ def values(directive: Directive) -> str:
 
 
 def directive_page(directive: Directive, summary: str, explanation: str) -> Iterator[str]:
-    """The lines of a directive's page."""
+    """Yield the Markdown lines of a config directive's page.
+
+    `summary` comes from docs/reference/directives.md, and `explanation` from configs/shardis.conf.
+    """
     yield from (f"# {directive.name}", "", summary, "")
     pending = NOT_ACTED_ON.get(directive.name)
     if pending is not None:
@@ -205,7 +208,7 @@ def usage(argument: Argument) -> str:
 
 
 def wrapped(words: list[str]) -> Iterator[str]:
-    """Wrap a usage line to the width of the page."""
+    """Join the words of a command's usage, and yield lines that fit the width of the page."""
     line = words[0]
     for word in words[1:]:
         if len(line) + len(word) >= USAGE_CHARACTERS_MAX and line.strip():
@@ -228,7 +231,11 @@ def differences() -> list[str]:
 
 
 def command_page(command: Command, docs: Docs, differ: list[str]) -> Iterator[str]:
-    """The lines of a command's page."""
+    """Yield the Markdown lines of a command's page.
+
+    `differ` holds all differences from Redis, one paragraph each. The page shows those that mention
+    the command.
+    """
     name = command.name.replace("|", " ")
     yield from (f"# {name}", "", docs.summary, "", "```")
     yield from wrapped([name, *map(usage, docs.arguments)])
@@ -281,7 +288,7 @@ def page_of(command: Command) -> str:
 
 
 def inside(text: str, page: Path) -> str:
-    """Return a page's text without links that leave docs/.
+    """Return the `text` of a docs page, with the links that point outside docs/ rewritten.
 
     A link to deploy/README.md points to the site's copy of it. Any other becomes plain text.
     """

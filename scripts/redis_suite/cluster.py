@@ -35,13 +35,18 @@ DISABLED_UPSTREAM = ("20-half-migrated-slot", "21-many-slot-migration")
 ALSO_WITH_TLS = ("15-cluster-slots", "cluster-response-tls")
 PORTS = 60
 OWN_SESSION = "setsid setpriv --pdeathsig KILL"
-"""Linux divides the CPU by session, so twenty servers in one would starve on a busy machine."""
+"""A command prefix that starts a server in its own session.
+
+Linux shares CPU time between sessions, so twenty servers in one would starve on a busy machine.
+"""
 
 
 def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
     """Edit the copy of Redis's cluster and Sentinel suites in `folder` to run against shardis.
 
-    The suites then use only our ports and that folder, and give a server a minute to start.
+    The suites then stay inside `folder`, start their servers on ports from `port` up, and give a
+    server a minute to start. `closed_ports` are two reserved ports with no listener, which replace
+    the made-up addresses in the tests.
     """
     closed, other = closed_ports
     edits = [
@@ -54,7 +59,8 @@ def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
         ("sentinel/tests/07-down-conditions.tcl", "(?<=set dir )/", folder / "tests"),
         ("sentinel/tests/15-config-set-config-get.tcl", r"\b1234\b", closed),
         ("sentinel/tests/15-config-set-config-get.tcl", r"\b111\b", other),
-        # Tcl postpones the handshake until the first command, which can exceed our ten seconds.
+        # Tcl postpones the TLS handshake until the first command, which can come after the server's
+        # ten-second handshake timeout.
         ("support/redis.tcl", r"::tls::socket \$server \$port\]", r"\g<0>; ::tls::handshake $fd"),
     ]
     for name, pattern, replacement in edits:
@@ -73,7 +79,7 @@ def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
 
 def make_certificates(checkout: Path, folder: Path) -> None:
     (folder / "tests/tls").mkdir(exist_ok=True)
-    # A standard group, because generating one can take minutes.
+    # Use a standard Diffie-Hellman group, because generating one can take minutes.
     group = ["openssl", "genpkey", "-genparam", "-algorithm", "DH", "-pkeyopt", "group:ffdhe2048"]
     script = str(checkout.resolve() / "utils/gen-test-certs.sh")
     for command in ([*group, "-out", "tests/tls/redis.dh"], ["bash", script]):
@@ -103,7 +109,7 @@ def command_for(suite: str, files: list[Path], options: argparse.Namespace) -> l
 
 
 def run(suite: str, files: list[Path], options: argparse.Namespace, *, tls: bool) -> str:
-    """Run the suite's own runner once, and return its output."""
+    """Run the test `files` with the Tcl runner of `suite`, and return the runner's output."""
     logs: Path = options.logs / f"{suite}-{files[0].stem}{'-tls' * tls}"
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
@@ -140,7 +146,7 @@ def run_suites(options: argparse.Namespace) -> Iterator[Tally]:
         if not files:
             continue
         tally = Tally(files, sorted((options.checkout / folder).glob("includes/*.tcl")))
-        # In unit/cluster, an exception in one file would end the run.
+        # Run the files of unit/cluster one by one, because an exception in one would end the run.
         for batch in [[file] for file in files] if suite == "unit" else [files]:
             tally.read(run(suite, batch, options, tls=False))
         if secure := [file for file in files if file.stem in ALSO_WITH_TLS]:

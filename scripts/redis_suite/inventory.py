@@ -18,15 +18,15 @@ SUBSTITUTION = re.compile(r"\$\{[^}]*\}|\$(?:::)?\w+|\[.*\]|\\.")
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """One `test` command, which may run several times in a loop."""
+    """One `test` command in a unit's Tcl source. Inside a loop, it may run several times."""
 
     name: str
-    pattern: str  # matches the name after variable substitution, in both Python and Tcl
-    skip: str  # the reason, or empty
+    pattern: str  # a regex for the name after variable substitution, valid in Python and Tcl
+    skip: str  # why the test is skipped; "" if it should run
 
 
 def definitions(unit: str, source: str) -> list[Definition]:
-    """Return the unit's tests in source order."""
+    """Return the tests defined in `source`, the Tcl text of the unit named `unit`, in order."""
     skipped_blocks = [
         (range(match.start(), _command_end(source, match.start())), known.SKIPPED_TAGS[tag])
         for match in TAGS.finditer(source)
@@ -38,7 +38,7 @@ def definitions(unit: str, source: str) -> list[Definition]:
         name = match[1] or match[2] or match[3]
         literals = [name] if match[2] else SUBSTITUTION.split(name)
         start, end = match.start(), _command_end(source, match.start())
-        # A test that contains a skipped block is skipped too, or it would pass without running it.
+        # Also skip a test that contains a skipped block, or it would pass without running it all.
         tagged = (why for block, why in skipped_blocks if block.start < end and start < block.stop)
         skip = (
             known.lookup(known.SKIPPED_UNITS, unit)
@@ -50,9 +50,10 @@ def definitions(unit: str, source: str) -> list[Definition]:
 
 
 def skip_patterns(tests: list[Definition], shards: int = 1) -> list[str]:
-    """Return regexes for the suite's skip file.
+    """Return regexes for the suite's skip file: the skipped `tests`, and known.DISRUPTIVE.
 
-    The suite skips by name, so a pattern that also matches a wanted test is left out.
+    The suite skips by name, so a test's pattern is left out if it also matches a test that should
+    run. If `shards` is 1, the tests that are disruptive only with several shards are not skipped.
     """
     wanted = [test.name for test in tests if not test.skip]
     patterns = [f"^{test.pattern}$" for test in tests if test.skip]
@@ -62,7 +63,10 @@ def skip_patterns(tests: list[Definition], shards: int = 1) -> list[str]:
 
 
 def _command_end(source: str, start: int) -> int:
-    """Find the first unescaped newline outside braces."""
+    """Return the index at which the Tcl command that begins at `start` ends.
+
+    That is the first unescaped newline outside braces, or the end of `source`.
+    """
     depth = 0
     for token in re.compile(r"\\.|[{}\n]", re.DOTALL).finditer(source, start):
         depth += {"{": 1, "}": -1}.get(token[0], 0)

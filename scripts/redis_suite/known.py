@@ -1,6 +1,6 @@
 """List the Redis tests that are skipped or known to fail, with the reasons.
 
-The keys of these tables are regexes, except in the table of tags.
+Each table maps a regex to a reason, except SKIPPED_TAGS, whose keys are plain tag names.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ HASH_TABLE = "The test inspects Redis's chained hash table, which shardis does n
 EXPIRED_FIELDS = "The test expects expired hash fields to be counted until they are accessed."
 LOG_LINE = "The test expects a specific line in the server log."
 BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates only on demand."
-ONLY_WITH_SHARDS = (FILE_LAYOUT, TRACKING_LIMIT)  # these do not apply to a single shard
+ONLY_WITH_SHARDS = (FILE_LAYOUT, TRACKING_LIMIT)  # causes that need more than one shard
 
-# Tests that fail and then hang or break their unit. They count as failed without running.
+# Tests that fail and then hang or break the rest of their file. They are not run, but count as
+# failed. Matched against the test name.
 DISRUPTIVE = {
     "^Data divergence can happen under default": (
         "An unknown command from the primary stops the link instead of being skipped."
@@ -45,7 +46,7 @@ DISRUPTIVE = {
     "^AOF multiple rewrite failures|^AOF rewrite doesn't open new aof": NO_FORK,
     "^AOF will (trigger limit when|open a temporary INCR)|^AOF enable during BGSAVE": NO_FORK,
     r"^AOF\+(LMPOP|ZMPOP)": FILE_LAYOUT,
-    # These leave active expiry disabled.
+    # When these tests fail, they leave active expiry disabled.
     r"^Lazy Expire - (fields are lazy deleted \(|HLEN does count|verify various)": EXPIRED_FIELDS,
     "^Test HSCAN with mostly expired fields": EXPIRED_FIELDS,
     "^Server is able to evacuate enough keys": TRACKING_LIMIT,
@@ -183,5 +184,5 @@ FAILURES = {
 
 
 def lookup(reasons: Mapping[str, str], text: str) -> str:
-    """Return the reason for the first pattern found in the text, or an empty string."""
+    """Return the value of the first regex in `reasons` that matches in `text`, or "" if none do."""
     return next((reason for pattern, reason in reasons.items() if re.search(pattern, text)), "")

@@ -141,7 +141,10 @@ def _unit_rows(
 
 
 def _failures(results: dict[str, Result]) -> tuple[Counter[str], list[str]]:
-    """Count the failed tests by cause, and list them by cause, with the unexplained ones first."""
+    """Return the number of failed tests per cause, and a Markdown list of the tests for each cause.
+
+    The list of unexplained failures comes first.
+    """
     causes = Counter[str]()
     groups = defaultdict(list)
     for unit, result in results.items():

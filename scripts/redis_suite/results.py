@@ -23,7 +23,7 @@ FINISHED = re.compile(r"^\[\d+/\d+ done\]", re.MULTILINE)
 
 @dataclass(slots=True)
 class Result:
-    """The outcome of one unit."""
+    """The results of one unit (a Tcl file of the Redis test suite)."""
 
     passed: int = 0
     failed: list[str] = field(default_factory=list)
@@ -36,7 +36,8 @@ class Result:
 def parse(log: str, tests: Sequence[Definition]) -> Result:
     """Count the results in a unit's log.
 
-    Each of `tests` that the log never mentions counts once, as skipped or as not reached.
+    `tests` are the tests defined in the unit's source. Each one that the log never mentions counts
+    once, as skipped or as not reached.
     """
     result = Result(failed=HUNG.findall(log))
     reported = set(result.failed)
@@ -60,7 +61,7 @@ def parse(log: str, tests: Sequence[Definition]) -> Result:
         elif status == "skip":
             reasons = (test.skip for test in tests if re.fullmatch(test.pattern, name))
             result.skipped[next(filter(None, reasons), "Other")] += 1
-        elif name and suffix:  # without a name it is a whole block, which is counted below
+        elif name and suffix:  # no name means a skipped block, whose tests are counted below
             result.skipped[known.SKIPPED_TAGS[suffix[1] or "large-memory"]] += 1
     for test in tests:
         if any(re.fullmatch(test.pattern, name) for name in reported):

@@ -32,7 +32,8 @@ MANIFEST = "run.json"
 UNIT_FOLDERS = ("integration", "unit", "unit/type", "unit/cluster")
 TOOLS = ("redis-cli", "redis-benchmark", "redis-check-aof", "redis-check-rdb")
 JOBS_MAX = 8
-# The suite also uses the 32 ports below each range, and every port + 10000.
+# Each job gets its own port range. The suite also uses the 32 ports below that range, and every
+# port + 10000.
 FIRST_PORT, PORT_STRIDE, PORTS_PER_JOB = 20100, 300, 250
 TESTS_PER_TIMEOUT = 4  # one test may use a quarter of its unit's time
 POLL_SECONDS = 0.2
@@ -62,7 +63,7 @@ foreach name {create_aof_dir clean_aof_persistence} {
     proc $name path "restore_plain_aof \\$path; plain_$name \\$path"
 }
 """
-"""Tcl that removes the last server's per-shard AOFs, which would override a test's new AOF."""
+"""Tcl that removes the previous server's per-shard AOFs, which would override a test's new AOF."""
 SERVERS_AS_NODES = """
 rename start_cluster start_plain_cluster
 proc start_cluster {masters replicas options args} {
@@ -70,7 +71,10 @@ proc start_cluster {masters replicas options args} {
     start_plain_cluster $masters $replicas $options {*}$args
 }
 """
-"""Tcl for tests that assign slots to servers. By default, each shard would be a node already."""
+"""Tcl that makes each server of `start_cluster` one cluster node, so that tests can assign slots.
+
+By default, each shard is a node of its own and already has slots.
+"""
 
 
 def log_path(logs: Path, unit: str) -> Path:
@@ -87,10 +91,13 @@ def run(
     *,
     update: bool = False,
 ) -> None:
-    """Run `units` of the Redis suite (all if empty), and save their output in `logs`.
+    """Run `units` (test files) of the Redis suite, or all if empty, and save the output in `logs`.
 
-    The manifest is written last, to mark a finished run. With `update`, the results replace those
-    of the same units in the finished run in `logs`.
+    `checkout` is a Redis source tree. `jobs` units run in parallel, each for up to `timeout`
+    seconds. `settings` are config directives for every server.
+
+    The manifest (run.json) is written last, to mark a finished run. With `update`, the results
+    replace those of the same units in the finished run in `logs`.
     """
     if not shutil.which("tclsh"):
         raise SystemExit("tclsh not found. Install Tcl 8.6.")
@@ -130,7 +137,7 @@ def run(
         print(f"{unit}: {time.monotonic() - started:.0f} s", file=sys.stderr)
 
     with socket.socket() as dead, ThreadPoolExecutor(jobs) as pool:
-        dead.bind(("127.0.0.1", 0))  # it never listens
+        dead.bind(("127.0.0.1", 0))  # reserves a port that refuses connections
         try:
             list(pool.map(run_unit, inventory))
         finally:
@@ -139,7 +146,11 @@ def run(
 
 
 def with_rerun(earlier: dict[str, Any], rerun: dict[str, Any]) -> dict[str, Any]:
-    """Merge two manifests, recording the code that each repeated unit ran against."""
+    """Merge the manifest of a partial `rerun` into that of the `earlier` full run.
+
+    The result records the commit and machine on which each repeated unit ran. Exit with an error if
+    the two runs differ in suite version, tools or settings.
+    """
     for name in ("suite", "tools", "settings"):
         if earlier[name] != rerun[name]:
             raise SystemExit(f"The earlier run used {name} {earlier[name]}, not {rerun[name]}.")
@@ -150,9 +161,10 @@ def with_rerun(earlier: dict[str, Any], rerun: dict[str, Any]) -> dict[str, Any]
 
 
 def with_dead_primary(source: bytes, port: int) -> bytes:
-    """Point the literal REPLICAOF addresses in a test's source at a local port of ours.
+    """Replace the literal REPLICAOF addresses in a test's source with 127.0.0.1 and `port`.
 
-    Tests make up such addresses for an unreachable primary.
+    Tests make up such addresses when they need an unreachable primary. The caller must reserve
+    `port` without listening on it.
     """
     return re.sub(
         rb'(?i)(\s(?:replicaof|slaveof) "?)[\w.]+ \d+', rb"\g<1>127.0.0.1 %d" % port, source
@@ -160,8 +172,11 @@ def with_dead_primary(source: bytes, port: int) -> bytes:
 
 
 def execute(command: list[str], folder: Path, log: Path, timeout: float, stop: Event) -> None:
-    """Run a command until it exits, times out or is stopped, then kill its process group."""
-    # Servers that are killed leave their IPC directories behind, so keep those in the folder.
+    """Run a command in `folder`, and append its output to `log`.
+
+    When it exits, `timeout` seconds pass or `stop` is set, kill its whole process group.
+    """
+    # Killed servers leave their IPC directories behind, so have them created in `folder`.
     environment = {"TERM": "dumb", "TMPDIR": str(folder), "XDG_RUNTIME_DIR": str(folder)}
     deadline = time.monotonic() + timeout
     with log.open("a") as output:
@@ -202,7 +217,7 @@ def _inventory(checkout: Path, units: Sequence[str]) -> dict[str, list[Definitio
 
 
 def _tools() -> Path:
-    """Return the folder with redis-cli and the other Redis tools, which must be newer than 7.2."""
+    """Return the folder with Redis 8's redis-cli and other tools. Those of 7.2 are too old."""
     server = oracles.find("redis8")
     if server is None or not all(server.with_name(name).exists() for name in TOOLS):
         raise SystemExit(oracles.advice("redis8"))
@@ -210,7 +225,11 @@ def _tools() -> Path:
 
 
 def prepare(checkout: Path, folder: Path, tests: list[Definition], shards: int = 1) -> None:
-    """Lay out the folder like a built Redis tree whose redis-server is shardis."""
+    """Lay out `folder` like a built Redis tree whose redis-server is shardis.
+
+    The suite is copied from the Redis source tree `checkout`. `tests` and the number of `shards`
+    determine the contents of the skip file.
+    """
     shutil.copytree(checkout / "tests", folder / "tests", ignore=shutil.ignore_patterns("tmp"))
     (folder / "tests/tmp").mkdir()
     for name, code in (

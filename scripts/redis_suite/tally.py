@@ -1,6 +1,6 @@
 """Count the results of the cluster and Sentinel suites by `test` declaration.
 
-Loops and shared setup run one declaration many times. It passes only if all of its runs do.
+A declaration in a loop or in shared setup code runs many times. It passes only if every run does.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Tally:
         self._tests["includes"] = [test for file in includes for test in _declared(file)]
 
     def read(self, output: str) -> None:
-        """Add the output of one Tcl run."""
+        """Parse the output of one run of the suite's Tcl runner, and record its results."""
         self.has_failures |= not CLEAN_END.search(output)
         _, *parts = FILE_START.split(output)
         for name, section in zip(parts[::2], parts[1::2], strict=True):

@@ -1,6 +1,7 @@
 """Generate the reference pages for commands and config directives from their declarations.
 
-The directives' descriptions and their order are written by hand in directives.md, and are kept.
+The descriptions and the order of the directives are written by hand in
+docs/reference/directives.md. Regenerating that page preserves them.
 """
 
 import re
@@ -69,7 +70,10 @@ def directive_row(row: re.Match[str]) -> str:
 
 
 def directive_lines(page: str) -> Iterator[str]:
-    """Complete the tables of directives.md, and list the directives that have no effect."""
+    """Yield the new text of directives.md, given its current text `page`.
+
+    This fills in the Default and Notes columns, and lists the directives that have no effect.
+    """
     header = "| Directive | Description | Default | Notes |\n| --- | --- | --- | --- |"
     yield HEADER.sub(header, ROW.sub(directive_row, page.partition(WITHOUT_EFFECT)[0]))
     yield WITHOUT_EFFECT.strip()

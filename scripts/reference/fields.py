@@ -1,4 +1,4 @@
-"""Descriptions of the INFO fields that Redis lacks, or that mean something else here."""
+"""Descriptions of the INFO fields that Redis lacks, or that mean something else in shardis."""
 
 ALWAYS = {
     "server": {
@@ -71,7 +71,7 @@ ALWAYS = {
         "shardN_latency_usec": "A histogram of non-cumulative `upper bound=calls` buckets."
     },
 }
-"""By section, the fields that every server has."""
+"""Descriptions of the fields that every server reports, by INFO section."""
 
 SOMETIMES = {
     "clients": {
@@ -142,4 +142,4 @@ SOMETIMES = {
     "slotstats": {"slot_N": "A slot's `keys`, and its estimated `memory` and `ops_per_sec`."},
     "topkeys": {"largest_keyN": "The largest keys.", "busiest_keyN": "The busiest keys."},
 }
-"""By section, the fields that depend on the configuration, the state or the traffic."""
+"""Descriptions of the fields that appear only with some config, state or traffic, by section."""

@@ -19,12 +19,12 @@ DEPEND_ON_TRAFFIC = frozenset(
     {"commandstats", "errorstats", "latencystats", "keyspace"}
     | {"crosskeys", "commandlatency", "slotstats", "topkeys"}
 )
-"""Sections whose field names cannot be taken from a sample."""
+"""Sections whose field names depend on the traffic, so a new server's INFO cannot supply them."""
 NUMBER = re.compile(r"(?<=shard|orker|tener|lots_)[\d-]+")
 
 
 def sample() -> str:
-    """Return all sections of INFO from a new server."""
+    """Start a temporary server, and return its reply to INFO with all sections."""
     server = shardis.Server(shards=2, io_workers=1, appendonly="yes")
     with server, Client(Target(port=server.port)) as client:
         reply = client.call("INFO", *SECTIONS)

@@ -19,12 +19,15 @@ OPTIONAL_FIELDS = (
     "search_index_0:name=index,docs=0,memory=0,failures=0,percent_indexed=100",
     *(f"{name}:0" for name in OF_HELD_REPLIES),
 )
-"""INFO lines that a new server lacks, and without which some metrics are omitted."""
+"""INFO lines that a new server lacks. They are added so that the optional metrics appear too."""
 CONNECTED = ("master_link_status:up", "master_sync_in_progress:0")
 
 
 def families(info: str) -> list[Metric]:
-    """Return every metric family that a scrape can have, sorted by name."""
+    """Return every metric family that a scrape can have, sorted by name.
+
+    `info` is the INFO reply of a newly started server.
+    """
     cluster = dict.fromkeys(CLUSTER_COUNTERS, "0")
     extras = Extras(0, [], [], [], {"io-threads": "1"}, cluster)
     found: dict[str, Metric] = {}

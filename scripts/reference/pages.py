@@ -8,7 +8,7 @@ FOLDER = Path(__file__).parents[2] / "docs" / "reference"
 
 
 def pages() -> dict[Path, str]:
-    """Return the text that each page must have to match the code. Starts a temporary server."""
+    """Return the generated text of each reference page, by path. Starts a temporary server."""
     sample = info.sample()
     lines = {
         "commands.md": declarations.command_lines(),
