@@ -198,7 +198,8 @@ class Sampler:
             look = InfoSample.of(text)
         except (Refusal, OSError, ProtocolError, KeyError) as error:
             if not self._is_told:
-                logger.warning("Dashboard cannot collect stats: %s", error or type(error).__name__)
+                reason = str(error) or type(error).__name__
+                logger.warning("Dashboard cannot collect stats: %s", reason)
             self._is_told = True
             self.is_refused = isinstance(error, Refusal)
             self.problem = str(error) or "The server is not responding."
