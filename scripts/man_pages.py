@@ -56,8 +56,8 @@ def table(rows: list[str]) -> Iterator[str]:
     """Convert a Markdown table to a roff list, with the first column as the terms."""
     cells = [[cell.strip() for cell in row.strip("|").split("|")] for row in rows]
     for first, *others in cells[2:]:
-        text = ". ".join(filter(None, others))
-        yield from (".TP", inline(first or others.pop(0)), inline(text) or "\\&")
+        term = first or others.pop(0)
+        yield from (".TP", inline(term), inline(". ".join(filter(None, others))) or "\\&")
 
 
 def markdown(text: str) -> Iterator[str]:
