@@ -11,7 +11,7 @@ from protocol.commands import CommandTable, F
 from protocol.modules import MODULE_CATEGORIES
 
 ADMIN: Final = "admin slow dangerous"
-ABSENT: Final = {
+FALLBACK_CATEGORIES: Final = {
     # Categories for these commands, used only if the command table lacks them. ACL files and tools
     # for redis-server name them, so rules must accept them and ACL CAT must list them.
     "acl": "slow",
@@ -100,8 +100,9 @@ class Catalog:
             for command in table
             if F.INTERNAL not in command.flags
         }
-        absent = {} if "SENTINEL" in table else ABSENT  # a sentinel has no data commands
-        for name, categories in absent.items():
+        # A sentinel has no data commands.
+        fallback = {} if "SENTINEL" in table else FALLBACK_CATEGORIES
+        for name, categories in fallback.items():
             found.setdefault(name, Entry(name, frozenset(categories.split())))
         self.entries: dict[str, Entry] = {name: found[name] for name in sorted(found)}
         for entry in self.entries.values():
