@@ -146,7 +146,8 @@ def values(directive: Directive) -> str:
             high = min(kind.high, kind.served)
             return f"a number from {kind.low}" + f" to {high}" * (high < INT_MAX) + unit
         case kind:
-            return (type(kind).__doc__ or "").partition("\n")[0].rstrip(".").lower()
+            summary = (type(kind).__doc__ or "").partition("\n")[0].rstrip(".")
+            return summary[:1].lower() + summary[1:]
 
 
 def directive_page(directive: Directive, summary: str, explanation: str) -> Iterator[str]:

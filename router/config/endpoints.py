@@ -26,6 +26,8 @@ def endpoints_of(value: str) -> list[tuple[str, int]]:
 
 @dataclass(frozen=True, slots=True)
 class Endpoints(Addresses):
+    """Distinct `host:port` addresses, separated by spaces."""
+
     def parse(self, arguments: Sequence[str], current: Any) -> str:
         value = " ".join(" ".join(arguments).split())
         endpoints = endpoints_of(value)

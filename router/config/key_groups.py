@@ -42,7 +42,7 @@ def value_in(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class GroupRules:
-    """The value type of `key-group`.
+    """Key group rules, which give keys with a common prefix an implied hash tag.
 
     Each line adds rules; "none", an empty string and "auto" discard the lines before.
     """

@@ -200,7 +200,10 @@ class Integer:
 
 @dataclass(frozen=True, slots=True)
 class CountOrAuto(TextValue):
-    """An integer from 0 to `high`, or the word "auto"."""
+    """A non-negative integer, or the word "auto".
+
+    `high` is the largest integer allowed.
+    """
 
     high: int
     several: bool = False
@@ -214,7 +217,10 @@ class CountOrAuto(TextValue):
 
 @dataclass(frozen=True, slots=True)
 class Probability(TextValue):
-    """A number strictly between 0 and 1. Values above `cap` are clamped to it."""
+    """A number strictly between 0 and 1.
+
+    Values above `cap` are clamped to it.
+    """
 
     cap: float
     several: bool = False

@@ -123,6 +123,13 @@ def test_each_directive_and_command_has_its_page(tmp_path: Path) -> None:
     assert "MSET" not in (pages / "commands" / "config-set.md").read_text().partition("\n## ")[0]
 
 
+def test_a_directives_values_are_described_in_words() -> None:
+    """A dataclass without a docstring gets its signature as one."""
+    described = {directive.name: site.values(directive) for directive in DIRECTIVES}
+    assert not [name for name, text in described.items() if not text or re.match(r"\w+\(", text)]
+    assert "OOM score" in described["oom-score-adj-values"]
+
+
 def test_nothing_is_described_that_is_not_there() -> None:
     assert set(site.summaries()) == {one.name for one in DIRECTIVES} | set(LINES_ONLY)
 
