@@ -204,7 +204,7 @@ def arguments(args: list[str] | None) -> argparse.Namespace:
 
 
 def select(chosen: argparse.Namespace) -> list[Variant]:
-    """The rows to measure, the baseline first. Exits on an unknown name."""
+    """Return the servers (rows) to measure, with the baseline first. Exits on an unknown name."""
     trees = of_tree(chosen.tree.resolve()) if chosen.tree else ()
     known = {variant.name: variant for variant in (*STANDARD, *OPT_IN, *OVERVIEW, *trees)}
     names = [variant.name for variant in STANDARD]
@@ -252,7 +252,7 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
 
 
 def select_cases(chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[Measured]:
-    """The cases to measure. Exits on an unknown name."""
+    """Return the cases that --cases names, or all of them by default. Exits on an unknown name."""
     known = {case.name: case for case in cases}
     names = chosen.cases.split(",") if chosen.cases else list(known)
     unknown = [name for name in names if name not in known]
@@ -262,7 +262,8 @@ def select_cases(chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[
 
 
 def measure(chosen: argparse.Namespace) -> dict[str, Any]:
-    variants = [] if chosen.scenario == "scaling" else select(chosen)  # it picks its own rows
+    # The scaling sweep chooses its own servers.
+    variants = [] if chosen.scenario == "scaling" else select(chosen)
     loaded = 10_000_000 if chosen.scenario in ("keys10m", "snapshots") else 0
     keys = chosen.keys or loaded or 100_000
     rounds, seconds, depths = SCENARIOS[chosen.scenario]
@@ -281,7 +282,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         rounds_max=precision.ROUNDS_MAX if chosen.publish else 0,
     )
     facts = machine.describe()
-    is_partial = (chosen.rows or chosen.cases) and chosen.scenario != "scaling"  # it says so itself
+    # A partial scaling sweep may be published, because its report states what it covers.
+    is_partial = (chosen.rows or chosen.cases) and chosen.scenario != "scaling"
     if chosen.publish and (facts["dirty"] or is_partial):
         raise SystemExit("--publish needs a clean Git tree, and all rows and cases.")
     rows = ", ".join(variant.name for variant in variants) or "by core count"

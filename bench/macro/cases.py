@@ -1,8 +1,8 @@
 """Benchmark cases: a command to measure, and the data that it runs on.
 
 Both use redis-benchmark's placeholder, `__rand_int__`. In a measured command it is a random number
-below the case's range, and in a fill it counts up from 0. Both format it with twelve digits, so a
-fill over the whole range creates every key that a command can pick.
+below the case's `span`. In a fill (a command that loads the data) it counts up from 0. Both format
+it with twelve digits, so a fill over the whole span creates every key that a command can pick.
 """
 
 from __future__ import annotations
@@ -30,10 +30,11 @@ class Fill:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One measured command.
+    """A command to measure, and the fills that load its data.
 
-    `drain` is the number of items that one request may consume from the fills without a count.
-    Those fills are repeated before every run and sized for it, which also sets the random range.
+    `drain` is the number of items to load per request, if the command consumes its data. The fills
+    are then repeated before every run, and those with a count of 0 are sized for that run. This
+    size also replaces `span` as the range of the random numbers.
     """
 
     name: str
@@ -43,7 +44,10 @@ class Case:
     drain: int = 0
 
     def needed(self, requests: int, in_flight: int) -> int:
-        """Return how many items a run can consume, including redis-benchmark's extra requests."""
+        """Return how many items to load for a run, or 0 if the command consumes none.
+
+        `in_flight` is the number of requests that redis-benchmark may send beyond `requests`.
+        """
         return self.drain * (requests + in_flight)
 
 
@@ -54,9 +58,10 @@ def encode(words: list[bytes]) -> bytes:
 
 @lru_cache(maxsize=16)
 def wire(fill: Fill, count: int, batch: int = 1000) -> tuple[tuple[bytes, int], ...]:
-    """Return a fill's requests in chunks, each with its number of replies. O(count).
+    """Encode `count` commands or items of a fill, as chunks of (RESP bytes, number of replies).
 
-    The result is cached, because building the requests takes longer than running them.
+    `batch` is the number of commands per chunk for a fill without an `item`. The result is cached,
+    because building the requests is O(count) and takes longer than running them.
     """
     words = fill.command.encode().split()
     if not fill.item:

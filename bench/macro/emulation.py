@@ -1,4 +1,4 @@
-"""The scaling sweep on virtual cores, and its check against two real cores."""
+"""Runs the scaling sweep on virtual cores, and checks that emulation against two real cores."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ CHECK_CPUS: Final = 2
 CHECKED: Final = ("cache", "cache-p16", "x-mget10", "x-rename", "x-lua-queue")
 DEFAULT, FIXED, REFERENCE = "default", "fixed", "reference"
 BACKGROUND: Final = ", the queue"
-"""The suffix for the rate of a workload's background clients."""
+"""Appended to a workload's name to label the rate of its background clients."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,10 @@ class Selection:
 
 
 def sweep(selection: Selection, options: Options, reference: str) -> dict[str, Any]:
-    """Emulate each size beside the Redis release `reference`. The caller must be on two CPUs."""
+    """Emulate shardis at each selected CPU count, and the Redis release `reference` on one CPU.
+
+    The check against real cores is skipped unless the caller is confined to exactly two CPUs.
+    """
     if reason := virtual_cores.obstacle():
         say(f"nothing is emulated: {reason}")
         return {"emulated": [], "check": [], "not_emulated": reason, "failed": {}}
@@ -46,7 +49,8 @@ def sweep(selection: Selection, options: Options, reference: str) -> dict[str, A
         emulation.run(REFERENCE, 1, selection.workloads, selection.clients)
         for cpus in selection.cpus:
             emulation.run(FIXED, cpus, selection.workloads, selection.clients)
-            for workload in selection.workloads:  # its shape depends on what it has seen
+            # Start a new server for each workload, because `shards auto` adapts to earlier load.
+            for workload in selection.workloads:
                 emulation.run(DEFAULT, cpus, [workload], selection.clients)
         plain = [one for one in selection.workloads if not one.background]
         check = emulation.check([one for one in plain if one.name in CHECKED] or plain[:1])
@@ -54,7 +58,7 @@ def sweep(selection: Selection, options: Options, reference: str) -> dict[str, A
 
 
 class Emulation:
-    """Collects one cell for each server, size, workload and client count."""
+    """Collects one result (a table cell) per server, CPU count, workload and client count."""
 
     def __init__(self, tools: Tools, options: Options, reference: str) -> None:
         self._tools = tools
@@ -66,7 +70,11 @@ class Emulation:
     def run(
         self, row: str, cpus: int, workloads: Sequence[Workload], client_counts: Sequence[int]
     ) -> None:
-        """Run the workloads on one new server, each with a growing number of clients."""
+        """Start a server on `cpus` virtual CPUs, and run each workload with each client count.
+
+        `row` selects the server: DEFAULT (`shards auto`), FIXED (a fixed shard count) or REFERENCE
+        (Redis).
+        """
         name = f"{row} on {cpus} virtual CPUs ({', '.join(one.name for one in workloads)})"
         with self._noting_failure(name), self._machine(row, cpus) as machine:
             for workload in workloads:
@@ -88,7 +96,8 @@ class Emulation:
         outcomes = [machine.measure(workload, clients) for _ in range(self._options.rounds)]
         shape = overview.shape(machine.server)
         used = median(one.cpus_used for one in outcomes)
-        # Each process had a core, so more processes than CPUs may have got too much time.
+        # Each process gets its own virtual core, so together they can use more CPU time than
+        # `cpus` CPUs provide. In that case, scale the rate down.
         is_capped = bool(shape) and sum(map(int, shape.split("+"))) > cpus and used > cpus
         rates = {workload.name: median(one.rate for one in outcomes)}
         if workload.background:
@@ -101,7 +110,11 @@ class Emulation:
         ]
 
     def check(self, workloads: Sequence[Workload]) -> list[dict[str, Any]]:
-        """CPU time per operation of the fixed shape and of Redis, on real and on virtual cores."""
+        """Return samples of the CPU time per operation, on both real and virtual cores.
+
+        They cover Redis, and shardis with a fixed shard count. The list is empty unless this
+        process is confined to CHECK_CPUS CPUs.
+        """
         if len(os.sched_getaffinity(0)) != CHECK_CPUS or not workloads:
             return []
         samples: list[dict[str, Any]] = []

@@ -238,7 +238,8 @@ STREAM_CASES = (
     Case("XCLAIM", f"XCLAIM stream group other 0 1{R}-1", (STREAM, GROUP, READ)),
     Case("XDEL", f"XDEL stream 1{R}-1", (STREAM,)),
     Case("XDELEX", f"XDELEX stream DELREF IDS 1 1{R}-1", (STREAM, GROUP, READ)),
-    # A repeated name is an error here, so names use several numbers and old groups are deleted.
+    # Creating an existing group is an error, so each name has three random numbers, and the
+    # stream is recreated before each run.
     Case(
         "XGROUP|CREATE",
         f"XGROUP CREATE stream group:{R}:{R}:{R} $",

@@ -33,7 +33,7 @@ class Connection:
     waits: list[float] = field(default_factory=list)  # each reply's latency in seconds
 
     def send(self, request: bytes = b"", lines: int = 0) -> None:
-        """Send the connection's own request, or another if one is given."""
+        """Send the connection's own request, or else `request`, whose reply has `lines` lines."""
         self.left += lines or self.lines
         self.sent_at = time.perf_counter()
         self.socket.sendall(request or self.request)
@@ -52,7 +52,7 @@ def connected(server: Server, count: int) -> Iterator[list[socket.socket]]:
 
 
 class Load:
-    """Connections that are driven together."""
+    """Drives a set of connections from one epoll loop."""
 
     def __init__(self, connections: Sequence[Connection]) -> None:
         self.by_descriptor = {one.socket.fileno(): one for one in connections}
@@ -65,7 +65,7 @@ class Load:
         self.epoll.close()
 
     def turn(self, seconds: float) -> list[Connection]:
-        """Read for up to `seconds`, and return the connections whose replies are complete."""
+        """Wait up to `seconds` for data, and return the connections whose replies it completes."""
         complete = []
         for descriptor, _ in self.epoll.poll(seconds):
             one = self.by_descriptor[descriptor]
@@ -82,9 +82,10 @@ class Load:
         return complete
 
     def run(self, seconds: float) -> tuple[int, float]:
-        """Keep all connections busy for `seconds`. Return the reply count and the elapsed time.
+        """Keep all connections busy for `seconds`. Return the requests answered and the time taken.
 
-        Idle connections send first. At the end, some may still be blocked on each other.
+        A pipeline counts as one request. Connections that still await a reply at the start send
+        nothing until it arrives. At the end, some connections may still be blocked on each other.
         """
         before = sum(one.answered for one in self.by_descriptor.values())
         began = time.perf_counter()

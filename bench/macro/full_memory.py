@@ -1,12 +1,12 @@
 """Fragmentation and eviction benchmarks, compared with redis-server.
 
-fragmentation   process growth per byte of data, after keys were deleted, have grown, or have
-                expired at different times; redis-server defragments if it can
-eviction        the hit rate when a tenth of all keys fits, for three access patterns, with the
-                same number of keys in each server; then write throughput when every write evicts,
-                and the memory used beyond the limit
-resident        growth of PSS over idle with `maxmemory 100mb` and LRU: while the size of values
-                changes, at rest, and after FLUSHALL
+fragmentation   RSS growth per byte of used_memory, after keys were deleted, have grown, or have
+                expired at different times. redis-server defragments if it can.
+eviction        The hit rate for three access patterns when a tenth of all keys fits, with the
+                same number of keys in each server. Then the write throughput when every write
+                evicts, and the memory used beyond the limit.
+resident        PSS growth over the idle server, with `maxmemory 100mb` and LRU. It is measured
+                while the size of the values changes, at rest, and after FLUSHALL.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ READS_PER_SECOND: Final = 15_000
 """Reads are paced, because LRU clocks have a resolution of one second."""
 POLICIES: Final = ("allkeys-lru", "allkeys-lfu")
 LIMIT_BYTES: Final = 100 << 20
-"""The memory for data in the write benchmark."""
+"""The memory limit when measuring writes at maxmemory, and in the `resident` scenario."""
 WRITES: Final = 2_000_000
 DEPTH: Final = 16
 PHASES: Final = ((500_000, 100), (120_000, 1000), (15_000, 8000), (300_000, 300))
-"""Each phase's number of writes and value size."""
+"""The number of writes and the value size in each phase of the `resident` scenario."""
 
 Words = Sequence[object]
 
@@ -167,7 +167,7 @@ def resident_growth(server: Server, options: Options) -> dict[str, float]:
 
 
 def zipf(chance: random.Random) -> Callable[[int], int]:
-    """Choose keys with a Zipf distribution, so that a few are very popular."""
+    """Return a function that picks the key number for the nth read, with a Zipf distribution."""
     weights = list(accumulate(1 / rank for rank in range(1, KEYS + 1)))
     names = list(range(KEYS))
     chance.shuffle(names)
@@ -233,7 +233,10 @@ def at_the_limit(server: Server) -> dict[str, float]:
 
 
 def hits(client: Client, choose: Callable[[int], int]) -> float:
-    """Return the hit rate after a warm-up. Each miss is followed by a SET, as in a cache."""
+    """Return the hit rate after a warm-up. Each miss is followed by a SET, as in a cache.
+
+    `choose` returns the key number for the nth read.
+    """
     begun = time.monotonic()
     found = 0
     for first in range(0, READS, BATCH):

@@ -1,7 +1,7 @@
-"""The data and the commands of the sweep at production size (large_sweep.py).
+"""The datasets and commands of the sweep of large requests (large_sweep.py).
 
-In a command, `{0}` stands for each number of its dataset: `DEL k{0}` names all keys, and
-`MSET k{0},v` repeats two arguments.
+In a command, an argument with `{0}` is repeated for each number below the dataset's `count`, so
+`DEL k{0}` names all keys. A comma repeats several arguments together, as in `MSET k{0},v`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ class Dataset:
     name: str
     count: int
     fills: tuple[tuple[str, int, int], ...]
-    """A command, how often it runs (`#` counts these), and how many numbers `{0}` stands for."""
+    """Tuples of a command, how many times it runs, and how many numbers `{0}` expands to.
+
+    In the command, `#` is replaced by the number of the run.
+    """
 
     def commands(self) -> Iterator[list[bytes]]:
         for text, runs, count in self.fills:
@@ -122,7 +125,8 @@ _ARGUMENTS = {
         "ZREMRANGEBYRANK half": "zset 0 9999",
     },
     MONTH: {
-        # With other key names, since workers remember which first keys fit no batch.
+        # Use different key names than MANY, because workers remember the first key of a request
+        # that could not be batched.
         **{name: re.sub(r"\b([hsz]\{|all )", r"d\1", text) for name, text in _ALGEBRA.items()},
         **{f"BITOP {name}": f"{name} dto b{{0}}" for name in ("OR", "DIFF", "ONE")},
         **dict.fromkeys(("SINTER small", "SDIFF small"), "small ds{0}"),
@@ -149,7 +153,7 @@ _ARGUMENTS = {
         "SORT BY GET": "ids BY k* GET page*",
     },
 }
-# The ordinary sweep's many small keys of a type become the one large key of VALUES.
+# Matches the numbered keys in every_command.py, to replace them with the large keys of VALUES.
 _NUMBERED_KEY = re.compile(rf" (key|bits|hash|list|set|zset|other|hll|to):{R}")
 
 LARGE_CASES = (

@@ -1,6 +1,6 @@
-"""The command sweep at production size: CPU time of single requests, as a ratio to Redis 8.
+"""Measures the CPU time of single requests on large values or many keys, as a ratio to Redis 8.
 
-Each command runs alone, in a cross-shard EXEC and in a cross-shard script.
+Each command runs in three forms: by itself, in a cross-shard EXEC and in a cross-shard script.
 """
 
 from __future__ import annotations
@@ -25,10 +25,12 @@ from protocol.requests import encode
 
 Args = list[bytes]
 
-FLOOR_MS = 1.0  # Redis is charged at least this, so that a round trip between shards is no cliff
+# Ratios count Redis's time as at least this, so that the fixed cost of a round trip between shards
+# does not give a cheap command a huge ratio.
+FLOOR_MS = 1.0
 RATIO_MAX = 12
 LOADED_AT_ONCE = 2000
-SETTLE_SECONDS = 0.01  # for values that are freed in the background
+SETTLE_SECONDS = 0.01  # time for the server to free values in the background
 END = b"end-of-request"
 OTHER_KEYS = [b"{a}read", b"{b}read"]  # on different shards
 SCRIPT = b"redis.call('MGET', unpack(KEYS)) return redis.call(unpack(ARGV))"
@@ -40,12 +42,16 @@ FORMS: dict[str, Callable[[Args], list[Args]]] = {
 
 
 def script_for(args: Args) -> bytes:
-    """Each case has its own script, since workers remember which scripts fit no batch."""
+    """Return SCRIPT with a comment that makes it unique to the command `args`.
+
+    Workers remember which scripts could not be batched, so a shared script would let one case
+    affect the next.
+    """
     return b"%b -- %d" % (SCRIPT, zlib.crc32(b"".join(args)))
 
 
 class Client:
-    """One connection to a server, whose database 2 holds a spare copy of the dataset."""
+    """A connection to a server. It keeps a spare copy of the dataset in database 2."""
 
     def __init__(self, server: Server) -> None:
         self.pids = process.tree(server.roots[0])
@@ -78,7 +84,7 @@ class Client:
         return self.send([[b"INFO", section]])[0].partition(name + b":")[2].split()[0]
 
     def timed(self, commands: list[Args]) -> tuple[float, bytes]:
-        """The server's CPU ms, and the last reply."""
+        """Run the commands. Return the server's CPU time in ms, and the last reply."""
         before = sum(map(process.own_cpu_seconds, self.pids))
         reply = self.send(commands)[-1]
         time.sleep(0.001)  # the clock of a running process lags until it is descheduled
@@ -92,7 +98,10 @@ def written_keys(reference: Client, args: Args) -> list[bytes]:
 
 
 def measure(clients: dict[str, Client], args: Args, form: str, rounds: int) -> dict[str, float]:
-    """Return each server's median CPU ms, or {} if Redis rejects the request."""
+    """Return each server's median CPU time in ms, or {} if Redis rejects the request.
+
+    `form` is the key in FORMS that says how to send the command `args`.
+    """
     reference = clients[REFERENCE]
     samples: dict[str, list[float]] = {name: [] for name in clients}
     for _ in range(rounds):
@@ -115,7 +124,7 @@ def measure(clients: dict[str, Client], args: Args, form: str, rounds: int) -> d
 def sweep(
     variants: Sequence[Variant], options: Options, cases: Sequence[LargeCase]
 ) -> dict[str, Any]:
-    """Measure every case in every form. The first variant is the reference."""
+    """Measure every case in each of FORMS. The first variant must be the reference, Redis 8."""
     rows: dict[str, dict[str, list[float]]] = {v.name: {} for v in variants[1:]}
     with session() as opened, ExitStack() as stack:
         clients: dict[str, Client] = {}
@@ -123,7 +132,7 @@ def sweep(
             if (server := opened.start(variant)) is None:
                 raise ServerFailed(f"{variant.name} is needed: {opened.failed}")
             clients[variant.name] = stack.enter_context(closing(Client(server)))
-        for name in rows:  # or the keys would end up on one shard
+        for name in rows:  # otherwise the server would gradually move the keys to one shard
             clients[name].send([[b"CONFIG", b"SET", b"auto-unite", b"no"]])
         for dataset, group in groupby(cases, lambda case: case.dataset):
             say(dataset.name)
@@ -143,7 +152,10 @@ def sweep(
 
 
 def slowest(swept: dict[str, Any], count: int | None = PUBLISHED) -> str:
-    """The Markdown of the cases with the highest ratios, each in its slowest form, or of all."""
+    """Format the `count` cases with the highest ratios to Redis as Markdown.
+
+    Each case appears only in its slowest form. If `count` is None, all cases appear in all forms.
+    """
     facts = swept["machine"]
     parts = [
         f"CPU time per request of all server processes; medians of {swept['rounds']} rounds. "

@@ -1,4 +1,4 @@
-"""The load: redis-benchmark runs, and a pipelining loader for big keyspaces."""
+"""Generates load by running redis-benchmark, and loads data through a pipelined connection."""
 
 from __future__ import annotations
 
@@ -60,7 +60,12 @@ def benchmark(
 ) -> Sample:
     """Run redis-benchmark once. Raises ServerFailed on an error reply, a timeout or a crash.
 
-    redis-benchmark stops at the first error reply, so a server cannot look fast by refusing.
+    `words` is the command to send, or empty for a built-in test. `own` has extra redis-benchmark
+    options. `depth` is the pipeline depth, and `span` the range of the random numbers. `name`
+    labels the run in error messages.
+
+    redis-benchmark stops at the first error reply, so a server cannot look fast by rejecting
+    commands.
     """
     command = [
         str(oracles.tool("redis-benchmark") or "redis-benchmark"),
@@ -103,7 +108,8 @@ def calibrate(server: Server, test: str, depth: int, keys: int, seconds: float) 
 def calibrate_case(server: Server, case: Case, depth: int, seconds: float) -> int:
     """Return the number of a case's requests that keeps this server busy for about `seconds`.
 
-    Commands differ a thousandfold, so a short probe sizes a longer one. Its runs also warm up.
+    The costs of commands differ a thousandfold, so a short probe run determines the size of a
+    longer one. The two probes also warm up the server.
     """
     requests = 2 * CLIENTS * depth
     for wanted in (seconds / 8, seconds):
@@ -121,13 +127,16 @@ def prepare(server: Server, case: Case, depth: int, requests: int) -> None:
 
 
 def load_case(server: Server, case: Case) -> None:
-    """Load the case's data, unless it drains, in which case `prepare` loads it for each run."""
+    """Load a case's data. Do nothing if its runs consume the data, since `prepare` loads that."""
     if not case.drain:
         pipeline(server, (part for fill in case.fills for part in wire(fill, fill.count)))
 
 
 def pipeline(server: Server, chunks: Iterable[tuple[bytes, int]]) -> None:
-    """Send each chunk and read its replies. Raises ServerFailed on an error reply."""
+    """Send each chunk, a pair of RESP bytes and their number of replies, and read the replies.
+
+    Raises ServerFailed on an error reply.
+    """
     with socket.create_connection(("127.0.0.1", server.port), 10) as connection:
         connection.settimeout(RUN_SECONDS_MAX)
         replies = connection.makefile("rb")
@@ -153,7 +162,7 @@ def skip_replies(replies: BinaryIO, count: int) -> None:
 
 
 def fill(server: Server, keys: int, value_bytes: int, batch: int = 1000) -> None:
-    """SET `key:%012d` for 0 <= n < keys, in pipelines. Raises ServerFailed on any other reply.
+    """SET `key:%012d` for 0 <= n < keys, in pipelines. Raises ServerFailed unless all reply OK.
 
     These are the names redis-benchmark draws from with `-r keys`.
     """

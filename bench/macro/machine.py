@@ -1,4 +1,4 @@
-"""Where a result was measured: machine, versions and commit. A number without these is noise."""
+"""Describes the machine, software versions and commit that a result was measured with."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from scripts import oracles
 
 ROOT = Path(__file__).resolve().parents[2]
 PUBLISHED = (":!bench/results", ":!docs", ":!*.md")
-"""Git pathspecs that exclude what `--publish` writes, so that one run can follow another."""
+"""Git pathspecs that exclude the files that `--publish` writes from the check for a clean tree."""
 
 
 def _output(*command: str) -> str:
@@ -35,7 +35,7 @@ def _field(path: str, name: str) -> str:
 
 
 def describe() -> dict[str, Any]:
-    """Facts about this machine and this tree, for the head of a result file."""
+    """Return facts about this machine and this checkout, to store with a result."""
     memory_kib = _field("/proc/meminfo", "MemTotal").split() or ["0"]
     return {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),

@@ -69,7 +69,7 @@ def overview(
 
 
 def values(samples: Sequence[dict[str, Any]], row: str, workload: str, field: str) -> list[float]:
-    """One value per round, in order."""
+    """Return `field` from the samples of one server (`row`) and workload, in round order."""
     return [
         sample[field]
         for sample in samples
@@ -78,7 +78,10 @@ def values(samples: Sequence[dict[str, Any]], row: str, workload: str, field: st
 
 
 def margin(samples: Sequence[dict[str, Any]], workload: str) -> float:
-    """The larger margin of error of a workload's throughput ratios, with and without the AOF."""
+    """Return the margin of error of a workload's throughput ratio to Redis 8.
+
+    It is the larger of the margins with and without the AOF.
+    """
     rates = partial(values, samples, workload=workload, field="rate")
     return max(
         precision.margin(rates(DEFAULT + suffix), rates(NEWEST + suffix))
@@ -95,7 +98,11 @@ def measure(
     generators: int = 1,
     clients: int = load.CLIENTS,
 ) -> dict[str, float]:
-    """Run a workload once and empty the server. Raises ServerFailed on any error reply."""
+    """Run a workload once, and return its rate, its latencies and its CPU time per operation.
+
+    `generator` is the compiled scripted_load.c. `generators` copies of it run at once, each with
+    `clients` connections. The server is emptied afterwards. Raises ServerFailed on any error reply.
+    """
     fill(server, workload, options.keys)
     drive = partial(drive_script, generator, server, options.seconds, options.keys)
     before = _cpu_by_role(server)
@@ -110,11 +117,11 @@ def measure(
     operations = sum(counts)
     seconds, p50_ms, p99_ms = map(max, times)
     sample = {"rate": operations / seconds, "p50_ms": p50_ms, "p99_ms": p99_ms}
-    if not workload.background:  # its CPU time cannot be told apart from the foreground's
+    if not workload.background:  # background clients would inflate the CPU time
         for name, value in _cpu_by_role(server).items():
             sample[name] = (value - before.get(name, 0)) / operations
     empty(server)
-    for path in server.directory.rglob("*.aof"):  # or writeback would slow down the next server
+    for path in server.directory.rglob("*.aof"):  # so that writeback can't slow the next run
         with path.open("rb") as file:
             os.fsync(file.fileno())
     return {name: round(value, 3) for name, value in sample.items()}
@@ -142,9 +149,14 @@ def drive_script(
     pipelines: int = 0,
     until: Callable[[], bool] | None = None,
 ) -> list[float]:
-    """Run scripted_load.c, and return the numbers that it prints.
+    """Run `generator`, the compiled scripted_load.c, and return the numbers that it prints.
 
-    On virtual cores, the run ends early once `until` returns true.
+    `commands` make up one operation, and `keys` is the range of their random numbers. The result
+    starts with the operation count, the elapsed seconds, and the p50 and p99 latency in ms.
+    `prefix` goes before the generator's command line.
+
+    On virtual cores, the run lasts for at least `pipelines` pipelines. It ends early, with an empty
+    result, once `until` returns true.
     """
     script = "".join("\t".join(shlex.split(command)) + "\n" for command in commands)
     arguments = map(str, (server.port, clients, depth, seconds, keys, pipelines))
@@ -193,13 +205,13 @@ def _cpu_by_role(server: Server) -> dict[str, float]:
 
 
 def shape(server: Server) -> str:
-    """The workers and shards that are running, such as "5+3"; empty for other servers."""
+    """Return the numbers of running workers and shards, such as "5+3", or "" if not shardis."""
     counts = Counter(roles(server).values())
     return f"{counts['workers']}+{counts['shards']}" if counts["shards"] else ""
 
 
 def label(name: str, server: Server) -> str:
-    """A column heading that says what actually ran: the version, or the process counts."""
+    """Return a server's column heading, with its version or, for shardis, its process counts."""
     name = name.removesuffix(AOF_SUFFIX)
     if counts := shape(server):
         return name.replace("-", " ", 1) + ("" if counts in name else f" ({counts})")

@@ -36,7 +36,10 @@ def ask(server: Server, *words: str) -> bytes:
 
 
 def timed(server: Server, command: str, field: str) -> float:
-    """Start a background operation, and return the seconds until its INFO field is 0."""
+    """Start a background operation with `command`, and return the seconds that it takes.
+
+    It is complete when `field` in INFO persistence is 0.
+    """
     begun = time.monotonic()
     ask(server, command)
     while f"{field}:0".encode() not in ask(server, "INFO", "persistence"):
@@ -65,7 +68,7 @@ def begin_log(server: Server, policy: str) -> None:
 
 
 def logged(policy: str) -> Callable[..., dict[str, Any]]:
-    """Return a scenario that compares commands with the AOF on and this `appendfsync`."""
+    """Return a scenario that compares commands with the AOF on and `policy` as `appendfsync`."""
 
     def scenario(
         variants: Sequence[Variant], options: Options, cases: Sequence[Case]
@@ -76,7 +79,7 @@ def logged(policy: str) -> Callable[..., dict[str, Any]]:
 
 
 def measure(server: Server, options: Options) -> dict[str, float]:
-    """Measure one server, which must start empty."""
+    """Measure the save and load times and the write rates of a server, which must start empty."""
 
     def writes(depth: int, requests: int) -> float:
         runs = [load.run(server, "SET", depth, requests, options.keys).rps for _ in range(3)]

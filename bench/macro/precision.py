@@ -13,7 +13,11 @@ ROUNDS_MAX: Final = 40
 
 
 def margin(ours: Sequence[float], theirs: Sequence[float]) -> float:
-    """Two standard errors of the mean ratio of paired rounds, as a fraction of that ratio."""
+    """Return the relative margin of error of the mean ratio of `ours` to `theirs`.
+
+    The values are paired by round, and the margin is two standard errors. It is infinite with fewer
+    than ROUNDS_MIN rounds.
+    """
     logs = [math.log(one / other) for one, other in zip(ours, theirs, strict=False)]
     if len(logs) < ROUNDS_MIN:
         return math.inf

@@ -21,7 +21,7 @@ def _stat(pid: int) -> list[str] | None:
 
 
 def tree(root: int) -> list[int]:
-    """`root` and all its living descendants. O(processes of the machine)."""
+    """Return the PIDs of `root` and all its descendants. This scans all processes in /proc."""
     children: dict[int, list[int]] = defaultdict(list)
     for entry in PROC.iterdir():
         if entry.name.isdigit():
@@ -48,7 +48,7 @@ def name(pid: int) -> str:
 
 
 def own_cpu_seconds(pid: int) -> float:
-    """User and system time of one process; 0 if it is gone.
+    """Return the user plus system time of one process, or 0 if it is gone.
 
     The 10 ms ticks in /proc are too coarse for short runs, so this reads the process's CPU clock.
     """
@@ -59,12 +59,12 @@ def own_cpu_seconds(pid: int) -> float:
 
 
 def cpu_seconds(roots: list[int]) -> float:
-    """User and system time of the trees, every thread included."""
+    """Return the user plus system time of the `roots` PIDs and their descendants."""
     return sum(own_cpu_seconds(pid) for root in roots for pid in tree(root))
 
 
 def reaped_cpu_seconds(roots: list[int]) -> float:
-    """User and system time of the children that have exited from the trees."""
+    """Return the user plus system time of exited children of `roots` and their descendants."""
     stats = filter(None, (_stat(pid) for root in roots for pid in tree(root)))
     return sum(int(fields[13]) + int(fields[14]) for fields in stats) / os.sysconf("SC_CLK_TCK")
 
@@ -85,12 +85,18 @@ def _sum_kib(roots: list[int], file: str, field: str) -> int:
 
 
 def rss_bytes(roots: list[int]) -> int:
-    """Resident bytes of the trees. Shared pages count in each process: compare growth only."""
+    """Return the total RSS of the `roots` PIDs and their descendants.
+
+    A shared page counts once per process, so only the growth of this total is comparable.
+    """
     return _sum_kib(roots, "status", "VmRSS:")
 
 
 def pss_bytes(roots: list[int]) -> int:
-    """Proportional set size of the trees: shared pages are divided among those that map them."""
+    """Return the total proportional set size (PSS) of the `roots` PIDs and their descendants.
+
+    PSS divides each shared page among the processes that map it.
+    """
     return _sum_kib(roots, "smaps_rollup", "Pss:")
 
 

@@ -1,4 +1,4 @@
-"""The published result, and the parts of the documentation that are generated from it."""
+"""Stores a result in bench/results, and generates the benchmark sections of the docs from it."""
 
 from __future__ import annotations
 
@@ -53,10 +53,10 @@ def _imprecise(result: dict[str, Any]) -> list[str]:
 
 
 def publish(result: dict[str, Any], root: Path) -> None:
-    """Replace the published result and update the pages. Exits if the run is unsuitable.
+    """Replace the published result and update the docs. Exits if the run is unsuitable.
 
-    A run of a scenario in PARTS replaces only that part. The overview keeps the parts that it does
-    not measure, which name their own commits.
+    A run of a scenario in PARTS replaces only that part of the result. An overview run keeps the
+    old parts that it did not measure. Each part records the commit that it was measured at.
     """
     old = json.loads((root / RESULT).read_text()) if (root / RESULT).exists() else {}
     part = PARTS.get(result["scenario"]) if old else None

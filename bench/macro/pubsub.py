@@ -22,9 +22,10 @@ MESSAGE = b"x" * 32
 def publishing(
     subscribers: int, classes: str = "", request: str = "PUBLISH news"
 ) -> Callable[[list[socket.socket]], list[Connection]]:
-    """Set up `subscribers` subscribers, and publishers on the other sockets.
+    """Return a setup function that makes `subscribers` sockets subscribe, and the others publish.
 
-    `classes` is the value of notify-keyspace-events.
+    The publishers send `request` with MESSAGE appended. `classes` is the value of
+    notify-keyspace-events. If it is not empty, the subscribers listen for key events.
     """
 
     def make(sockets: list[socket.socket]) -> list[Connection]:
@@ -41,7 +42,7 @@ def publishing(
 
 
 def reading(*first: str) -> Callable[[list[socket.socket]], list[Connection]]:
-    """Set up clients that each run the `first` commands, then pipeline reads of one key."""
+    """Return a setup function whose clients run the `first` commands, then pipeline GETs."""
 
     def make(sockets: list[socket.socket]) -> list[Connection]:
         for one in sockets:

@@ -1,4 +1,4 @@
-"""From raw samples to the Markdown tables of docs/benchmarks.md."""
+"""Formats raw samples as Markdown tables, for the terminal and for docs/benchmarks.md."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
 
 
 def render(result: dict[str, Any]) -> str:
-    """The Markdown of one result file."""
+    """Format the result of any scenario as Markdown."""
     if result["scenario"] == "memory":
         body = _memory(result)
     elif result["scenario"] == "startup":

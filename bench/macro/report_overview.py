@@ -18,11 +18,11 @@ RATIOS: Final = {
     "CPU time": ("total_us", DEFAULT),
     "Throughput with AOF": ("rate", DEFAULT + AOF_SUFFIX),
 }
-"""The columns of ratios to Redis: a field of the samples, and the row that it comes from."""
+"""Maps the heading of each ratio column to the sample field and the server that it shows."""
 
 
 class Overview:
-    """The tables of one result. Servers that failed are left out."""
+    """Formats the result of an overview run as tables. Servers that failed are left out."""
 
     def __init__(self, result: dict[str, Any]) -> None:
         self.result = result
@@ -64,7 +64,10 @@ class Overview:
         return "\n\n".join(parts)
 
     def headline(self) -> str:
-        """The README's figures beside the summary: saves, restarts, pipelines and memory."""
+        """Return the README's headline table: save and restart times, pipelined rate and memory.
+
+        The scaling summary follows it, if the result has one.
+        """
         machine, names = self.result["machine"], list(self.result["workloads"])
         pair, rows = (NEWEST, DEFAULT), []
         if part := self.result.get("snapshots"):
@@ -83,7 +86,10 @@ class Overview:
         return text.strip()
 
     def summary(self) -> str:
-        """The best, the median and the worst workload relative to Redis, and the mean of all."""
+        """Return the README's table of ratios to Redis.
+
+        It shows the best, the median and the worst workload, and the geometric mean of all.
+        """
         machine, about = self.result["machine"], self.result["workloads"]
         ratios = {name: self._ratio(name, "rate") for name in about}
         ranked = sorted(about, key=ratios.__getitem__, reverse=True)
@@ -117,7 +123,10 @@ class Overview:
         return overview.values(self.result["samples"], row, workload, field)
 
     def _ratio(self, workload: str, field: str, row: str = DEFAULT) -> float:
-        """Return a row's ratio to Redis with the same persistence; 0 if either was not measured."""
+        """Return the ratio of `field` on the server `row` to Redis with the same AOF setting.
+
+        Return 0 if either value was not measured.
+        """
         reference = NEWEST + AOF_SUFFIX * row.endswith(AOF_SUFFIX)
         ours, redis = (self._values(one, workload, field) for one in (row, reference))
         return geometric_mean(ours) / geometric_mean(redis) if ours and redis else 0

@@ -24,7 +24,7 @@ is scaled down to that time."""
 
 
 class Report:
-    """The report of a scaling sweep, which may cover only some sizes and workloads."""
+    """The report of a scaling sweep, which may cover only some CPU counts and workloads."""
 
     def __init__(self, swept: dict[str, Any]) -> None:
         self._swept = swept
@@ -63,7 +63,10 @@ class Report:
         return "\n\n".join(parts)
 
     def summary(self) -> str:
-        """The default's emulated mean and worst ratios, for the README."""
+        """Return the README's table of the emulated mean and worst ratios with default settings.
+
+        Return "" if nothing was emulated.
+        """
         if not self._cpus:
             return ""
 
@@ -79,7 +82,10 @@ class Report:
         ) + table(["Emulated CPUs", *map(_clients, self._clients)], rows)
 
     def svg(self) -> str:
-        """The measured curves if there are any, or else the emulated ones; empty for one size."""
+        """Return an SVG plot of throughput by CPU count, preferring measured to emulated rates.
+
+        Return "" if neither kind covers at least two CPU counts.
+        """
         if len(sizes := sorted(_distinct(self._measured, "cpus"))) > 1:
             samples, rows, method, title = self._measured, list(self._labels), "measured", ""
         elif len(sizes := self._cpus) > 1:
@@ -142,7 +148,7 @@ class Report:
         return f"{ratio:.2f}{'†' * cell['is_capped']} ({cell['shape']})"
 
     def _ratio(self, row: str, cpus: int, clients: int, workload: str) -> float:
-        """0 if a server failed."""
+        """Return the emulated throughput ratio of server `row` to Redis, or 0 if either failed."""
         cells = _where(self._emulated, clients=clients, workload=workload)
         ours, redis = _where(cells, row=row, cpus=cpus), _where(cells, row=REFERENCE)
         if not (ours and redis):
@@ -150,11 +156,17 @@ class Report:
         return max(float(ours[0]["rate"] / max(redis[0]["rate"], 1)), RATIO_MIN)
 
     def _averaged(self) -> list[str]:
-        """A workload's background rate is shown, but it does not count as another workload."""
+        """Return the names of the workloads that count towards the means.
+
+        The rate of a workload's background clients is shown in the tables, but does not count.
+        """
         return [name for name in self._workloads if not name.endswith(BACKGROUND)]
 
     def _ratios(self, row: str, cpus: int, clients: int) -> list[float]:
-        """Empty if one is missing, since that would flatter the mean."""
+        """Return the throughput ratio to Redis of each workload that counts towards the means.
+
+        Return an empty list if any workload failed, since leaving it out would inflate the mean.
+        """
         ratios = [self._ratio(row, cpus, clients, name) for name in self._averaged()]
         return ratios if all(ratios) else []
 

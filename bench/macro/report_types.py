@@ -1,4 +1,4 @@
-"""The tables of the scenarios about data types."""
+"""Formats the results of the data type scenarios as tables."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def memory(result: dict[str, Any]) -> str:
 
 
 class Cases:
-    """The throughput ratios of each case and row. A failed case has none."""
+    """The throughput ratio to redis-server of each case on each server, or None if it failed."""
 
     def __init__(self, result: dict[str, Any]) -> None:
         self.figures = Throughput(result)
@@ -64,7 +64,10 @@ class Cases:
         return None if broken else self.figures.ratio(row, depth, case)
 
     def cell(self, row: str, depth: int, case: str) -> list[str]:
-        """Return redis-server's and our thousands of commands per second, and the ratio."""
+        """Return table cells for redis-server's rate, the rate of `row`, and their ratio.
+
+        The rates are in thousands of commands per second.
+        """
         ratio = self.ratio(row, depth, case)
         base = self.figures.median(BASELINE, depth, case, "rps")
         own = self.figures.median(row, depth, case, "rps")

@@ -1,8 +1,8 @@
-"""Throughput by CPU count, beside Redis and Valkey.
+"""Measures throughput by CPU count, compared with Redis and Valkey.
 
-If the machine has twice that many CPUs, the servers are pinned to their share and the load runs on
-the others. That is a point of the real curve, and Redis and Valkey also run with I/O threads.
-emulation.py runs the same workloads on virtual cores.
+A CPU count is measured on real CPUs if the machine has at least twice as many. The servers are then
+pinned to that many CPUs, and the load runs on the others. In these runs, Redis and Valkey are also
+measured with I/O threads. emulation.py runs the same workloads on virtual cores.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ NO_SYNC_DELAY = ("--repl-diskless-sync-delay", "0")
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """One server size, with the real CPUs for the server and for its load."""
+    """A CPU count to measure, with the IDs of the real CPUs for the server and for the load."""
 
     cpus: int
     server_cpus: Sequence[int]
@@ -48,7 +48,7 @@ class Point:
 
     @property
     def clients_per_generator(self) -> int:
-        """There is one generator for each of the server's CPUs."""
+        """The number of clients of each load generator. One generator runs per server CPU."""
         return max(CLIENTS_MIN // self.cpus, CLIENTS_PER_CPU)
 
     @property
@@ -57,14 +57,20 @@ class Point:
 
 
 def points(cpus: Sequence[int], wanted: Sequence[int] = ()) -> list[Point]:
-    """The sizes that a machine with these CPUs can measure."""
+    """Return a Point for each CPU count from 2 up to half of the available `cpus`.
+
+    The candidates are the counts in `wanted`, or by default CPU_COUNTS and exactly half.
+    """
     half = len(cpus) // 2
     counts = sorted(wanted or {*CPU_COUNTS, half})
     return [Point(count, cpus[:count], cpus[count:]) for count in counts if 2 <= count <= half]
 
 
 def usable_cpus() -> list[int]:
-    """Our CPUs, with hyperthreads next to their siblings so that the load gets its own cores."""
+    """Return the IDs of the CPUs that this process may use, with sibling hyperthreads adjacent.
+
+    Splitting the list therefore gives the server and the load separate physical cores.
+    """
 
     def first_sibling(cpu: int) -> int:
         path = Path(f"/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")
@@ -81,7 +87,7 @@ def sweep(
     cpu_counts: Sequence[int] = (),
     client_counts: Sequence[int] = (),
 ) -> dict[str, Any]:
-    """Measure the sizes that fit this machine, emulate all, and check the emulation."""
+    """Measure the CPU counts that fit this machine, emulate all counts, and check the emulation."""
     cpus = usable_cpus()
     releases = [release for release in THREADED if oracles.find(release)]
     reference = "redis8" if "redis8" in releases else "redis72"
@@ -118,7 +124,11 @@ def measure(
     reference: str,
     threaded: Sequence[str],
 ) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """The samples of one size on real CPUs, and the servers that failed."""
+    """Measure one CPU count on real CPUs. Return the samples, and each failed server's error.
+
+    `reference` is the Redis release to compare with. The releases in `threaded` run with I/O
+    threads.
+    """
     with (
         tempfile.TemporaryDirectory() as folder,
         scenarios.session() as session,
@@ -133,7 +143,7 @@ def measure(
 
 
 class Run:
-    """The servers of one size, measured in interleaved rounds."""
+    """Measures all servers at one CPU count, in interleaved rounds."""
 
     def __init__(
         self,
@@ -151,7 +161,10 @@ class Run:
         self._generator = servers.compiled("scripted_load.c", folder)
 
     def start(self, threaded: Sequence[str]) -> None:
-        """Start all rows but the default, which is new for each workload."""
+        """Start every server except the default shardis, which `measure` starts for each workload.
+
+        The Redis and Valkey releases in `threaded` run with I/O threads.
+        """
         cpus, prefix = self._point.cpus, self._point.pinning
         self._releases |= {release: release for release in threaded}
         start = partial(servers.start_fixed, cpus, *NO_SYNC_DELAY, prefix=prefix)
@@ -221,7 +234,7 @@ def _label(release: str) -> str:
 
 @contextlib.contextmanager
 def _running_on(cpus: Sequence[int]) -> Iterator[None]:
-    """Confine this process and the children it starts: the load generators and replicas."""
+    """Confine this process and its new children (load generators and replicas) to `cpus`."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, cpus or before)
     try:

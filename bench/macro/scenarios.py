@@ -1,4 +1,7 @@
-"""The scenarios: each starts its servers, measures them and returns raw samples."""
+"""The throughput, memory and startup scenarios, and the helpers that all scenarios share.
+
+A scenario starts its servers, measures them and returns raw samples.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,10 @@ class Session:
         *args: Params.args,
         **kwargs: Params.kwargs,
     ) -> Result | None:
-        """Run an action for one row. On failure, record it and drop the row from later runs."""
+        """Call `action` for the server `name`, and return its result.
+
+        If it fails, record the error, stop the server so that later runs skip it, and return None.
+        """
         try:
             return action(*args, **kwargs)
         except (ServerFailed, OSError, ValueError, KeyError) as failure:
@@ -94,7 +100,7 @@ def session() -> Iterator[Session]:
 def one_after_the_other(
     measure: Callable[[Server, Options], dict[str, float]],
 ) -> Callable[[Sequence[Variant], Options], dict[str, Any]]:
-    """A scenario that measures each variant alone, with a fresh server."""
+    """Return a scenario that runs `measure` on a fresh server of each variant, one at a time."""
 
     def scenario(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
         rows: dict[str, dict[str, float]] = {}
@@ -114,7 +120,7 @@ def one_after_the_other(
 
 
 def throughput(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
-    """Sample every row, round, depth and test, interleaved in a seeded random order."""
+    """Measure SET, GET and INCR on every server at every pipeline depth, in interleaved rounds."""
     order = random.Random(options.seed)
     samples: list[dict[str, Any]] = []
     requests: dict[tuple[str, int], int] = {}
@@ -124,8 +130,8 @@ def throughput(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
             if server is not None and options.preload:
                 say(f"loading {options.preload:,} keys into {variant.name}")
                 opened.attempt(variant.name, load.fill, server, options.preload, load.VALUE_BYTES)
-        # One uncounted run of each kind warms up every server: tables grow and pages are touched.
-        # On redis-server it is also the calibration.
+        # Warm up every server with one uncounted run per depth and test, so that hash tables grow
+        # and pages are touched. The run on redis-server also determines the number of requests.
         baseline = opened.servers.get(BASELINE)
         if baseline is None:
             raise ServerFailed(f"{BASELINE} is needed to compare with: {opened.failed}")

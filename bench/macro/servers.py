@@ -41,7 +41,7 @@ def free_port() -> int:
 
 
 def exchange(port: int, request: bytes, seconds_max: float = 5.0) -> bytes:
-    """Send one request over a fresh connection and return the first bytes of the answer."""
+    """Send a request on a new connection, and return what one recv() reads of the reply."""
     with socket.create_connection(("127.0.0.1", port), seconds_max) as connection:
         connection.settimeout(seconds_max)
         connection.sendall(request)
@@ -50,7 +50,7 @@ def exchange(port: int, request: bytes, seconds_max: float = 5.0) -> bytes:
 
 @dataclass(slots=True)
 class Server:
-    """One started server: its processes, the port to measure, the ports that answer INFO."""
+    """A started server: its processes, the port to measure, and the ports to query for INFO."""
 
     port: int
     info_ports: list[int]
@@ -75,7 +75,10 @@ class Server:
             )
 
     def wait_ready(self, probe: bytes = PING, expected: bytes = b"+PONG") -> None:
-        """Return when the server answers the probe. Raises ServerFailed if it exits or is late."""
+        """Send `probe` until the reply starts with `expected`.
+
+        Raises ServerFailed if the server exits, or is not ready within START_SECONDS_MAX.
+        """
         begin = time.monotonic()
         while time.monotonic() - begin < START_SECONDS_MAX:
             with contextlib.suppress(OSError):
@@ -143,7 +146,7 @@ class Server:
 
 @dataclass(frozen=True, slots=True)
 class Variant:
-    """A row of the comparison: its name, its description, and a function that starts it."""
+    """A server configuration to compare (a row): its name, description and start function."""
 
     name: str
     about: str
@@ -212,7 +215,10 @@ def start_floor() -> Server:
 
 
 def start_twemproxy(backends: int = 2) -> Server:
-    """nutcracker in front of redis-servers, one connection to each, as its authors recommend."""
+    """Start twemproxy (nutcracker) in front of `backends` redis-servers.
+
+    It keeps one connection to each, as its authors recommend.
+    """
     ports = [free_port() for _ in range(backends)]
     with _stopped_on_failure(_server(ports)) as server:
         for port in ports:
@@ -256,12 +262,18 @@ def start_shardis(
 
 
 def start_fixed(cpus: int = 0, *options: str, prefix: tuple[str, ...] = ()) -> Server:
-    """Start shardis with all the shards that `shards auto` could choose, and at least two."""
+    """Start shardis with the most shards that `shards auto` could choose, and at least two.
+
+    The count is for a machine with `cpus` CPUs, or for this machine if `cpus` is 0.
+    """
     return start_shardis(0, max(default_shards(cpus=cpus), 2), *options, prefix=prefix)
 
 
 def shardis(workers: int, shards: int, deviation: str = "", *options: str) -> Variant:
-    """Return a shardis row. Any deviation from the shipped defaults appears in its name."""
+    """Return a shardis variant with these process counts and extra server `options`.
+
+    `deviation` is a short label for those options, which is appended to the variant's name.
+    """
     return Variant(
         f"shardis-{workers}+{shards}" + (f"@{deviation}" if deviation else ""),
         f"I/O workers: {workers}, shards: {shards}, {' '.join(options) or 'shipped defaults'}",
@@ -270,7 +282,7 @@ def shardis(workers: int, shards: int, deviation: str = "", *options: str) -> Va
 
 
 def of_tree(tree: Path) -> tuple[Variant, ...]:
-    """Return rows that run another built tree, to compare a change with its predecessor."""
+    """Return variants that run the built checkout `tree`, to compare two versions of the code."""
 
     def row(size: int) -> Variant:
         return Variant(
@@ -283,8 +295,8 @@ def of_tree(tree: Path) -> tuple[Variant, ...]:
 
 
 def start_shard_port() -> Server:
-    """One shard in cluster mode, measured at its own port: no worker is in between."""
-    # Avoid the kernel's ephemeral range, so that the bus ports (+10000) are valid too.
+    """Start one shard in cluster mode, to be measured at its own port, which bypasses workers."""
+    # Keep these ports and their cluster bus ports (+10000) below the kernel's ephemeral range.
     for first in random.sample(range(10_000, 22_000), 1000):
         with _stopped_on_failure(_server([first])) as server, contextlib.suppress(OSError):
             for port in (first, first + 1):
@@ -345,9 +357,9 @@ OPT_IN = (
 )
 DEFAULT = "shardis-default"
 FIXED = "shardis-fixed"
-NEWEST = "redis8"  # what the published ratios refer to
+NEWEST = "redis8"  # the baseline of the published ratios
 AOF_SUFFIX = "@aof"
-# A rewrite would outlast its run and compete with the next server for the CPUs.
+# Automatic rewrites are off, since one could outlast its run and take CPU from the next server.
 AOF = ("--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0")
 OVERVIEW = (
     Variant(NEWEST, "Redis 8, no persistence", lambda: start_redis(release=NEWEST)),
@@ -361,7 +373,10 @@ SHAPES = ("shardis-1+1", "shardis-2+2", "shardis-4+4", "shardis-8+8")
 
 
 def with_options(text: str) -> Variant:
-    """Parse a custom row: `NAME=--io-workers 1 --shards 1 --option value ...`."""
+    """Parse a --row argument, `NAME=--option value ...`, into a shardis variant.
+
+    It has one worker and one shard, unless the options say otherwise.
+    """
     name, _, options = text.partition("=")
     if not name or not options:
         raise ValueError(f"{text!r} is not NAME=OPTIONS")

@@ -20,11 +20,11 @@ from bench.macro.throughput import geometric_mean, table
 
 TESTS = ("SET", "GET")
 CLIENTS = (50, 400)
-ONE = "shardis-1+1"  # the baseline shape
+ONE = "shardis-1+1"  # the baseline: one worker and one shard
 
 
 def shapes(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
-    """Sample every row, round, client count and test, in a seeded random order."""
+    """Measure SET and GET on every server with each client count, in interleaved rounds."""
     order = random.Random(options.seed)
     (depth,) = options.depths
     samples: list[dict[str, Any]] = []
@@ -56,7 +56,7 @@ def shapes(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
 
 
 def render(result: dict[str, Any]) -> str:
-    """A table for each number of clients, and a line for each goal."""
+    """Format a table for each client count, and a line for each goal that says if it was met."""
     by_key = {(s["row"], s["clients"], s["test"], s["round"]): s for s in result["samples"]}
     rounds = range(result["options"]["rounds"])
 
@@ -66,7 +66,11 @@ def render(result: dict[str, Any]) -> str:
         return statistics.median(values) if values else None
 
     def ratio(row: str, base: str, clients: int) -> float | None:
-        """Return the per-round CPU time ratio, as a geometric mean over the commands."""
+        """Return the CPU time of the server `row` as a ratio to that of `base`.
+
+        It is the geometric mean of each command's median per-round ratio, or None if a command has
+        no samples.
+        """
         ratios = []
         for test in TESTS:
             pairs = [

@@ -23,7 +23,7 @@ FIELDS: Final = {
 
 
 def snapshots(variants: Sequence[Variant], options: scenarios.Options) -> dict[str, Any]:
-    """Load all servers, then save and restart them in turns."""
+    """Fill all servers with keys, then save and restart each of them in every round."""
     rows: dict[str, list[dict[str, float]]] = {variant.name: [] for variant in variants}
     part = {"machine": machine.describe(), "keys": options.keys, "rows": rows}
     with scenarios.session() as session:
@@ -42,7 +42,7 @@ def snapshots(variants: Sequence[Variant], options: scenarios.Options) -> dict[s
 
 
 def restart(server: Server) -> float:
-    """Stop a server, and return the seconds from its next start until it serves its data."""
+    """Restart a server, and return the seconds from its launch until it serves its data."""
     child = server.children.pop()
     child.terminate()
     child.wait()
@@ -55,7 +55,10 @@ def restart(server: Server) -> float:
 
 
 def imprecise(part: dict[str, Any]) -> list[str]:
-    """The figures that need more rounds."""
+    """Return which of "save" and "restart" have too large a margin of error.
+
+    `part` is the "snapshots" entry of a result.
+    """
     return [
         field
         for field in ("save", "restart")

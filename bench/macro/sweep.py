@@ -23,14 +23,14 @@ from protocol.replies import ReplyError, replies
 
 REFERENCE = NEWEST
 CONNECTIONS = 8
-PIPELINES_MAX = 200  # in one run
+PIPELINES_MAX = 200  # per run
 RECEIVE_BYTES = 1 << 20
 RATIO_MAX = 1.5  # the target for commands that applications send at high rates
 PUBLISHED = 10
 
 
 class Driver:
-    """Open connections to one server."""
+    """Keeps connections to one server open, and measures its CPU time for pipelines of commands."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -89,7 +89,7 @@ def receive(connection: socket.socket, count: int) -> None:
 
 
 def pipelines_of(case: Case, count: int, depth: int, rng: random.Random) -> list[bytes]:
-    """`count` pipelines of a case, with a random number for each placeholder."""
+    """Encode `count` pipelines of `depth` commands, with a random number for each placeholder."""
     request = encode(case.command.encode("latin-1").split(b" "))
     template = request.replace(b"%", b"%%").replace(PLACEHOLDER, b"%012d") * depth
     numbers = range(case.needed(count * depth, 0) or case.span)
@@ -100,7 +100,10 @@ def pipelines_of(case: Case, count: int, depth: int, rng: random.Random) -> list
 def measure(
     drivers: dict[str, Driver], case: Case, options: Options, rng: random.Random
 ) -> dict[str, list[float]]:
-    """Each server's CPU µs per call in each round. The first run warms up and sizes the others."""
+    """Return each server's CPU µs per call of a case, with one value per round.
+
+    An uncounted first run warms up the servers, and determines the length of the measured runs.
+    """
     depth = options.depths[0]
     for driver in drivers.values():
         load.pipeline(driver.server, wire(Fill("FLUSHALL"), 1))
@@ -119,7 +122,7 @@ def measure(
 
 
 def sweep(variants: Sequence[Variant], options: Options, cases: Sequence[Case]) -> dict[str, Any]:
-    """Measure the cases one after the other. A case that gets an error reply is reported."""
+    """Measure the cases one at a time. A case that gets an error reply is recorded as failed."""
     rng = random.Random(options.seed)
     rows: dict[str, dict[str, list[float]]] = {v.name: {} for v in variants if v.name != REFERENCE}
     failed: dict[str, str] = {}
@@ -158,13 +161,13 @@ def sweep(variants: Sequence[Variant], options: Options, cases: Sequence[Case]) 
 
 
 def summarize(reference: Sequence[float], own: Sequence[float]) -> list[float]:
-    """The medians of Redis's µs, our µs, and their ratio within a round."""
+    """Return the medians of Redis's times (`reference`), of ours, and of the per-round ratios."""
     ratios = [ours / theirs for theirs, ours in zip(reference, own, strict=True)]
     return [round(statistics.median(values), 2) for values in (reference, own, ratios)]
 
 
 def slowest(swept: dict[str, Any], count: int | None = PUBLISHED) -> str:
-    """The Markdown of the cases with the highest ratios, or of all."""
+    """Format the `count` cases with the highest ratios to Redis as Markdown, or all if None."""
     facts = swept["machine"]
     parts = [
         f"CPU time per call of all server processes, in pipelines of {swept['depth']}; medians of "

@@ -13,7 +13,7 @@ TESTS = ("SET", "GET", "INCR")
 
 
 def table(header: list[str], rows: list[list[str]]) -> str:
-    """A Markdown table, the first column left-aligned and the others right-aligned."""
+    """Format a Markdown table, with the first column left-aligned and the others right-aligned."""
     rule = ["---", *["---:" for _ in header[1:]]]
     return "\n".join("| " + " | ".join(cells) + " |" for cells in [header, rule, *rows])
 
@@ -46,7 +46,7 @@ class Throughput:
         return statistics.median(values) if values else None
 
     def ratios(self, row: str, depth: int, test: str, field: str = "rps") -> list[float]:
-        """Return this row's per-round ratios to redis-server, for one field (default: rps)."""
+        """Return the per-round ratios of `field` on the server `row` to redis-server's."""
         pairs = (
             (
                 self.by_key.get((row, depth, test, number)),
@@ -61,11 +61,14 @@ class Throughput:
         return statistics.median(ratios) if ratios else None
 
     def mean_ratio(self, row: str, depth: int, field: str = "rps") -> float | None:
-        """The geometric mean of the three commands' ratios; None unless all three were measured."""
+        """Return the geometric mean of the SET, GET and INCR ratios, or None if one is missing."""
         return geometric_mean([self.ratio(row, depth, test, field) for test in TESTS])
 
     def verdicts(self) -> list[str]:
-        """One line for each goal: target, must or missed. A failed row misses all of its goals."""
+        """Return a line for each goal, with the level reached: "target", "must" or "missed".
+
+        A server that failed misses all of its throughput goals.
+        """
         lines = []
         for row, goals in THROUGHPUT.items():
             if row not in self.rows:

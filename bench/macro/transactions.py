@@ -1,8 +1,8 @@
-"""Throughput and wake-up latency of transactions and blocking commands, beside redis-server.
+"""Throughput and wake-up latency of transactions and blocking commands, compared with redis-server.
 
-The `transactions` scenario measures rates in interleaved rounds, as `throughput` does. `blocked`
-blocks ten thousand clients on a thousand keys, and measures the memory per client, the time for a
-push to wake the right one, and whether a million timeouts leak memory.
+The `transactions` scenario measures rates in interleaved rounds, as `throughput` does. The
+`blocked` scenario blocks ten thousand clients on a thousand keys. It measures the memory per client
+and the time for a push to wake the right client, then whether a million timeouts leak memory.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from bench.macro.throughput import table
 
 
 def upper_half(key: str) -> bool:
-    """Whether a key without a tag is in the second of two shards."""
+    """Return whether a key without a hash tag is in slots 8192-16383, the second of two shards."""
     return crc_hqx(key.encode(), 0) % 16384 >= 8192
 
 
@@ -58,13 +58,16 @@ class Rate:
     name: str
     make: Callable[[list[socket.socket]], list[Connection]]
     clients: int = CLIENTS
-    counts: int = 1  # transactions in one request
+    counts: int = 1  # operations in one request
 
 
 def drawn(
     request: Callable[[random.Random], bytes], lines: int, times: int
 ) -> Callable[[list[socket.socket]], list[Connection]]:
-    """Give each client its own fixed pipeline of `times` requests on random keys."""
+    """Return a setup function that gives each client its own fixed pipeline of `times` requests.
+
+    `request` builds one request on random keys, and `lines` is the number of lines in its reply.
+    """
 
     def make(sockets: list[socket.socket]) -> list[Connection]:
         draw = random.Random(1)
@@ -106,7 +109,10 @@ def pairs(sockets: list[socket.socket], timeout: int = 0) -> list[Connection]:
 
 
 def queue(sockets: list[socket.socket]) -> list[Connection]:
-    """Set up a queue that half the clients push to and the rest pop from. Both count."""
+    """Set up a queue that half the clients push to and the other half pop from.
+
+    Pushes and pops both count as operations.
+    """
     half = len(sockets) // 2
     made = [Connection(one, words("BLPOP jobs 0"), 5) for one in sockets[:half]]
     return made + [Connection(one, words("RPUSH jobs job"), 1) for one in sockets[half:]]
@@ -141,7 +147,7 @@ def measure_rate(server: Server, rate: Rate, seconds: float) -> dict[str, float]
 def transactions(
     variants: Sequence[Variant], options: Options, rates: Sequence[Rate]
 ) -> dict[str, Any]:
-    """Sample every row, round and case, interleaved in a seeded random order."""
+    """Measure each case in `rates` on every server, in interleaved rounds."""
     order = random.Random(options.seed)
     samples: list[dict[str, Any]] = []
     with session() as opened:
@@ -249,7 +255,11 @@ def measure_wakes(
 
 
 def expire(server: Server, sockets: list[socket.socket]) -> dict[str, float]:
-    """Start a million timeouts, some expiring and some cancelled by a push. Measure growth."""
+    """Close `sockets`, then run a million BLPOPs with timeouts to look for memory leaks.
+
+    Some of them time out, and the others are served by a push. Return the elapsed time and the
+    memory growth.
+    """
     for one in sockets:
         one.close()
     wait_blocked(server, 0)
@@ -269,7 +279,8 @@ def expire(server: Server, sockets: list[socket.socket]) -> dict[str, float]:
                     made += counts.get(id(client), 1)
                     client.send()
                 if not rss and made > TIMEOUTS // 10:
-                    # Take the baseline after a tenth, so that the working set is not a leak.
+                    # Take the baseline a tenth of the way in, so that the memory allocated during
+                    # warm-up does not look like a leak.
                     rss = process.rss_bytes(server.roots)
                     memory = float(figures(server, "memory")["used_memory"])
         took = time.perf_counter() - began
@@ -289,7 +300,7 @@ blocked = one_after_the_other(measure_blocked)  # one server at a time, since la
 
 
 def render_transactions(result: dict[str, Any]) -> str:
-    """Rates, ratios within rounds, and verdicts."""
+    """Format a table of rates and ratios to redis-server, followed by which goals were met."""
     found = {(s["row"], s["case"], s["round"]): s for s in result["samples"]}
     rounds = sorted({s["round"] for s in result["samples"]})
     lines: list[list[str]] = []

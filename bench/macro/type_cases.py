@@ -1,4 +1,4 @@
-"""The data of the scenarios about data types: datasets for memory, cases for speed."""
+"""The datasets (to measure memory) and cases (to measure speed) of the data type scenarios."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ DATASETS: dict[str, Fill] = {
 
 KEYS = 100_000
 
-# Keys of the write cases exist beforehand, so that a run measures the command and not the growth
-# of the keyspace; the elements they add are drawn from 100,000 or go to 100,000 keys.
+# The write cases create their keys beforehand, so that a run measures the command and not the
+# growth of the keyspace. Their random keys or elements are drawn from 100,000 names.
 TYPES: tuple[Case, ...] = (
     Case(
         "LPUSH",
@@ -102,7 +102,7 @@ LOGGED: tuple[Case, ...] = (
 )
 
 _TEN = (Fill("SET key:__rand_int__ xxx", KEYS),)
-# Ten random keys reach every shard of a small server: with two, in all but one case in 500.
+# Ten random keys almost always span shards. With two shards, only 1 command in 512 does not.
 SEVERAL_KEYS: tuple[Case, ...] = (
     Case("MSET of 10", "MSET " + words("key:__rand_int__ xxx", 10), _TEN, KEYS),
     Case("MGET of 10", "MGET " + words("key:__rand_int__", 10), _TEN, KEYS),
@@ -112,7 +112,7 @@ SEVERAL_KEYS: tuple[Case, ...] = (
 
 
 def script(text: str) -> str:
-    """Replace a script's spaces with Lua comments, so that it is one word of a command."""
+    """Replace a script's spaces with Lua comments, so that splitting a command keeps it whole."""
     return text.replace(" ", "--[[]]")
 
 

@@ -1,4 +1,4 @@
-"""The scenarios about data types: speed of commands, and memory of each kind of collection."""
+"""The data type scenarios, which measure command speed and the memory use of each type."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Comparison:
                 self._broke(name, case, failure)
 
     def calibrate(self, case: Case, depth: int) -> None:
-        """Choose the number of requests on redis-server, then warm up the other servers."""
+        """Choose a case's request count by timing it on redis-server, then warm up the others."""
         baseline = self.opened.servers.get(BASELINE)
         if baseline is None:
             raise ServerFailed(f"{BASELINE} is gone: {self.opened.failed}")
@@ -149,8 +149,8 @@ def rounds_of_all(
 ) -> dict[str, Any]:
     """Measure every case at every depth in every round, for precise results on a few cases.
 
-    The data of all cases stays loaded, so their keys must differ. `prepare` is called for each
-    server after the load.
+    The data of all cases stays loaded, so cases with different fills must use different keys.
+    `prepare` is called for each server once the data is loaded.
     """
     with session() as opened:
         comparison = Comparison(opened, options)

@@ -1,7 +1,7 @@
-"""The effect of slot migration on clients that are all writing.
+"""Measures how slot migration affects clients that write continuously.
 
-All slots of the first shard move to the second and back: with many small keys, with strings of 1000
-bytes, and with all the data in one large list.
+Slots 0-8191 move to shard 1, and then to shard 0. This is measured with many small keys, with
+strings of 1000 bytes, and with one large list.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def shardctl(server: Server, *words: str) -> Any:
 
 
 def measure(server: Server, name: str, options: Options) -> dict[str, float]:
-    """Move the slots there and back."""
+    """Load the dataset DATA[name], and measure the writes before and during the two migrations."""
     data = DATA[name]
     count = int(data.items * options.memory_keys)
     load.pipeline(server, wire(Fill(data.fill, count, data.item), count))

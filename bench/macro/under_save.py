@@ -1,4 +1,4 @@
-"""The effect of BGSAVE on clients that are all writing, compared with redis-server.
+"""Measures how BGSAVE affects clients that write continuously, compared with redis-server.
 
 Each kind of data fills a fresh server: strings of 1000 bytes, or one large collection.
 `bench/macro/writers.c` records the latency of each reply.
@@ -28,12 +28,16 @@ SETTLE_SECONDS: Final = 1.0
 SAMPLE_SECONDS: Final = 0.02
 SAVE_SECONDS_MAX: Final = 200.0
 VALUE: Final = "".join(f"{n * n % 65521:04x}" for n in range(1, 251))
-"""A realistic 1000-byte value, which compresses by about a third."""
+"""A 1000-byte value that, like real data, is only partly compressible."""
 
 
 @dataclass(frozen=True, slots=True)
 class Data:
-    """A dataset of `items` times --memory-keys items, and the write to run against it."""
+    """A dataset, and the write `command` to run against it.
+
+    Its size is `items` times --memory-keys. `fill` and `item` are the `command` and `item` of the
+    Fill that loads it.
+    """
 
     items: float
     fill: str
@@ -69,7 +73,7 @@ FIELDS: Final = {
 
 
 class Replies:
-    """The arrival time and latency of each reply, in microseconds."""
+    """The arrival time and latency of each reply in microseconds, as output by writers.c."""
 
     def __init__(self, noted: bytes) -> None:
         self._noted = array("I", noted)
@@ -77,7 +81,11 @@ class Replies:
     def between(
         self, first: float, last: float, share: float = 0.999
     ) -> tuple[float, float, float]:
-        """Return replies per second in an interval, and the `share` percentile and max in ms."""
+        """Return the replies per second, a latency quantile and the maximum latency in an interval.
+
+        `first` and `last` are time.monotonic() values, and `share` selects the quantile. The
+        latencies are in ms.
+        """
         begin, length = int(first * 1e6) % 2**32, int((last - first) * 1e6)
         noted = iter(self._noted)
         took = sorted(
@@ -136,7 +144,7 @@ def save(server: Server) -> None:
 
 
 def measure(server: Server, name: str, options: Options) -> dict[str, float]:
-    """Measure one kind of data on a server that starts empty."""
+    """Load the dataset DATA[name] into an empty server, and measure the effect of a BGSAVE."""
     data = DATA[name]
     count = int(data.items * options.memory_keys)
     empty = server.used_memory()
@@ -169,7 +177,10 @@ def measure(server: Server, name: str, options: Options) -> dict[str, float]:
 def for_each(
     kinds: Iterable[str], measure: Callable[[Server, str, Options], dict[str, float]]
 ) -> Callable[[Sequence[Variant], Options], dict[str, Any]]:
-    """A scenario that measures each kind of data with one fresh server after the other."""
+    """Return a scenario that runs `measure` for each dataset name in `kinds` and each variant.
+
+    Each measurement gets a fresh server, and only one server runs at a time.
+    """
 
     def scenario(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
         rows: dict[str, dict[str, float]] = {}

@@ -23,25 +23,29 @@ from protocol import knobs
 from shardctl.common.client import Client, ServerError, Target
 
 TICK_MS: Final = 20
-"""The policy of `shards auto` runs this often, instead of once a second."""
+"""The interval between ticks of the `shards auto` policy, which is normally one second."""
 SPLIT_TICKS: Final = STEADY_TICKS + 3
 RESIZE_TICKS: Final = STEADY_TICKS + 2
-"""How long the policy watches one shard, and several, before it counts as settled."""
+"""The ticks without a resize after which the shard count is considered stable.
+
+SPLIT_TICKS applies to a server with one shard, and RESIZE_TICKS to a server with several."""
 CHANGES_MAX: Final = 5
 WATCH_SECONDS_MAX: Final = 10.0
 WARM_UP_SECONDS: Final = 0.15
 WINDOW_SECONDS_MIN: Final = 0.005
 ROUND_TRIPS: Final = 9000
 PIPELINES_PER_CLIENT: Final = (8, 120)
-"""A run has about ROUND_TRIPS, or fewer if they are pipelined, within these bounds.
+"""The minimum and maximum number of pipelines that each client sends in a run.
 
-Few clients need much virtual time, which is slow to emulate while processes busy-poll."""
+Within these bounds, a run has about ROUND_TRIPS round trips, or fewer with pipelining. The maximum
+shortens runs with few clients. They take much virtual time, which is slow to emulate while
+processes busy-poll."""
 
 Prefix = tuple[str, ...]
 
 
 def obstacle() -> str:
-    """Why this machine cannot emulate larger ones; empty if it can."""
+    """Return the reason why this machine cannot run virtual cores, or "" if it can."""
     if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
         return f"virtual cores need x86-64 Linux, not {platform.machine()} {platform.system()}"
     if cpu_quota() != math.inf:
@@ -51,7 +55,7 @@ def obstacle() -> str:
 
 @dataclass(frozen=True, slots=True)
 class Tools:
-    """The compiled library and load generator."""
+    """The paths of the compiled virtual_cores.c library and scripted_load.c load generator."""
 
     library: Path
     generator: Path
@@ -64,7 +68,7 @@ class Tools:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The figures of one run, per second of virtual time."""
+    """The operations and server CPU seconds of one run, each per second of virtual time."""
 
     rate: float
     background_rate: float
@@ -75,7 +79,11 @@ class Outcome:
 def emulated(
     tools: Tools, cpus: int, keys: int, start: Callable[[Prefix], Server]
 ) -> Iterator[Machine]:
-    """Start a server that sees `cpus` CPUs. `start` must put the prefix before its command."""
+    """Start a server on `cpus` virtual cores, and yield the Machine that drives it.
+
+    `start` launches the server, and must put the given prefix before its command line. `keys` is
+    the number of distinct keys that the workloads use.
+    """
     with tempfile.NamedTemporaryFile(prefix="virtual-cores-", dir="/dev/shm") as shared:
         preload = " ".join([*os.environ.get("LD_PRELOAD", "").split(), str(tools.library)])
         prefix = ("env", f"LD_PRELOAD={preload}", f"VIRTUAL_CORES_FILE={shared.name}")
@@ -88,10 +96,10 @@ def emulated(
 
 
 class Machine:
-    """A server on virtual cores. All methods raise ServerFailed and OSError.
+    """Runs workloads on a server on virtual cores. Any method may raise ServerFailed or OSError.
 
-    `shards auto` is on only during `adapt`. Otherwise it would react to loading the data, and its
-    short ticks would make its sampling look expensive.
+    `shards auto` is on only during `adapt`. Otherwise it would react to loading the data, and the
+    shortened tick interval would exaggerate the cost of its sampling.
     """
 
     def __init__(self, server: Server, generator: Path, prefix: Prefix, keys: int) -> None:
@@ -110,14 +118,18 @@ class Machine:
         self._warm_up(workload)
 
     def _warm_up(self, workload: Workload) -> None:
-        """This also tells the policy that the server is not idle, which takes it a cron period."""
+        """Run the workload briefly in real time.
+
+        This also gives `shards auto` the one cron period that it needs to notice that the server is
+        not idle.
+        """
         script, depth = _script(workload), workload.depth
         overview.drive_script(
             self._generator, self.server, WARM_UP_SECONDS, self._keys, script, 16, depth
         )
 
     def adapt(self, workload: Workload, clients: int) -> None:
-        """Let the policy watch the emulated load, until it keeps its shard count."""
+        """Run the emulated load with `shards auto` on, until the shard count stops changing."""
         if not self._is_adaptive:
             return
         for _ in range(CHANGES_MAX):
@@ -129,7 +141,10 @@ class Machine:
         raise ServerFailed(f"the shard count changed {CHANGES_MAX} times under a steady load")
 
     def _watch(self, workload: Workload, clients: int, shards: int) -> None:
-        """Run with the policy on, until it starts a resize or has had the time for one."""
+        """Run the load with `shards auto` on, until it starts a resize or has had time to.
+
+        `shards` is the current shard count.
+        """
         last_tick = self._policy()["ticks"] + (SPLIT_TICKS if shards == 1 else RESIZE_TICKS)
 
         def has_decided() -> bool:
@@ -161,7 +176,11 @@ class Machine:
         *,
         until: Callable[[], bool] | None = None,
     ) -> Outcome | None:
-        """None: the run was ended by `until`, or because a process started or stopped."""
+        """Run the load generator on virtual cores for at least `seconds` and `pipelines`.
+
+        Return None if the run ended early, because `until` returned true or a server process
+        started or stopped.
+        """
         roles = overview.roles(self.server)
         pids = [*self.server.roots, *(pid for pid, role in roles.items() if role != "other")]
         figures = overview.drive_script(
@@ -177,9 +196,11 @@ class Machine:
         return Outcome(operations / elapsed, others[0] / elapsed if others else 0, busy / elapsed)
 
     def _hold_shape(self) -> int:
-        """Let a resize finish, turn the policy off, and return the shard count."""
+        """Wait for any resize to finish, turn `shards auto` off, and return the shard count."""
         deadline, calm_checks = time.monotonic() + START_SECONDS_MAX, 0
-        while calm_checks < 2:  # the policy is briefly calm between regrouping and resizing
+        # Check twice, because the policy looks idle for a moment between changing the key groups
+        # and resizing.
+        while calm_checks < 2:
             time.sleep(2 * TICK_MS / 1000)
             policy = self._policy()
             is_calm = not policy["obstacle"] and policy["target"] in (0, self._shards())

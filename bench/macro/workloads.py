@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-WAIT = ""  # ends a round trip
+WAIT = ""  # in a list of commands: wait for the replies so far before sending more
 VALUE = "v" * 64
 
 
