@@ -31,7 +31,11 @@ def table(first_port: int, node_timeout_ms: int, runs: int) -> Iterator[str]:
 def measure(
     program: Sequence[str], first_port: int, node_timeout_ms: int, runs: int
 ) -> list[float]:
-    """Return the seconds of each failover. Primaries are killed in turn, and rejoin as replicas."""
+    """Return the duration of each of `runs` failovers, in seconds.
+
+    `program` is the command that starts a node. The primaries are killed in turn, and rejoin as
+    replicas.
+    """
     times = []
     with nodes.cluster(program, first_port, node_timeout_ms) as pairs:
         for _ in range(runs):

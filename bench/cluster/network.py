@@ -53,7 +53,7 @@ class Network:
 
 
 class Socket:
-    """One end of a connection."""
+    """One end of a simulated TCP connection."""
 
     __slots__ = ("_in_flight", "_network", "buffered_bytes", "host", "link", "peer", "peer_ip")
 

@@ -1,4 +1,4 @@
-"""Real cluster nodes on loopback."""
+"""Starts and queries real cluster nodes on the loopback interface."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def cluster(
             stack.callback(server.stop)
             launch(server, program, node_timeout_ms)
             servers.append(server)
-        for server in servers:  # the pid proves that the port is not another server's
+        for server in servers:  # check the pid, in case another server has taken the port
             wait(server, "INFO server", b"process_id:%d\r" % server.roots[0])
         addresses = [f"127.0.0.1:{server.port}" for server in servers]
         create = [str(oracles.tool("redis-cli")), "--cluster", "create", *addresses]
@@ -66,7 +66,10 @@ def ask(server: Server, command: str) -> bytes:
 
 
 def wait(server: Server, command: str, expected: bytes) -> bytes:
-    """Repeat a command until its reply contains `expected`. Raises ServerFailed."""
+    """Repeat a command until its reply contains `expected`, and return that reply.
+
+    Raises ServerFailed on a timeout, or if the server exits.
+    """
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while time.monotonic() < deadline:
         with contextlib.suppress(OSError):
@@ -78,6 +81,6 @@ def wait(server: Server, command: str, expected: bytes) -> bytes:
 
 
 def own_keys(primary: Server) -> Iterator[str]:
-    """Key names in this primary's slots."""
+    """Yield key names that hash to this primary's slots."""
     names = map(str, range(1000))
     return (name for name in names if ask(primary, f"EXISTS {name}").startswith(b":"))

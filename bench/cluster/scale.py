@@ -9,7 +9,7 @@ from typing import Final
 from bench.cluster.world import ADDRESS, World
 
 CREATED_NODES_MAX: Final = 200
-"""Larger clusters start out connected, because simulating their creation takes too long."""
+"""The largest cluster whose creation is simulated. Larger ones start connected, to save time."""
 HEADING: Final = (
     "| Nodes | Creation, s | Idle packets/s per node | Idle kB/s per node | Failover, s "
     "| Join, s |\n| ---: | ---: | ---: | ---: | ---: | ---: |"
@@ -24,7 +24,10 @@ def table(sizes: list[int], node_timeout_ms: int, seed: int) -> Iterator[str]:
 
 
 def measure(nodes: int, node_timeout_ms: int, seed: int) -> str:
-    """Return one table row. A failover or a join lasts until every node knows of it."""
+    """Simulate a cluster of `nodes` nodes, and return its row of the table.
+
+    A failover or a join is timed until every node knows of it.
+    """
     world, pairs = World(seed, node_timeout_ms), nodes // 2
     began, creation = world.now, "-"
     if nodes <= CREATED_NODES_MAX:

@@ -29,7 +29,7 @@ CALLS_PER_SLOT: Final = 2 + nodes.PRIMARIES
 
 
 class Resharding:
-    """Three primaries with default settings. Empty slots move from the first to the second."""
+    """Three primaries with default settings. Empty slots migrate from the first to the second."""
 
     def __init__(self, stack: contextlib.ExitStack, program: Sequence[str], tree: Path) -> None:
         self.servers: list[Server] = []
@@ -63,7 +63,10 @@ class Resharding:
                 _set_slot(connection, slot, b"NODE", target_id)
 
     def cost(self, count: int) -> tuple[dict[str, float], float]:
-        """Return the CPU seconds by process, net of idle use, and the wall seconds, per call."""
+        """Migrate `count` slots, and return the CPU and wall-clock seconds per SETSLOT call.
+
+        The CPU seconds are keyed by process name, and exclude what the processes use when idle.
+        """
         pids = [pid for server in self.servers for pid in process.tree(server.roots[0])]
         busy, seconds = _cpu_during(pids, partial(self.move, count))
         idle, idle_seconds = _cpu_during(pids, partial(time.sleep, seconds))
@@ -89,7 +92,11 @@ def _cpu_during(pids: list[int], work: Callable[[], None]) -> tuple[dict[str, fl
 
 
 def table(rounds: int, slots: int, trees: Sequence[Path]) -> Iterator[str]:
-    """Run all clusters in turn in each round, and report the median of the rounds' ratios."""
+    """Yield a table of each cluster's cost per SETSLOT call, as medians over the rounds.
+
+    In each round, the clusters take turns to migrate `slots` slots. `trees` are other built
+    checkouts to compare with.
+    """
     if (rounds + 1) * slots >= SLOTS_MAX:
         raise ValueError(f"the rounds and the warm-up must move fewer than {SLOTS_MAX} slots")
     with contextlib.ExitStack() as stack:

@@ -55,7 +55,10 @@ def _alarms(logs: list[Path]) -> Counter[str]:
 
 
 def _load(generator: Path, primary: Server, end: float) -> Counter[str]:
-    """Load one primary. Hash tags keep the keys there, as the generator follows no redirects."""
+    """Send load to one primary until the monotonic time `end`. Return command and error counts.
+
+    Hash tags keep all keys on that primary, because the load generator does not follow redirects.
+    """
     commands = [
         command
         for tag in itertools.islice(nodes.own_keys(primary), TAGS)
@@ -74,7 +77,7 @@ def _load(generator: Path, primary: Server, end: float) -> Counter[str]:
 
 
 def _save(primary: Server, end: float) -> Counter[str]:
-    """Start a snapshot as soon as the last one, or an AOF rewrite, has ended."""
+    """Run BGSAVE back to back until the monotonic time `end`, and count the saves that started."""
     counts = Counter[str]()
     while time.monotonic() < end:
         counts["Snapshots"] += nodes.ask(primary, "BGSAVE").startswith(b"+")

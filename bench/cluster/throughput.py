@@ -19,7 +19,11 @@ KEYS: Final = 20_000
 
 
 def table(workers: int, shards: int, rounds: int, seconds: float) -> Iterator[str]:
-    """Run both servers back to back in each round, and report the median of the ratios."""
+    """Yield a table that compares a cluster node's throughput with a standalone server's.
+
+    The two run back to back in each round. A workload's ratio is the median of the per-round
+    ratios.
+    """
     with contextlib.ExitStack() as stack:
         member = ("--cluster-enabled", "yes", "--cluster-member", "server")
         node = start_shardis(workers, shards, *member, "--cluster-port", str(free_port()))

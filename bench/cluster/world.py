@@ -1,4 +1,7 @@
-"""A cluster of real bus cores on a simulated network, with a model of the server behind each."""
+"""Simulates a cluster by running the real cluster bus state machines on a simulated network.
+
+The data server behind each node's bus is only modelled.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ DEADLINE_MS: Final = 300_000
 
 
 class Member:
-    """One node, and the Environment of its core. Its server obeys the bus at the next tick."""
+    """One simulated node. It is also the Environment (I/O interface) of its bus state machine.
+
+    The modelled server carries out the bus's role changes and write pauses at the next tick.
+    """
 
     def __init__(self, world: World, ip: str) -> None:
         self.world = world
@@ -33,7 +39,7 @@ class Member:
         self.is_healthy = self.is_electable = True
         self.offset = 1
         self.data_age_ms: int | None = 0
-        self.synced_replicas: list[tuple[str, int]] | None = None  # None: all of them
+        self.synced_replicas: list[tuple[str, int]] | None = None  # None: all are in sync
         self.boot(Table.create(world.rng))
 
     @property
@@ -109,7 +115,7 @@ class Member:
         links.close(self.state, link)
 
     def sending(self, data: bytes) -> None:
-        """The tests override this and the next three methods."""
+        """Observe outgoing data. This and the next three methods are hooks for the tests."""
 
     def save(self) -> None: ...
 
@@ -151,7 +157,10 @@ class World(Network):
         self.until(self.has_converged)
 
     def prewire(self, pairs: int) -> None:
-        """Start with connected primary-replica pairs, skipping the O(n^3) gossip of `create`."""
+        """Create `pairs` primary-replica pairs in which all nodes already know each other.
+
+        This skips the O(n^3) gossip of `create`.
+        """
         groups = [(owner, self.add()) for owner in self._add_primaries(pairs)]
         addresses = {member: ADDRESS._replace(ip=member.ip) for member in self.members}
         for member in self.members:
