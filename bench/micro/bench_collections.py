@@ -1,11 +1,11 @@
-"""The time and memory per element of a big set, hash, sorted set or ID tree.
+"""Measures the time and memory per element of a large set, hash, sorted set and ID tree.
 
     python -m bench.micro.bench_collections [elements [redis-server]]        (default: 1000000)
 
-The loops are in C (collection_loops.pyx, built into a temporary folder). Memory is reported as the
-allocator's count and as RSS growth, next to redis-server's used_memory and RSS for the same data.
-Last comes the slowest single operation, in thread CPU time, while the structure grows from empty
-and shrinks back: the best of three runs.
+The loops are in Cython (collection_loops.pyx, built into a temporary folder). Memory is reported as
+the allocator's count and as RSS growth. Except for the ID tree, the output also has redis-server's
+used_memory and RSS for the same data, and the slowest single operation while the structure grows
+from empty and shrinks back. That time is thread CPU time, and the best of three runs.
 """
 
 from __future__ import annotations

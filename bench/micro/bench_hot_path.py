@@ -1,9 +1,11 @@
-"""User-mode cost of the hot path, in one process: session, dispatcher, executor, over memory links.
+"""Measures the user-mode cost of the hot path through a session, a dispatcher and an executor.
 
     python -m bench.micro.bench_hot_path [pipeline depth]
 
-Prints nanoseconds per command for the worker's half (scan, route, batch; demultiplex, order) and
-the shard's half (execute, reply). No kernel, no ZeroMQ: compare with itself, not with a server.
+Prints nanoseconds per command for the worker's input side (scan, route, batch), the shard (execute,
+reply) and the worker's output side (demultiplex, order). All run in one process and exchange
+messages in memory, without system calls or ZeroMQ. The results are therefore comparable only with
+other runs of this benchmark, not with a real server.
 """
 
 from __future__ import annotations

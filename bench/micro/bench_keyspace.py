@@ -1,10 +1,11 @@
-"""What a lookup, an insert, an overwrite and a delete cost, and what a key costs in memory.
+"""Measures the time of a lookup, an insert, an overwrite and a delete, and the memory per key.
 
     python -m bench.micro.bench_keyspace [keys ...]        (default: 100000 2000000)
 
-The loops are C (keyspace_loops.pyx, built into a temporary folder); each measurement is the best
-of several rounds. RSS is taken before and after filling an empty store. The last lines are the
-longest single operations, in CPU time, on a million keys of one slot: no resize may show.
+The loops are in Cython (keyspace_loops.pyx, built into a temporary folder). Lookups and overwrites
+report the best of several rounds. RSS is read before and after filling an empty keyspace. The last
+lines are the slowest single operations, in CPU time, on a million keys in one slot. Resizing the
+hash table must not cause a spike there.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ ROUNDS = 3
 
 
 def build_loops(folder: str, name: str = "keyspace_loops") -> ModuleType:
-    """Compile and import a file of loops; the server's extensions must have been built."""
+    """Compile this directory's `name`.pyx into `folder`, and import it.
+
+    The server's extension modules must already be built.
+    """
     source = str(Path(__file__).with_name(f"{name}.pyx"))
     extensions = cythonize(
         [Extension(name, [source], extra_compile_args=["-O3", "-fno-strict-aliasing"])],
@@ -92,7 +96,7 @@ def measure(loops: ModuleType, count: int) -> None:
 
 
 def measure_one_slot(loops: ModuleType, count: int) -> None:
-    """The longest operations while one slot grows to `count` keys and shrinks to none."""
+    """Report the slowest operations while one slot grows to `count` keys and is emptied again."""
     print(f"{count} keys in one slot: the three longest operations, CPU time")
     keyspace = Keyspace()
     keys = loops.Keys(keyspace, count, 0, True)

@@ -1,9 +1,9 @@
-"""Round trips between two processes, for each kind of link.
+"""Measures round trips between two processes, over libzmq and over our own ZMTP implementation.
 
     python -m bench.micro.bench_links [rounds]        (default: 3)
 
-Prints the latency, the CPU time of both processes and the context switches per round trip. The
-kinds take turns, because the machine's speed varies.
+Prints the latency, the CPU time of both processes and the context switches per round trip. The two
+transports take turns, because the machine's speed varies.
 """
 
 from __future__ import annotations
