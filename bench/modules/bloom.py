@@ -1,8 +1,9 @@
-"""Pipelined commands on Bloom filters and the other sketches, in the default shape.
+"""Measures pipelined commands on Bloom filters and the other probabilistic data types.
 
     python -m bench.modules.bloom [--quick] [--only PREFIX] [--redisbloom PATH/redisbloom.so]
 
-With RedisBloom's module, the same rows run on Redis 8 for comparison.
+shardis uses its default worker and shard counts. Given the RedisBloom module, the same commands
+also run on Redis 8 for comparison.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ DEPTH: Final = 16
 FILTERS: Final = 1000
 ITEM: Final = "item:__rand_int__:__rand_int__"
 KEYS: Final = {"1,000 filters": "filter:__rand_int__", "one filter": "large"}
-SKETCHES: Final = {  # each is stored under its prefix
+# Command prefix -> the command that creates the key, then the commands to measure. The prefix is
+# also the key's name.
+SKETCHES: Final = {
     "CF": ("RESERVE 10000000", "ADD", "EXISTS"),
     "CMS": ("INITBYDIM 20000 5", "INCRBY 1", "QUERY"),
     "TOPK": ("RESERVE 50 2000 7 0.925", "ADD", "QUERY"),

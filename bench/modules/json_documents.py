@@ -1,8 +1,9 @@
-"""JSON throughput, the cost of changing one path, and memory, in the default shape.
+"""Measures JSON throughput, the cost of changing one path, and the memory per document.
 
     python -m bench.modules.json_documents [--quick] [--valkey-json PATH/libjson.so]
 
-With valkey-json's module, the same rows run on Valkey 9 for comparison.
+shardis uses its default worker and shard counts. Given the valkey-json module, throughput and
+memory are also measured on Valkey 9 for comparison.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def memory(servers: dict[str, Server], count: int) -> None:
         used[name] = (server.used_memory() - before[0]) / count
         resident[name] = (process.pss_bytes(server.roots) - before[1]) / count
     report(f"used_memory per document of {count:,}", used, "B")
-    if count > HOT_KEYS:  # fewer documents partly fit into pages that are resident already
+    if count > HOT_KEYS:  # a small dataset would partly fit in already resident pages
         report("resident memory per document", resident, "B")
 
 
@@ -104,7 +105,7 @@ def throughput(servers: dict[str, Server], requests: int, rounds: int) -> None:
 
 
 def one_path(server: Server, requests: int) -> None:
-    """CPU time for one change in a large document, and in a small one of the same shape."""
+    """Report the CPU time to change one path in a 1 MB document, and in a similar 1 KB one."""
     for row, path in (("member", "$.members.m7"), ("element", "$.elements[7]")):
         for way, head in (("", ["JSON.SET"]), (" in a script", ["EVAL", SCRIPT, "1"])):
             costs = {}

@@ -44,7 +44,10 @@ Rows = Iterator[tuple[str, Record]]
 
 
 class Corpus:
-    """Documents and queries. No word is a stop word or has a stem, so all engines match alike."""
+    """Generates documents and queries from a seed.
+
+    No word is a stop word or is changed by stemming, so all search engines find the same matches.
+    """
 
     def __init__(self, docs: int, seed: int) -> None:
         self.docs, self.seed = docs, seed
@@ -69,7 +72,11 @@ class Corpus:
             }
 
     def vectors(self, count: int, version: int) -> Any:
-        """Clusters in 32 dimensions, projected up: embeddings have few intrinsic dimensions."""
+        """Return `count` unit vectors that resemble embeddings. `version` seeds the draw.
+
+        Real embeddings have few intrinsic dimensions, so these are drawn from clusters in 32
+        dimensions and projected up to DIMENSIONS.
+        """
         fixed, random = (
             np.random.default_rng(self.seed),
             np.random.default_rng([self.seed, version]),
@@ -81,7 +88,10 @@ class Corpus:
         return (rows / np.linalg.norm(rows, axis=1)[:, None]).astype("<f4")
 
     def queries(self, turn: int) -> dict[str, tuple[str, str, str]]:
-        """By name: the command, its query, and its options. `turn` is 0 to 4."""
+        """Map each query's name to its FT command, query string and options.
+
+        `turn`, from 0 to 4, selects a variant of the queries with different terms.
+        """
         first, second, rare = self.words[turn], self.words[turn + 5], self.words[50_000 + turn]
         question = [self.words[turn + 5 * 3**power] for power in range(8)]
         prefix, low, ranked = self.words[500 + turn][:4], 100 * turn, "SCORER BM25STD"
@@ -153,11 +163,11 @@ class Server:
         return factory(host=HOST, port=self.port, protocol=2, socket_timeout=None)
 
     def clocks(self) -> Any:
-        """Each process's CPU seconds. The id is that of clock_getcpuclockid."""
+        """Return each process's CPU seconds. The clock ID is computed as in clock_getcpuclockid."""
         return np.array([time.clock_gettime(~pid << 3 | 2) for pid in self.pids])
 
     def memory(self) -> Any:
-        """Resident bytes other than files, and used_memory."""
+        """Return an array of the server's PSS without file-backed pages, and its used_memory."""
         time.sleep(1.2)
         resident = 0
         for pid in self.pids:
@@ -179,7 +189,7 @@ class Server:
         return dict(zip(reply[::2], reply[1::2], strict=True))
 
     def settle(self, index: str) -> None:
-        """Wait until deferred indexing is done, so that it counts towards the writes."""
+        """Wait until background indexing is done, so that its cost is charged to the writes."""
         while int(self.info(index)[b"indexing"]):
             time.sleep(0.5)
         for _ in range(100):
@@ -207,7 +217,10 @@ class Server:
 
     @contextlib.contextmanager
     def watched(self, pause: float) -> Iterator[list[float]]:
-        """Sends GETs meanwhile, and yields the list of their stalls in milliseconds."""
+        """Send a GET every `pause` seconds during the block, and yield the list of their stalls.
+
+        A stall is the most CPU time, in ms, that one server process used while a GET waited.
+        """
         stalls, done, link = [0.0], threading.Event(), self.connect()
         link.connect()
 
@@ -260,7 +273,7 @@ def cell(value: float | None, unit: str, **more: Any) -> Record:
 def repeated(
     run: Callable[[Any], object], variants: list[Any], clock: Callable[[], float]
 ) -> float:
-    """Milliseconds per run, over whole rounds of the variants."""
+    """Call `run` repeatedly on all `variants`, and return the mean ms per call on `clock`."""
     start, runs = clock(), 0
     while clock() - start < 0.3 and runs < 1000:
         for variant in variants:
@@ -291,7 +304,7 @@ def write_rows(server: Server, corpus: Corpus) -> Rows:
 
 def build_rows(server: Server, corpus: Corpus) -> Rows:
     schema = " ".join(FIELDS.values())
-    server.create("warm", schema)  # loads the libraries, which are no cost of a document
+    server.create("warm", schema)  # load the libraries first, so that they are not counted
     server.write("doc", corpus.documents(corpus.docs))
     before = server.memory()
     yield "build", server.indexing_cost("doc", corpus.docs, lambda: server.create("doc", schema))
@@ -314,7 +327,10 @@ def query_rows(server: Server, corpus: Corpus) -> Rows:
 
 
 def restart_rows(server: Server, corpus: Corpus) -> Rows:
-    """Measure a restart. The busiest process's time is the wait with one core per process."""
+    """Yield the CPU time that a restarted server uses until a query finds all documents.
+
+    The busiest process's time approximates the wait on a machine with one core per process.
+    """
     failures = 0
     while True:
         with contextlib.suppress(redis.ResponseError):

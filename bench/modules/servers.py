@@ -12,7 +12,11 @@ from bench.macro.servers import Server, start_redis, start_shardis
 def with_reference(
     name: str, release: str, module: str | None, shards: int = 0
 ) -> Iterator[dict[str, Server]]:
-    """shardis (0 shards: the default) and, given a module's path, a release that loads it."""
+    """Start shardis and optionally a reference server, and yield the servers by name.
+
+    `shards` is shardis's shard count, or 0 for the default. If `module` is a path, the Redis or
+    Valkey `release` also starts with that module loaded, and is yielded as `name`.
+    """
     with ExitStack() as stack:
         servers = {"shardis": start_shardis(0, shards)}
         stack.callback(servers["shardis"].stop)

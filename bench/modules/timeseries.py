@@ -24,7 +24,7 @@ from bench.modules.servers import with_reference
 SERIES: Final = 200
 PIPELINE: Final = 200
 MADD_SAMPLES: Final = 20
-QUERIES: Final = {  # with how many to send per 1,000 samples of a series
+QUERIES: Final = {  # name -> the command, and how many times to send it
     "TS.GET": ("TS.GET {key}", 40_000),
     "TS.RANGE, 10 samples": ("TS.RANGE {key} 500000 509999", 10_000),
     "TS.RANGE, all": ("TS.RANGE {key} - +", 400),
@@ -36,7 +36,7 @@ QUERIES: Final = {  # with how many to send per 1,000 samples of a series
 
 
 def samples(prefix: str, length: int) -> Iterator[str]:
-    """A reading with one decimal for each series and second."""
+    """Yield "key timestamp value" for each series, once per second for `length` seconds."""
     draw = Random(0)
     for second in range(length):
         for number in range(SERIES):
@@ -44,7 +44,10 @@ def samples(prefix: str, length: int) -> Iterator[str]:
 
 
 def workloads(length: int) -> Iterator[tuple[str, list[str]]]:
-    """Rows without a name only prepare the next."""
+    """Yield each workload's name and commands, for series of `length` samples.
+
+    A workload with an empty name only sets up the following ones, and is not reported.
+    """
     yield "", [f"TS.CREATE a{n} LABELS group {n % 10}" for n in range(SERIES)]
     yield "TS.ADD", [f"TS.ADD {sample}" for sample in samples("a", length)]
     yield "", [f"TS.CREATE {prefix}{n}" for prefix in ("m", "r", "d") for n in range(SERIES)]
@@ -60,7 +63,7 @@ def workloads(length: int) -> Iterator[tuple[str, list[str]]]:
 
 
 def cost(server: Server, lines: list[str]) -> tuple[float, float]:
-    """CPU time per command in microseconds, and commands per second."""
+    """Run the commands in `lines`. Return the CPU µs per command, and the commands per second."""
     calls = [encode(line.encode().split()) for line in lines]
     chunks = [calls[at : at + PIPELINE] for at in range(0, len(calls), PIPELINE)]
     requests = [(b"".join(chunk), len(chunk)) for chunk in chunks]

@@ -1,8 +1,10 @@
-"""Vector sets beside Redis 8: CPU time, recall and memory, and how long a GET waits meanwhile.
+"""Compares the CPU time, recall and memory of vector sets with Redis 8.
 
     python -m bench.modules.vector_sets [--count N] [--dimension N] [--quantization Q8|NOQUANT|BIN]
 
-Redis searches with NOTHREAD, which saves it a thread per query. Recall is against TRUTH.
+Searches use NOTHREAD, which saves Redis a thread per query. Recall is relative to the exact results
+of VSIM's TRUTH option. On shardis, the benchmark also measures how long a GET waits during slow
+operations on a large vector set.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ Command = list[bytes]
 
 
 def embeddings(count: int, dimension: int) -> list[bytes]:
-    """Like real embeddings, they are clustered and lie near a subspace."""
+    """Return `count` FP32 vectors. Like real embeddings, they are clustered near a subspace."""
     draw = np.random.default_rng(0)
     centres = draw.normal(size=(100, LATENT_DIMENSION))
     points = centres[draw.integers(100, size=count)] + draw.normal(size=(count, LATENT_DIMENSION))
@@ -63,7 +65,10 @@ def cpu_us(server: Server, commands: Sequence[Command]) -> float:
 
 
 def recall(server: Server, searches: Sequence[Command]) -> float:
-    """By score, so that ties do not count as misses."""
+    """Return the fraction of the exact top 10 results that the VSIM commands in `searches` find.
+
+    Results are compared by score, so that ties do not count as misses.
+    """
     found = 0
     with connect(server) as client:
         for search in searches[:RECALL_QUERIES]:
@@ -98,7 +103,10 @@ def measure(server: Server, vectors: list[bytes], quantization: bytes) -> dict[s
 
 
 def longest_wait(server: Server, work: Callable[[], object]) -> tuple[float, float]:
-    """The slowest GET in ms, and the most CPU time that a shard used during one."""
+    """Send GETs to both shards while `work` runs, and return two maximums in ms.
+
+    They are the latency of a GET, and the CPU time that one shard used during a GET.
+    """
     with connect(server) as client, ThreadPoolExecutor(1) as pool:
         info = client.info("everything")
         clocks = [Path(f"/proc/{info[f'shard{n}']['pid']}/schedstat") for n in range(2)]
