@@ -1,1 +1,1 @@
-"""Job queue frameworks with their default settings and no hash tags, beside Redis."""
+"""Benchmarks job queue frameworks on shardis and Redis, with default settings and no hash tags."""

@@ -49,7 +49,10 @@ APPS = {
 
 
 def measure(app: App, server: Server) -> tuple[float, float]:
-    """Jobs per second and the server's CPU microseconds per job, from the first job to the last."""
+    """Fill a queue and drain it. Return the jobs per second, and the server's CPU µs per job.
+
+    The measurement runs from the completion of the first job to that of the last.
+    """
     environment = {**os.environ, "REDIS_URL": f"redis://127.0.0.1:{server.port}/0"}
     subprocess.run([*app.producer, str(app.jobs)], env=environment, check=True)
     with subprocess.Popen(
