@@ -1,1 +1,1 @@
-"""Benchmarks: `macro` compares whole servers side by side; their results live in results/."""
+"""Benchmarks. `macro` compares whole servers, and its published results are in results/."""

@@ -2,9 +2,10 @@
 
     python -m bench.backup_week [--only idle|busy|heavy] [--days N] [--writes-per-second N]
 
-The follower's own code cuts, compacts and expires real objects, but no server runs. `shardctl
-restore` then reads them from a directory. The heavy week has only the names of its earlier packs.
-The exit status is 1 if a target is missed.
+No server runs. The code of the backup process (the follower) segments a synthetic replication
+stream, and compacts and expires the stored objects. `shardctl restore` then reads them from a
+directory. The heavy week records only its last six hours: the earlier packs (stored pieces of the
+stream) are empty objects with realistic names. The exit status is 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ START_SECONDS_MAX: Final = 0.05
 
 
 class MemoryStore:
-    """Counts its requests as S3 would: a listing takes one for each 1,000 names."""
+    """An in-memory object store that counts its list, get and put requests.
+
+    As in S3, a listing takes one request for each 1,000 names.
+    """
 
     def __init__(self) -> None:
         self.objects: dict[str, bytes] = {}
@@ -80,7 +84,7 @@ class MemoryStore:
 
 
 class Recorder:
-    """Stores one history as a follower does, a second at a time."""
+    """Stores a replication stream as the backup process does, one simulated second per `tick`."""
 
     def __init__(
         self, store: Store, scratch: Path, start: Mark, retention_seconds: float = 7 * DAY
@@ -149,7 +153,10 @@ def add_heavy_past(store: MemoryStore, scratch: Path, seconds: int) -> None:
 
 
 def restore_seconds(store: MemoryStore) -> float:
-    """The CPU time of `shardctl restore`, with the longest stream after a snapshot."""
+    """Return the CPU seconds that `shardctl restore` takes to restore the latest state in `store`.
+
+    A recording ends just before a snapshot is due, so this is the longest stream to replay.
+    """
     with tempfile.TemporaryDirectory() as scratch:
         (source := Path(scratch, "backup")).joinpath(PACKS).mkdir(parents=True)
         for name, data in store.objects.items():
@@ -161,7 +168,7 @@ def restore_seconds(store: MemoryStore) -> float:
 
 
 def start_cost(store: MemoryStore, scratch: Path) -> tuple[float, int]:
-    """The CPU time and requests of a follower before it connects."""
+    """Return the CPU seconds and the store requests of the backup process before it connects."""
     follower = Follower(Target(), store, Options(7 * DAY, SNAPSHOT_SECONDS, scratch, 1 << 30, ""))
     requests, began = store.requests.total(), time.process_time()
     follower.destination.load_catalog()

@@ -1,4 +1,7 @@
-"""How long writes pause after kill -9 of a group's primary, with the manual's timeouts."""
+"""Measures how long writes pause after kill -9 of a primary that sentinels monitor.
+
+The group of servers and sentinels uses the timeouts in docs/availability.md.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,10 @@ def takes_write(server: Server) -> bool:
 
 
 def pause_seconds(*, is_sync: bool) -> float:
-    """Start a group, kill its primary, and wait until another member acknowledges a write."""
+    """Kill the primary of a new group, and return the seconds until another member takes a write.
+
+    `is_sync` turns on synchronous replication (`min-sync-replicas 1`).
+    """
     ports = [free_port() for _ in range(6)]
     addresses = [f"127.0.0.1:{port}" for port in ports]
     member = [*MEMBER, f"min-sync-replicas {is_sync:d}"]

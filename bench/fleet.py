@@ -1,9 +1,9 @@
-"""The CPU time and memory that a fleet of clients costs when it reconnects, beside Redis 8.
+"""Measures the server's CPU time and memory when many clients reconnect, compared with Redis 8.
 
     python -m bench.fleet [--only subscriptions,consumers] [--shards 3] [--workers 2]
 
-Each row is the median CPU time of all the server's processes. If it has to poll for its end, the
-cost of the same polls on the idle server is subtracted.
+Each time is the median CPU time of all the server's processes. Some steps must poll the server to
+find out when they are complete. The cost of the same polls on the idle server is then subtracted.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ def memory(fleet: Fleet) -> None:
 
 
 SCENARIOS: Final[tuple[Callable[[Fleet], None], ...]] = (
-    memory,  # first, while no freed memory can be reused
+    memory,  # runs first, so that there is no freed memory to reuse
     subscriptions,
     subscribers,
     consumers,

@@ -1,10 +1,12 @@
-"""What the merged dump.rdb adds to the time of a SAVE, in the default shape.
+"""Measures how much longer a SAVE takes when it also merges the shards' files into dump.rdb.
 
     python -m bench.merged_copy [--rounds N] [--only small|random] [--tree OTHER_CHECKOUT]
 
-Each save replaces a snapshot of the same size. For comparison, the disk alone writes and fsyncs as
-many bytes as the shards' files have, once and twice: a save with the copy cannot beat the latter.
-The servers' directories are in TMPDIR, which must be on the disk to be measured.
+The servers use the default worker and shard counts. Each save replaces a snapshot of the same size.
+For comparison, the benchmark also writes and fsyncs one plain file of that size, and then two. The
+time for two is a lower bound for a save with the merged copy.
+
+The servers' directories are in TMPDIR, which must be on the disk that you want to measure.
 """
 
 from __future__ import annotations
@@ -66,7 +68,10 @@ def save_seconds(server: Server) -> float:
 
 
 def disk_seconds(directory: Path, size: int, copies: int) -> float:
-    """Write and fsync that many files at once, starting the writeback early as a save does."""
+    """Return the seconds to write and fsync `copies` files of `size` bytes concurrently.
+
+    Writeback starts early, as it does in a save.
+    """
     piece = memoryview(os.urandom(WRITE_BYTES))
 
     def write(path: Path) -> None:

@@ -1,9 +1,9 @@
-"""Throughput through a replica's primary-port, and through HAProxy in TCP mode, to one primary.
+"""Compares the throughput of two proxies to a primary: a replica's `primary-port`, and HAProxy.
 
     python -m bench.relay [--quick]
 
-It needs the haproxy command. Both proxies use one thread. The CPU time is the proxy's, and the
-replica's includes applying the writes.
+It needs the haproxy command, which runs in TCP mode. Both proxies use one thread. The reported CPU
+time is the proxy's. For the replica, that includes applying the replicated writes.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from bench.macro.servers import Server, free_port, start_shardis
 
 KEYS: Final = 1000
 ROWS: Final = ((1, 64, 100_000), (16, 64, 800_000), (1, 65_536, 10_000))
-"""Pipeline depth, value bytes and requests."""
+"""The pipeline depth, value size in bytes and number of requests of each benchmark."""
 HAPROXY: Final = """\
 global
     nbthread 1

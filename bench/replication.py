@@ -50,7 +50,7 @@ class Plan:
     def run(
         self, server: Server, workload: Workload, clients: int = CLIENTS
     ) -> tuple[float, float]:
-        """Operations per second, and their median latency in ms."""
+        """Run a workload, and return the operations per second and their median latency in ms."""
         drive = partial(drive_script, self.generator, server, self.seconds, KEYS)
         with ThreadPoolExecutor() as pool:
             foreground = pool.submit(drive, workload.commands, clients, workload.depth)
@@ -60,7 +60,10 @@ class Plan:
         return operations / seconds, p50_ms
 
     def medians(self, names: Collection[str], measure: Callable[[str], float]) -> dict[str, float]:
-        """The servers take turns, so that changes in machine speed affect them equally."""
+        """Call `measure` with each server's name in every round, and return the medians by name.
+
+        The servers take turns, so that changes in machine speed affect them equally.
+        """
         rounds = [{name: measure(name) for name in names} for _ in range(self.rounds)]
         return {name: statistics.median(one[name] for one in rounds) for name in names}
 
@@ -87,7 +90,10 @@ def info(server: Server, section: str = "replication") -> dict[str, str]:
 
 
 def catch_up(primary: Server, replica: Server, poll: Callable[[], object] = int) -> float:
-    """Seconds until the replica has applied everything that the primary has now."""
+    """Wait until the replica reaches the primary's current offset, and return the seconds taken.
+
+    `poll` is called after each unsuccessful check.
+    """
     began, offset = time.monotonic(), int(info(primary)["master_repl_offset"])
     while True:
         fields = info(replica)
@@ -102,7 +108,10 @@ def catch_up(primary: Server, replica: Server, poll: Callable[[], object] = int)
 
 @contextmanager
 def replica_of(primary: Server, name: str) -> Iterator[Server]:
-    """A replica that is streaming. Raises ServerFailed if it needed a second full sync."""
+    """Start SERVERS[name] as a replica of `primary`, and yield it once it applies the stream.
+
+    Raises ServerFailed at the end of the block if the replica needed a second full sync.
+    """
     with running(SERVERS[name]) as replica:
         call(primary, "CONFIG SET client-output-buffer-limit 'replica 0 0 0'")
         call(replica, f"REPLICAOF 127.0.0.1 {primary.port}")
@@ -165,7 +174,10 @@ def keep_up(plan: Plan) -> None:
 
 
 def sync_once(primary: Server, name: str) -> tuple[float, float]:
-    """Seconds, and the primary's peak growth in percent."""
+    """Run a full sync from `primary` to a new replica, started by SERVERS[name].
+
+    Return the seconds that it took, and the peak growth of the primary's PSS in percent.
+    """
     with running(SERVERS[name]) as replica:
         samples = [process.pss_bytes(primary.roots)]
         began = time.monotonic()

@@ -1,9 +1,10 @@
-"""Time and peak memory of a restart from an AOF full of cross-shard MSETs, beside Redis.
+"""Measures a restart from an AOF full of cross-shard MSETs, compared with Redis.
 
     python -m bench.restart [--writes N] [--rounds N] [--written-by OTHER_CHECKOUT]
 
-The writes go to a few thousand keys, so nearly all memory above an empty start is recovery's.
-Exits with 1 if a process needs over 64 MB for it, or the restart over 1.5 times Redis's time.
+The writes go to only 2,000 keys, so recovery accounts for nearly all the peak memory beyond that of
+a start without data. The exit status is 1 if any process needs over 64 MB of such extra memory, or
+if the restart takes over 1.5 times as long as Redis's.
 """
 
 from __future__ import annotations
@@ -47,7 +48,11 @@ def peak_mb(pid: int) -> float:
 
 
 def measure(name: str, server: Server, writes: int, rounds: int) -> tuple[float, float]:
-    """Return the median time, and the most memory that a process took above an empty start."""
+    """Send `writes` MSETs, restart the server `rounds` times, and print the results.
+
+    Return the median restart time in seconds, and the most MB that any process used beyond its peak
+    in a start without data.
+    """
     calls = ([b"MSET", b"{a}%d" % n, b"1", b"{b}%d" % n, b"1"] for n in range(PIPELINE))
     chunk = b"".join(map(encode, calls)), PIPELINE
     restarts = []
@@ -57,7 +62,7 @@ def measure(name: str, server: Server, writes: int, rounds: int) -> tuple[float,
         sizes = {path: path.stat().st_size for path in server.directory.rglob("*.incr.aof")}
         server.tree = ROOT
         for _ in range(rounds):
-            for path, size in sizes.items():  # remove the last start's checkpoint
+            for path, size in sizes.items():  # drop what the previous start appended to the AOF
                 with path.open("r+b") as file:
                     file.truncate(size)
             restarts.append(restart(server))

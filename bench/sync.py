@@ -26,7 +26,7 @@ from bench.macro.workloads import WAIT, Workload
 from bench.replication import OPTIONS, SET, Plan, call, catch_up, running
 
 FENCE = ("--min-replicas-to-write", "1")
-"""As in a group, whose primary keeps a checkpoint of its stream."""
+"""Set as in a high-availability group. It makes the primary checkpoint its replication stream."""
 SYNC = ("--min-sync-replicas", "1")
 WRITE = Workload("set", "", SET.commands)
 WRITE_AND_WAIT = Workload("set-wait", "", (*SET.commands, WAIT, "WAIT 1 0"))
@@ -73,7 +73,10 @@ def measure(plan: Plan, case: Case) -> Result:
 
 
 def compare(plan: Plan, title: str, target: str, ours: Case, baseline: Case) -> None:
-    """The two take turns, so that changes in machine speed affect them equally."""
+    """Measure `ours` and `baseline`, and print a table row with their ratio and its `target`.
+
+    The two cases take turns, so that changes in machine speed affect them equally.
+    """
     rounds = [(measure(plan, ours), measure(plan, baseline)) for _ in range(plan.rounds)]
     first, second = (
         Result(*map(statistics.median, zip(*results, strict=True)))
@@ -91,7 +94,10 @@ def compare(plan: Plan, title: str, target: str, ours: Case, baseline: Case) -> 
 
 
 def compare_failovers(count: int) -> None:
-    """A failover mostly waits, so both groups can run at once."""
+    """Print the median write pause of `count` failovers, with and without `min-sync-replicas`.
+
+    A failover mostly waits for timeouts, so the two configurations can run at the same time.
+    """
     with ThreadPoolExecutor(2) as pool:
         rounds = [
             list(pool.map(lambda is_sync: pause_seconds(is_sync=is_sync), (True, False)))

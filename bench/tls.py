@@ -1,4 +1,4 @@
-"""GET and SET over TLS, in the default shape and on Redis 8.
+"""Compares GET and SET over TLS with Redis 8, using the default worker and shard counts.
 
     python -m bench.tls [--quick] [--bytes N]
 
