@@ -63,6 +63,7 @@ def measure(server: Server, name: str, options: Options) -> dict[str, float]:
     """Load the dataset DATA[name], and measure the writes before and during the two migrations."""
     data = DATA[name]
     count = int(data.items * options.memory_keys)
+    shardctl(server, "move", "0-8191", "--to", "0")  # so that both timed moves take every slot
     load.pipeline(server, wire(Fill(data.fill, count, data.item), count))
     moves = []
     with writers(server, count, data.command.split()) as clients:
