@@ -4,13 +4,13 @@ python -m bench.macro                        application workloads, memory, star
 python -m bench.macro --publish              the same, and update bench/results and the docs
 python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeline depths
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
-python -m bench.macro --scenario shapes      more workers and shards, in processor time
+python -m bench.macro --scenario shapes      CPU time with more workers and shards
 python -m bench.macro --scenario scaling     throughput by CPU count, measured and emulated
 python -m bench.macro --scenario scaling --cpus 8,32 --clients 256 --cases cache --rounds 1
 python -m bench.macro --scenario snapshots   SAVE and restart with ten million keys
 python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
-python -m bench.macro --scenario types       hot commands of every data type, depth by depth
+python -m bench.macro --scenario types       hot commands of every data type, by pipeline depth
 python -m bench.macro --scenario commands    CPU time of every command beside Redis 8
 python -m bench.macro --scenario large       the same with large values and many keys
 python -m bench.macro --scenario several     commands over several keys, on two shards
@@ -19,12 +19,12 @@ python -m bench.macro --scenario bigzset     a sorted set of a million members
 python -m bench.macro --scenario types-memory   bytes of each kind of collection
 python -m bench.macro --scenario transactions   MULTI, and clients that block
 python -m bench.macro --scenario pubsub      PUBLISH to few and many, keyspace events
-python -m bench.macro --scenario blocked     ten thousand clients that wait
-python -m bench.macro --scenario persistence    saving, loading, writing with a log
-python -m bench.macro --scenario everysec       SET, LPUSH, HSET with a log; `always`: the same
-python -m bench.macro --scenario under-save     what clients that write notice of BGSAVE
-python -m bench.macro --scenario under-move      the same for slot migration
-python -m bench.macro --scenario fragmentation  memory after keys were deleted, have grown, expired
+python -m bench.macro --scenario blocked     ten thousand blocked clients
+python -m bench.macro --scenario persistence    saving, loading and writing with the AOF
+python -m bench.macro --scenario everysec       SET, LPUSH, HSET with the AOF; also `always`
+python -m bench.macro --scenario under-save     write latency during BGSAVE
+python -m bench.macro --scenario under-move     write latency during slot migration
+python -m bench.macro --scenario fragmentation  memory after keys are deleted, grow or expire
 python -m bench.macro --scenario eviction       hit rates when a tenth of the keys fits
 python -m bench.macro --scenario resident       PSS at maxmemory while value sizes change
 python -m bench.macro --quick                three rounds of short runs
@@ -76,6 +76,7 @@ from bench.macro.every_command import COMMANDS
 from bench.macro.large_cases import LARGE_CASES, LargeCase
 from bench.macro.servers import (
     DEFAULT,
+    FIXED,
     NEWEST,
     OPT_IN,
     OVERVIEW,
@@ -210,7 +211,7 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     names = [variant.name for variant in STANDARD]
     baseline = NEWEST if chosen.scenario in ("overview", "commands", "snapshots") else BASELINE
     if chosen.scenario in ("commands", "snapshots"):
-        names = [baseline, DEFAULT]
+        names = [baseline, DEFAULT, FIXED]
     elif chosen.scenario == "large":
         baseline = NEWEST
         names = [baseline, THREE_SHARDS]
