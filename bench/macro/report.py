@@ -107,7 +107,7 @@ def _startup(result: dict[str, Any]) -> str:
 
 
 TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
-    "overview": lambda result: Overview(result).details(),
+    "overview": lambda result: f"{Overview(result).details()}\n\n{Overview(result).absolute()}",
     "types": report_types.types,
     "commands": sweep.render,
     "large": lambda result: large_sweep.slowest(result["large"], None),
@@ -129,6 +129,11 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "resident": full_memory.render,
     "eviction": full_memory.render,
 }
+
+
+def overview(result: dict[str, Any]) -> str:
+    """Return the tables of an overview run that docs/benchmarks.md shows."""
+    return f"{_head(result)}\n\n{Overview(result).details()}"
 
 
 def render(result: dict[str, Any]) -> str:

@@ -35,22 +35,13 @@ class Overview:
             self._ratios[f"Throughput, {self.labels[FIXED]}"] = ("rate", FIXED)
 
     def details(self) -> str:
-        """Return the tables with all results of the run."""
+        """Return the tables of ratios, memory and startup, and scaling if that was run."""
         options = self.result["options"]
-        operations = (f"| {name} | {about} |" for name, about in self.result["workloads"].items())
         parts = [
             f"{CLIENTS} clients, {options['keys']:,} keys, geometric means of at least "
             f"{options['rounds']} rounds of {options['seconds']} s (seed {options['seed']}).",
-            "\n".join(["| Workload | One operation |", "| --- | --- |", *operations]),
             "### Ratios to Redis 8",
             self._all_ratios(),
-            "### Throughput without persistence",
-            self._by_workload(self.in_memory, self._throughput),
-            "### Throughput with the AOF",
-            self._by_workload(self.with_aof, self._throughput),
-            "### Latency without persistence",
-            "Milliseconds per operation or pipeline, p50 / p99.",
-            self._by_workload(self.in_memory, self._latency),
             "### Memory and startup",
             f"Memory per key is the growth after loading {options['memory_keys']:,} keys with "
             f"16-byte names and {MEMORY_VALUE_BYTES}-byte values.",
@@ -61,6 +52,21 @@ class Overview:
                 "### Scaling results",
                 report_scaling.Report(self.result["scaling"]).markdown(),
             ]
+        return "\n\n".join(parts)
+
+    def absolute(self) -> str:
+        """Return the tables of each server's throughput, CPU time and latency."""
+        parts = [
+            "Each throughput cell shows **operations per second**, then the server's CPU time per "
+            "operation.\nFor shardis, the parentheses split that time into workers + shards.",
+            "## Throughput without persistence",
+            self._by_workload(self.in_memory, self._throughput),
+            "## Throughput with the AOF",
+            self._by_workload(self.with_aof, self._throughput),
+            "## Latency without persistence",
+            "Milliseconds per operation or pipeline, p50 / p99.",
+            self._by_workload(self.in_memory, self._latency),
+        ]
         return "\n\n".join(parts)
 
     def headline(self) -> str:
@@ -80,6 +86,8 @@ class Overview:
             rows.append([title, *(f"{rate / 1000:.0f}k" for rate in rates)])
         sizes = (self.result["memory"][row]["rss_per_key"] for row in pair)
         rows.append(["Memory per small key", *(f"{size:.0f} bytes" for size in sizes)])
+        empty = (self.result["startup"][row]["pss_bytes"] / 2**20 for row in pair)
+        rows.append(["Memory when empty", *(f"{size:.0f} MiB" for size in empty)])
         text = table([f"On {machine['cores_allowed']} cores", self.labels[NEWEST], "shardis"], rows)
         if "scaling" in self.result:
             text += f"\n\n{report_scaling.Report(self.result['scaling']).summary()}"
@@ -96,26 +104,30 @@ class Overview:
         chosen = {"Best": ranked[0], "Median": ranked[len(ranked) // 2], "Worst": ranked[-1]}
         rows = [
             [
-                f"{rank}: {about[name]}" + ", across shards" * name.startswith("x-"),
+                f"{rank}: {about[name]}" + ", without hash tags" * name.startswith("x-"),
                 *self._ratio_cells([name]),
             ]
             for rank, name in chosen.items()
         ]
         rows.append([f"**Geometric mean of all {len(about)}**", *self._ratio_cells(ranked)])
+        bounds = {name: 1 + overview.margin(self.result["samples"], name) for name in about}
+        faster = sum(ratios[name] > bounds[name] for name in about)
+        slower = sum(ratios[name] < 1 / bounds[name] for name in about)
         return (
-            f"With default settings, shardis is faster than {self.labels[NEWEST]} in "
-            f"{sum(ratio > 1 for ratio in ratios.values())} of {len(about)} workloads. "
-            f"The table shows ratios to Redis,\nmeasured with {CLIENTS} clients on "
+            f"With default settings, shardis is faster than {self.labels[NEWEST]} in {faster} of "
+            f"{len(about)} workloads and slower in {slower}. The rest are within the margin of "
+            f"error.\nThese ratios to Redis were measured with {CLIENTS} clients on "
             f"{machine['cores_allowed']} cores ({machine['cpu']}), shared with the load generator."
-            "\nHigher throughput and lower CPU time are better.\n\n"
+            "\n\n"
         ) + table(["Workload", *self._ratios], rows)
 
     def _all_ratios(self) -> str:
         names, samples = list(self.result["workloads"]), self.result["samples"]
         rows = []
-        for name in names:
+        for name, about in self.result["workloads"].items():
             margin = overview.margin(samples, name)
-            rows.append([name, *self._ratio_cells([name]), f"{margin:.0%}" if margin < 1 else "-"])
+            shown = f"{margin:.0%}" if margin < 1 else "-"
+            rows.append([f"{name}: {about}", *self._ratio_cells([name]), shown])
         rows.append(["**Geometric mean**", *self._ratio_cells(names), ""])
         return table(["Workload", *self._ratios, "Margin of error"], rows)
 

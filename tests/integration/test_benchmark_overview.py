@@ -98,11 +98,12 @@ def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_
     publish.publish(result | {"scaling": SWEPT}, tmp_path)
     assert "emulated on [virtual cores](#scaling), not measured" in page.read_text()
     assert f"]({publish.PLOT.name})" in page.read_text()
-    assert "| Worst: `MGET`, across shards | 0.50 | 1.00 | 0.25 |" in readme.read_text()
+    assert "| Worst: `MGET`, without hash tags | 0.50 | 1.00 | 0.25 |" in readme.read_text()
     assert "| **Geometric mean of all 1** | 0.50 | 1.00 | 0.25 |" in readme.read_text()
-    assert "in 0 of 1 workloads" in readme.read_text()
-    assert "| x-mget10 | 0.50 | 1.00 | 0.25 | 6% |" in page.read_text()
-    assert "| x-mget10 | **4.0k** 5.0 µs | **2.0k** 5.0 µs |" in page.read_text()
+    assert "in 0 of 1 workloads and slower in 1." in readme.read_text()
+    assert "| x-mget10: `MGET` | 0.50 | 1.00 | 0.25 | 6% |" in page.read_text()
+    absolute = (tmp_path / publish.ABSOLUTE).read_text()
+    assert "| x-mget10 | **4.0k** 5.0 µs | **2.0k** 5.0 µs |" in absolute
     for path, text in publish.pages(tmp_path).items():
         assert path.read_text() == text
     for path in (readme, page):
@@ -116,7 +117,7 @@ def test_the_scaling_part_can_be_published_alone(result: dict[str, Any], tmp_pat
         path.write_text(publish.BEGIN + publish.END)
     publish.publish(result, tmp_path)
     publish.publish(result | {"scenario": "scaling", "scaling": SWEPT, "samples": []}, tmp_path)
-    assert "| x-mget10 | **4.0k** 5.0 µs |" in page.read_text()
+    assert "| x-mget10 | **4.0k** 5.0 µs |" in (tmp_path / publish.ABSOLUTE).read_text()
     assert "covers 8 and 32 CPUs, 256 clients, and 2 workloads" in page.read_text()
 
 
@@ -131,6 +132,16 @@ def test_pinned_servers_are_measured_with_their_shapes(monkeypatch) -> None:
     assert min(sample["rate"] for sample in samples) > 0
     shapes = {sample["row"]: sample["shape"] for sample in samples}
     assert shapes == {"default": "1+1", "fixed": "1+2", "reference": "", "redis72": ""}
+
+
+@pytest.mark.parametrize(
+    ("ratio", "faster", "slower"), [(1.07, 1, 0), (1.05, 0, 0), (0.95, 0, 0), (0.93, 0, 1)]
+)
+def test_a_ratio_within_the_margin_of_error_is_no_win_or_loss(result, ratio, faster, slower):
+    for sample in result["samples"]:
+        if sample["row"] == DEFAULT:
+            sample["rate"] *= 2 * ratio
+    assert f"in {faster} of 1 workloads and slower in {slower}." in Overview(result).summary()
 
 
 def test_the_fixed_shape_has_a_column_beside_the_default(result: dict[str, Any]) -> None:
