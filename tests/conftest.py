@@ -1,4 +1,4 @@
-"""No test keeps native memory; fixtures for running servers are in tests/support/servers.py."""
+"""Plugins and fixtures for all tests. tests/support/servers.py has the server classes."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ from tests.support.servers import (
 from tests.support.skips import Skips
 from tests.support.tracebacks import Tracebacks
 
-# How long an example takes says more about what else runs than about the code. The examples are the
-# same each time, so that a failure is the change's and not the draw's; `make soak` draws new ones.
+# There is no deadline, since an example's duration mostly reflects the machine's load. Every run
+# has the same examples, so that only a code change causes a failure; `make soak` draws new ones.
 hypothesis.settings.register_profile(
     "same",
     deadline=None,
@@ -53,10 +53,11 @@ if hypothesis.settings().derandomize:
 
 
 class NativeBlocks:
-    """Fails the run when a test leaves native blocks behind, as `make asan` counts them.
+    """Fails the run if a test leaks native memory blocks, which `make asan` counts.
 
-    Release builds count none. It looks when a test and all its fixtures are gone, which no fixture
-    can; what fixtures of a wider scope hold would be named, too, so these hold no stores.
+    Release builds do not count them. This is a plugin because it must check after all of a test's
+    fixtures are torn down. Blocks held by a fixture of a wider scope would be reported too, so such
+    fixtures must not hold native data structures.
     """
 
     def __init__(self) -> None:
@@ -73,7 +74,7 @@ class NativeBlocks:
 
 
 class Notes:
-    """Prints the notes of a run at its end; those of parallel processes are sent to the first."""
+    """Prints the problems in tests/support/notes.py, from all xdist workers, after the run."""
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         sent = getattr(session.config, "workeroutput", None)
@@ -113,13 +114,13 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Tracebacks(), "tracebacks")
     config.pluginmanager.register(LAUNCHER, "launcher")
     config.pluginmanager.register(suites, "suites")
-    # A shell's background job is deaf to interrupts, and so would be the processes under test.
+    # A shell's background job ignores SIGINT, and the processes under test would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Collection creates millions of long-lived objects, and little garbage."""
+    """Disable the GC while collecting tests, which creates many objects but little garbage."""
     gc.disable()
     try:
         return (yield)
@@ -199,7 +200,7 @@ def valkey9(newer_oracle: Callable[[str], Oracle]) -> Oracle:
 
 @pytest.fixture(scope="module")
 def server_pool() -> Iterator[ServerPool]:
-    """Our servers by configuration, shared by the tests of one file that don't harm them."""
+    """A pool of shardis servers, shared by one file's tests. These must not damage the servers."""
     pool = ServerPool()
     yield pool
     pool.close()
@@ -241,7 +242,7 @@ def connect(shardis: Shardis) -> Iterator[Callable[..., RespClient]]:
 
 @pytest.fixture
 def own_server() -> Iterator[Callable[..., Shardis]]:
-    """Start a server for this test alone, which may be harmed: it is killed after the test."""
+    """Return a function that starts a private server, which is killed after the test."""
     started: list[Shardis] = []
 
     def start(**options: object) -> Shardis:
@@ -257,13 +258,13 @@ def own_server() -> Iterator[Callable[..., Shardis]]:
 
 @pytest.fixture
 def ours_only() -> None:
-    """Skip a test of what redis-server does not have when the stand-in is used."""
+    """Skip a shardis-only test if SHARDIS_TEST_COMMAND runs another server in place of shardis."""
     if uses_stand_in():
         pytest.skip("the stand-in has no shards and workers")
 
 
 @pytest.fixture(scope="module", autouse=True)
 def no_linked_keys() -> None:
-    """The marks of linked keys belong to the process, so one file's would reach the next."""
+    """Reset the process-wide record of linked keys, so that it does not leak between test files."""
     if links := sys.modules.get("protocol.links"):
         links.renew_marks()

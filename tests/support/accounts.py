@@ -1,4 +1,4 @@
-"""Messages about users, as the router sends them to the other processes."""
+"""Build ACL user messages, as the router sends them to other processes, and permission objects."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sessions.acl.permissions import Permissions
 
 
 def password_message(password: str) -> dict[str, Any]:
-    """What CONFIG SET requirepass makes of the default user, who may do everything."""
+    """Return the message that CONFIG SET requirepass sends for an unrestricted default user."""
     from router.acl.rules import hashed
 
     hashes = [hashed(password.encode())] if password else []
@@ -22,7 +22,7 @@ def password_message(password: str) -> dict[str, Any]:
 
 
 def permissions_of(table: NativeTable, *rules: bytes) -> Permissions:
-    """What a new user with these rules may do."""
+    """Return the permissions of a new user with these ACL rules."""
     acl = Acl(Config(), table.table)
     acl.set_user(b"u", rules)
     permissions = Permissions(table, 2, b"u")

@@ -25,7 +25,11 @@ def named(rows):
 
 
 class Shards:
-    """Takes the place of a worker. `before_round` lets a test act between two rounds."""
+    """In-process shards, for which this class does a worker's routing and merging.
+
+    A test can set `before_round` to a function that is called with each request of a multi-step
+    exchange, just before the shards run it.
+    """
 
     def __init__(self, count, schema, documents):
         self.shards = [Shard() for _ in range(count)]

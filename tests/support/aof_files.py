@@ -21,7 +21,7 @@ NOW_MS = 1_700_000_000_000
 
 
 class AofFiles:
-    """Each shard has one list, `ids`, to which every write appends its id."""
+    """The AOFs of `count` shards. Each shard has one list, `ids`, to which writes append an ID."""
 
     def __init__(self, root: Path, count: int) -> None:
         self.root, self.count = root, count
@@ -35,7 +35,7 @@ class AofFiles:
         self.writers: list[Log] = []
 
     def start(self) -> list[list[int]]:
-        """Recover, load and open the logs; return each shard's ids."""
+        """Recover and load the AOFs, open them for writing, and return each shard's `ids` list."""
         self.kill()
         plan = recover(self.root, self.logs, None)
         number = max(log.generation.number for log in plan.logs)
@@ -64,7 +64,11 @@ class AofFiles:
         return [[int(item.value) for item in items] for items in lists]
 
     def execute(self, shard: int, id: int, participants: int = 0) -> None:
-        """A write, or a part of transaction `id`. It is logged but not written yet."""
+        """Append `id` to a shard's list, and buffer the AOF entry without writing it to the file.
+
+        If `participants` is not 0, the write belongs to transaction `id`, which spans that many
+        shards.
+        """
         number = id << 12 | participants if participants else 0
         run_part(self.shards[shard].executor.runner, encode("RPUSH", "ids", id), number, 0, NOW_MS)
 
@@ -80,7 +84,7 @@ class AofFiles:
         return [path.read_bytes() for path in self.paths]
 
     def kill(self) -> None:
-        """Whatever is not written yet is lost."""
+        """Simulate a crash: close the AOFs and lose the entries that are still buffered."""
         if self.writers:
             self.replace(self.contents())
 

@@ -1,8 +1,8 @@
-"""Many subscribers of one channel, in a process of their own, and who publishes at a steady pace.
+"""Many subscribers to one channel, in a separate process, and a publisher with a steady rate.
 
-Run as `python -m tests.support.audience PORT SUBSCRIBERS MESSAGES`. All messages are known
-beforehand, so each subscriber must be sent the same bytes. Prints "ready" once all have subscribed,
-and at the end how many have got everything, once and in order.
+Run as `python -m tests.support.audience PORT SUBSCRIBERS MESSAGES`. All messages are known in
+advance, so every subscriber must receive the same bytes. The process prints "ready" once all have
+subscribed. At the end, it prints how many received every message exactly once and in order.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ def message(number: int) -> bytes:
 
 
 def listen(port: int, subscribers: int, messages: int) -> int:
-    """How many subscribers have got all messages, and nothing else."""
+    """Subscribe, and return how many subscribers received all messages in order.
+
+    Stops at the first unexpected data. Returns -1 if more data arrives after the last message.
+    """
     expected = b"".join(encode("message", CHANNEL, message(number)) for number in range(messages))
     places: dict[int, int] = {}
     complete = 0
@@ -54,20 +57,23 @@ def listen(port: int, subscribers: int, messages: int) -> int:
                     return complete
                 places[number] += len(data)
                 complete += places[number] == len(expected)
-        time.sleep(0.1)  # one message too many would come now
+        time.sleep(0.1)  # give any surplus message time to arrive
         return complete if not ready.poll(0) else -1
 
 
 @dataclass
 class Audience:
-    """How many have got everything; known after the `with`."""
+    """The result of `audience`. On exit, `complete` is how many subscribers got all messages."""
 
     complete: int = 0
 
 
 @contextlib.contextmanager
 def audience(port: int, subscribers: int, messages: int) -> Iterator[Audience]:
-    """So many listen while the body publishes so many messages, each `message(number)`."""
+    """Run subscribers in a subprocess for the duration of the block.
+
+    The block must publish `message(number)` for each number in `range(messages)`.
+    """
     found = Audience()
     words = [str(word) for word in (port, subscribers, messages)]
     process = subprocess.Popen(
@@ -87,9 +93,10 @@ def audience(port: int, subscribers: int, messages: int) -> Iterator[Audience]:
 
 
 def publish(port: int, subscribers: int, messages: int, per_second: float) -> Latencies:
-    """Publish at this pace, whether answers come or not; how long after its time each was answered.
+    """Publish messages at a fixed rate, without waiting for replies, and return the latencies.
 
-    Every answer has to be the number of subscribers.
+    Each latency is measured from the time when its message was due. Every reply must equal
+    `subscribers`.
     """
     answer = b":%d\r\n" % subscribers
     found = Latencies()

@@ -1,4 +1,4 @@
-"""A backup follower in a thread of the test process, and shardctl's other commands in process."""
+"""Run a continuous backup in a thread, and other shardctl commands in the test process."""
 
 from __future__ import annotations
 
@@ -56,14 +56,18 @@ def following(
 
 
 def covered_second(destination):
-    """Wait for a restorable second that has all earlier writes, and none made after the return."""
+    """Wait until a continuous backup covers all writes so far, and return a Unix time to restore.
+
+    Restoring to that second includes all writes made before this call, and none made after it
+    returns.
+    """
     store, since_ms = open_store(destination), time.time() * 1000
 
     def second():
         time.sleep(0.2)
         with contextlib.suppress(ArchiveError):
             archive = Archive(store)
-            # The offset of the first new mark may have been read before this call.
+            # Skip the first new time mark: its replication offset may predate this call.
             marks = [mark for mark in archive.marks if mark.time_ms > since_ms][1:]
             if marks and not archive.problem(marks[-1]):
                 return marks[-1].second

@@ -58,7 +58,7 @@ def draw_call(draw):
 
 
 def chunks(call, key):
-    """The (cursor, chunk) pairs of a whole BF.SCANDUMP."""
+    """Yield the (cursor, chunk) pairs of a complete BF.SCANDUMP iteration."""
     cursor = b"0"
     while True:
         cursor, chunk = (node.value for node in parse(call("BF.SCANDUMP", key, cursor)).value)
@@ -68,7 +68,7 @@ def chunks(call, key):
 
 
 def rounded_header(call):
-    """Of a filter from before RedisBloom 2.2, whose layers have 2**n bits."""
+    """Return the dump header of a filter from before RedisBloom 2.2, with layers of 2**n bits."""
     call("BF.RESERVE", "model", "0.01", 20)
     shape = unpack(next(chunks(call, "model"))[1])
     layer = shape.layers[0]._replace(log_bits=8)
@@ -76,7 +76,10 @@ def rounded_header(call):
 
 
 def transcript(call, seed):
-    """A line for each call, with long replies abbreviated. It ends with every filter's bits."""
+    """Run a seed's commands and yield a line for each reply, abbreviating long ones.
+
+    The last lines have checksums of each filter's dump.
+    """
     draw = Random(seed)
     call("FLUSHALL")
     calls = [draw_call(draw) for _ in range(CALLS)]

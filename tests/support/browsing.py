@@ -1,4 +1,4 @@
-"""A dashboard as programs see it: requests with cookies, over plain HTTP or TLS."""
+"""An HTTP and HTTPS client for the dashboard that keeps cookies like a browser."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PATIENCE_SECONDS = 60.0
 
 
 class Answer(NamedTuple):
-    """What came back."""
+    """An HTTP response. Header names are in lowercase."""
 
     status: int
     headers: dict[str, str]
@@ -25,7 +25,7 @@ class Answer(NamedTuple):
 
 
 class Browser:
-    """Keeps the cookies, and the token that actions need."""
+    """A dashboard client that keeps its cookies and the CSRF token that actions require."""
 
     def __init__(self, port: int, tls: ssl.SSLContext | None = None) -> None:
         self.port = port
@@ -41,7 +41,7 @@ class Browser:
         *,
         method: str = "",
     ) -> Answer:
-        """One request; a body makes it a POST of JSON."""
+        """Send a request and return the response. With a `body`, it defaults to a JSON POST."""
         if self.tls is None:
             connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         else:
@@ -69,24 +69,24 @@ class Browser:
             connection.close()
 
     def act(self, path: str, body: Any = None) -> Answer:
-        """An action as the page takes it, with the session's token."""
+        """POST to /api/`path` with the session's CSRF token, as the page does for an action."""
         return self.request(f"/api/{path}", body or {}, {"x-csrf-token": self.csrf})
 
     def begin(self) -> Any:
-        """What the page asks for first; the session."""
+        """Fetch and return the session, as the page does when it loads, and keep its CSRF token."""
         session = self.request("/api/session").json
         self.csrf = session["csrf"]
         return session
 
     def sign_in(self, user: str, password: str) -> Answer:
-        """As the page does that asks for it."""
+        """Submit credentials as the login page does, and fetch the session if they are accepted."""
         answer = self.request("/login", {"user": user, "password": password})
         if answer.status == 200:
             self.begin()
         return answer
 
     def wait(self) -> Browser:
-        """Return when it answers and has figures: it starts after the server does."""
+        """Wait until /healthz returns 200. The dashboard starts later than the server."""
         for _ in attempts(PATIENCE_SECONDS, "the dashboard does not answer", pause_seconds=0.05):
             try:
                 if self.request("/healthz").status == 200:
@@ -95,7 +95,7 @@ class Browser:
                 pass
 
     def frame(self, *, after: int = 1) -> Any:
-        """What the page is shown: a frame of the stream, of several the last."""
+        """Read `after` events from the page's update stream, and return the last one's data."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
         try:

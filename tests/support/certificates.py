@@ -17,18 +17,21 @@ PASSWORD = "a test's"
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
-    """Paths: an authority, a server's and a client's certificate by it, and a stranger's."""
+    """The paths of the test certificates and their keys.
+
+    `ca` has signed `server`, `second`, `client` and `rsa`. `other` is an unrelated CA.
+    """
 
     directory: Path
 
     def __getattr__(self, name: str) -> str:
-        """`server_crt`, `server_key` and so on."""
+        """Return a file's path: `server_crt` is server.crt, `server_key` is server.key, etc."""
         return str(self.directory / name.replace("_", "."))
 
 
 @functools.cache
 def certificates() -> Certificates:
-    """The certificates of this run of the tests."""
+    """Return this process's certificates, generating them on the first call."""
     directory = Path(tempfile.mkdtemp(prefix="certificates-test-"))
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
 
@@ -36,7 +39,7 @@ def certificates() -> Certificates:
         subprocess.run(["openssl", *words], cwd=directory, check=True, capture_output=True)
 
     new_key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-noenc")
-    # From Python 3.13 on, clients such as redis-py insist on the key usage and the constraints.
+    # From Python 3.13 on, clients such as redis-py require keyUsage and basicConstraints.
     for name in ("ca", "other"):
         openssl(
             *("req", "-x509", *new_key, "-keyout", f"{name}.key", "-out", f"{name}.crt"),
@@ -50,7 +53,7 @@ def certificates() -> Certificates:
             *("-days", "2", "-subj", f"/CN={name}", "-addext", names, *leaf),
             *("-CA", "ca.crt", "-CAkey", "ca.key"),
         )
-    # RSA for the ciphers that need it, and with a password.
+    # An RSA certificate for the ciphers that need one. Its key has a password.
     openssl(
         *("req", "-x509", "-newkey", "rsa:2048", "-keyout", "rsa.key", "-out", "rsa.crt"),
         *("-days", "2", "-subj", "/CN=rsa", "-addext", names, "-CA", "ca.crt", "-CAkey", "ca.key"),
@@ -60,7 +63,7 @@ def certificates() -> Certificates:
 
 
 def mount_secret(folder: Path, name: str) -> None:
-    """Make tls.crt and tls.key lead to this pair by swapping a symlink, as Kubernetes does."""
+    """Point tls.crt and tls.key in `folder` at the pair `name`, by a Kubernetes-style link swap."""
     version = Path(tempfile.mkdtemp(dir=folder))
     for suffix in ("crt", "key"):
         shutil.copy(certificates().directory / f"{name}.{suffix}", version / f"tls.{suffix}")
@@ -71,7 +74,7 @@ def mount_secret(folder: Path, name: str) -> None:
 
 
 def server_options() -> list[str]:
-    """Directives of a server whose clients need no certificate."""
+    """Return the TLS options of a server that does not require client certificates."""
     files = certificates()
     return [
         *("--tls-cert-file", files.server_crt, "--tls-key-file", files.server_key),
@@ -80,7 +83,7 @@ def server_options() -> list[str]:
 
 
 def client_context(name: str = "") -> ssl.SSLContext:
-    """The context of a client, with the certificate of this name."""
+    """Return a TLS context that trusts the test CA, with the client certificate `name` if given."""
     files = certificates()
     context = ssl.create_default_context(cafile=files.ca_crt)
     if name:

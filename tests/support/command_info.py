@@ -1,8 +1,7 @@
-"""Digests of COMMAND INFO: what one command's entry is, byte for byte, without its subcommands.
+"""Digests of each command's exact COMMAND INFO entry, excluding its subcommands.
 
-Redis shows the subcommands of a container in the order of a hash table, which differs from process
-to process, so each is looked at by itself. tests/data/command-info-7.2.json holds the digests of a
-redis-server 7.2.6:
+Redis lists subcommands in hash table order, which differs between processes, so each subcommand
+gets its own digest. tests/data/command-info-7.2.json has the digests of redis-server 7.2.6:
 
     python -m tests.support.command_info PORT > tests/data/command-info-7.2.json
 """
@@ -43,22 +42,22 @@ BEYOND_72 = frozenset(
         ),
     }
 )
-"""What Redis 7.2 does not have: subcommands of later versions, and our own."""
+"""Commands and subcommands that Redis 7.2 lacks: those of later versions, and our own."""
 
 DIGEST_CHARACTERS = 16
 SUBCOMMANDS = 9
-"""Where an entry has them: last."""
+"""The index of the subcommand list, the last field of a COMMAND INFO entry."""
 
 
 def text_of(node: Node) -> str:
-    """A reply in one line: kinds, values and order are kept. O(length)."""
+    """Format a reply as one line that preserves its types, values and order. O(length)."""
     if isinstance(node.value, list):
         return f"{node.kind}({' '.join(map(text_of, node.value))})"
     return f"{node.kind}{node.value!r}"
 
 
 def entries(described: Node) -> Iterator[tuple[str, str]]:
-    """Name and text of each command and subcommand of a RESP3 reply to COMMAND INFO."""
+    """Yield (name, text) for each command and subcommand in a RESP3 reply to COMMAND INFO."""
     for entry in described.value:
         *own, subcommands = entry.value
         assert len(own) == SUBCOMMANDS

@@ -20,7 +20,7 @@ def limiter(strategy: str, client: redis.Redis) -> limits.strategies.RateLimiter
 
 
 def admitted(strategy: str, client: redis.Redis, user: str, hits: int) -> int:
-    """How many of these hits get through a limit of LIMIT a year."""
+    """Make `hits` requests under a limit of LIMIT per year, and return how many are allowed."""
     hit = limiter(strategy, client).hit
     return sum(hit(limits.RateLimitItemPerYear(LIMIT), user) for _ in range(hits))
 

@@ -1,8 +1,8 @@
-"""Several clients that speak in turn, and what each one hears: for what comes unasked.
+"""Record what several clients receive as they take turns sending commands, including pushes.
 
-A script is a sequence of (client, command). `listen` plays it on redis-server, which has written
-all that a command leads to when it answers the next one; `repeat` plays it on a server that needs
-not have, and waits for as many bytes as were heard there.
+A script is a sequence of (client number, command). `listen` plays it on redis-server, which has
+written all output of a command by the time it replies to the next one. `repeat` plays it on a
+server whose output may come later, so it waits for as many bytes as `listen` recorded.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ QUIET_SECONDS = 0.02
 
 
 class Conversation:
-    """The clients of a script, connected when they first speak, or listed."""
+    """One connection for each client in a script, opened after flushing the server.
+
+    `places` maps a client number to the server that it connects to instead of `server`.
+    """
 
     def __init__(
         self, server: Server, script: Script, resp: int, places: Mapping[int, Server]
@@ -44,7 +47,7 @@ class Conversation:
 
 
 def listen(server: Server, script: Script, resp: int) -> Heard:
-    """What each client hears after each command."""
+    """Play a script, and return the bytes that each client received after each command."""
     conversation = Conversation(server, script, resp, {})
     heard: Heard = []
     try:
@@ -70,10 +73,11 @@ def repeat(
     alike: Callable[[dict[int, bytes]], object] = lambda heard: heard,
     places: Mapping[int, Server] | None = None,
 ) -> Heard:
-    """The same of another server, whose answer to a command may be late, and must not be longer.
+    """Like `listen`, but wait at each step for as many bytes as `expected` has.
 
-    It ends at the first step that is not as expected, by what `alike` makes of both.
-    `places` says of clients that are connected elsewhere.
+    Stops at the first step that differs from `expected` after `alike` has normalized both. Surplus
+    output at the end is added to the last step. `places` maps a client number to the server that it
+    connects to instead of `server`.
     """
     conversation = Conversation(server, script, resp, places or {})
     heard: Heard = []
@@ -94,12 +98,12 @@ def repeat(
 
 
 def mask(heard: bytes) -> bytes:
-    """Without what differs from server to server in HELLO's reply."""
+    """Remove the parts of HELLO's reply that differ between servers: version, ID and modules."""
     return HELLO.sub(b"", without_modules(heard))
 
 
 def read_bytes(client: RespClient, count: int) -> bytes:
-    """So many bytes; fewer when no more come."""
+    """Read and return at least `count` bytes after masking, or fewer on a timeout or disconnect."""
     received = b""
     deadline = time.monotonic() + GIVE_UP_SECONDS
     while len(mask(received)) < count and time.monotonic() < deadline and not client.closed:

@@ -1,14 +1,14 @@
-"""Clients that know what they were answered, for tests that kill servers under them.
+"""Clients that track their acknowledged writes, for tests that kill the server under load.
 
-Each `Writer` has keys of its own, on one shard and over several, and does one thing after the other
-until its connection ends: so at most its last command is in doubt. `check` holds what a server has
-after that against what was answered:
+Each `Writer` has its own keys, and sends one request at a time until its connection closes. Only
+its last request can therefore be in doubt. `check` then compares the server's data with the
+acknowledged writes:
 
-    INCR        the number is the last one answered, or one more
-    RPUSH       a list of 0, 1, 2, ...: nothing lost, doubled or out of order
-    SET         the last value answered, or the one in doubt
-    LMOVE       from one shard to another: each element is there once
-    MULTI       two keys of different shards grow together, and never apart
+    INCR        the counter has the last acknowledged value, or one more
+    RPUSH       the list is 0, 1, 2, ...: nothing is lost, repeated or out of order
+    SET         the key has the last acknowledged value, or the one in doubt
+    LMOVE       each element is in exactly one of two lists, which may be on different shards
+    MULTI       two counters, which may be on different shards, are always equal
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ REFUSED_PAUSE_SECONDS = 0.005
 
 
 class Span:
-    """What a number may be: from what was answered to what was asked for."""
+    """The range of a counter's possible values: from the last acknowledged to the last sent."""
 
     def __init__(self) -> None:
         self.low = self.high = 0
@@ -41,7 +41,7 @@ class Span:
 
 
 class Writer(threading.Thread):
-    """One client; `run` ends when its connection does, or when it is told to stop."""
+    """A client thread that writes until its connection closes or `stopping` is set."""
 
     def __init__(self, server: Server, name: str, seed: int) -> None:
         super().__init__(daemon=True)
@@ -53,11 +53,11 @@ class Writer(threading.Thread):
         self.value = Span()
         self.both = Span()
         self.stopping = False
-        self.done = 0  # commands that were answered
+        self.done = 0  # acknowledged writes, except LMOVE
         self.problem = ""
 
     def again(self, server: Server, seed: int) -> Writer:
-        """The same client after a crash, which goes on from what is there."""
+        """Return a new thread that continues this writer's keys and counts after a crash."""
         writer = Writer(server, self.label, seed)
         writer.counter, writer.pushed = self.counter, self.pushed
         writer.value, writer.both = self.value, self.both
@@ -67,7 +67,7 @@ class Writer(threading.Thread):
         return f"{self.label}:{name}"
 
     def prepare(self) -> None:
-        """Put the elements in place that are moved about."""
+        """Create the list elements that `move` moves between two lists."""
         with self.server.client() as client:
             tokens = [str(token) for token in range(TOKENS)]
             assert client.call("RPUSH", self.key("a"), *tokens) == integer(TOKENS)
@@ -99,7 +99,7 @@ class Writer(threading.Thread):
         self.answered()
 
     def answered(self) -> None:
-        """Hear of each command that was answered."""
+        """Called after each acknowledged write except LMOVE. Subclasses may override this."""
 
     def increment(self, client: RespClient) -> None:
         wanted = integer(self.counter.low + 1)
@@ -134,7 +134,7 @@ class Writer(threading.Thread):
         self.grow(self.both, ask, wanted)
 
     def check(self, client: RespClient) -> None:
-        """Compare with what a server has, and go on from that. Raises AssertionError."""
+        """Assert that the server has all acknowledged writes, and continue from its values."""
         assert not self.problem, self.problem
         number = int(text(client.call("GET", self.key("n"))) or 0)
         assert number in self.counter, f"{self.label}: INCR {number}, not {self.counter}"
@@ -160,6 +160,6 @@ class Writer(threading.Thread):
 
 
 def text(reply: bytes) -> bytes | None:
-    """What a bulk string has; None: null. Raises AssertionError for an error."""
+    """Return the contents of a bulk reply, or None if it is null. Asserts the reply type."""
     assert reply.startswith(b"$"), reply
     return None if reply == b"$-1\r\n" else reply.split(b"\r\n", 1)[1][:-2]

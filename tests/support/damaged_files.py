@@ -1,20 +1,20 @@
-"""A process that loads damaged files one after the other, and uses what it has got.
+"""A fuzzing process that loads damaged files one after another, and uses the data that loads.
 
     python -m tests.support.damaged_files KIND FIRST COUNT NOTE
 
-What is in a file depends on its number alone. NOTE is a file with the number of the one at hand:
-when the process dies, or is ended as it takes more time or memory than a file can ask for, it was
-that one.
+A file's contents depend only on its number. The number of the current file is written to the file
+NOTE, which identifies the culprit if the process crashes or exceeds its time or memory limit.
+KIND is one of:
 
-    rdb         an RDB file of any version in which numbers lie (tests/support/rdb_writer), or bytes
-                are damaged; with the checksum that it has then, or none
-    dump        the same for the value of one key, as RESTORE has it
-    log         append-only files, one of which is damaged: manifest, base or increment; they are a
-                single shard's, or one's of two
-    manifest    which files there are, of logs and snapshots, and whose the slots are
+    rdb         an RDB file of any version with wrong numbers (tests/support/rdb_writer) or damaged
+                bytes. Its checksum matches the damaged contents, or is zero
+    dump        a RESTORE payload, damaged in the same ways
+    log         a multi-part AOF with a damaged manifest, base file or incr file. It belongs to the
+                only shard, or to one of two
+    manifest    the AOF and snapshot manifests, the slot map and the history of slot moves
 
-An error is an answer. What is loaded all the same has to be sound: it is read, changed, saved and
-loaded again.
+Rejecting a damaged file is fine. Data that does load must be consistent: a sample of the loaded
+files is read, modified, saved and loaded again.
 """
 
 from __future__ import annotations
@@ -52,14 +52,14 @@ from tests.support.resp_client import encode
 from tests.support.shard import TABLE, Shard, Word, run
 from tests.support.snapshots import save
 
-SECONDS_MAX = 5.0  # of processor time, for one file and all that is done with it
-MEMORY_BYTES_MAX = 1 << 30  # of the process
-DATA_BYTES_MAX = 16 << 20  # of what is loaded
+SECONDS_MAX = 5.0  # CPU time for loading and using one file
+MEMORY_BYTES_MAX = 1 << 30  # for the whole process
+DATA_BYTES_MAX = 16 << 20  # for the data loaded from one file
 LUA_BYTES_MAX = 64 << 20
-FAMILY = 16  # so many numbers stand for one file, which is damaged in all but the first
+FAMILY = 16  # consecutive file numbers that share an original; all but the first damage it
 DATABASES = 16
-USED = 0.3  # of what is loaded: it takes longer than all else
-SANITIZED = "libasan" in os.environ.get("LD_PRELOAD", "")  # which has terabytes of addresses
+USED = 0.3  # the fraction of loaded files that go through `Tester.use`, which is slow
+SANITIZED = "libasan" in os.environ.get("LD_PRELOAD", "")  # ASan maps terabytes, so no rlimit
 
 LIES = [0, 0, 0.001, 0.003, 0.01, 0.05]
 BYTES = [0, 0x0A, 0x0D, 0x20, 0x24, 0x2A, 0x2D, 0x30, 0x39, 0x7F, 0x80, 0x81, 0xC3, 0xF0, 0xFF]
@@ -91,7 +91,7 @@ FACTS = {
 }
 FACT_WORDS = [*COUNTS, b"9" * 5000, b" ", b"\n", b"-", b",", b"'", b'"\\x', b"\xd9\xa3", b"\0"]
 
-# What is done with a key of each type. `word` and `other` may be anything, `number` is small.
+# Commands for each key type. `word` and `other` become random strings, `number` a small integer.
 USES = {
     b"string": ["GET key", "APPEND key word", "SETRANGE key 3 word", "INCR key", "STRLEN key"],
     b"list": [
@@ -126,12 +126,12 @@ USES = {
     b"TSDB-TYPE": ["TS.RANGE key - +", "TS.ADD key number 1", "TS.DEL key 0 number", "TS.INFO key"],
 }
 USES_OF_ANY = ["DUMP key", "MEMORY USAGE key"]
-# How members are listed, and looked for.
+# The commands that list a collection's members, and that look them up.
 FOUND = {b"set": ("SMEMBERS", "SMISMEMBER"), b"hash": ("HKEYS", "HMGET")}
 
 
 def damaged(chance: Random, whole: bytes, words: Sequence[bytes]) -> bytes:
-    """With some bytes that are other ones, too many or missing; `words` may come in between."""
+    """Return a copy of `whole` with bytes changed, inserted or removed. It may insert `words`."""
     content = bytearray(whole)
     for _ in range(chance.choice([1, 1, 2, 4])):
         at = chance.randrange(len(content) + 1)
@@ -156,7 +156,7 @@ def damaged(chance: Random, whole: bytes, words: Sequence[bytes]) -> bytes:
 
 @lru_cache(maxsize=1)
 def rdb_file(family: int) -> tuple[Writer, bytes]:
-    """A file, and what has written it."""
+    """Return the writer and contents, without a checksum, of the RDB file for the seed `family`."""
     chance = Random(family)
     writer = Writer(chance, chance.choice(LIES))
     return writer, writer.file(chance.choice([1, 2, 4]))
@@ -164,7 +164,7 @@ def rdb_file(family: int) -> tuple[Writer, bytes]:
 
 @lru_cache(maxsize=1)
 def dump_value(family: int) -> tuple[Writer, bytes]:
-    """The type and value of a key, and what has written them."""
+    """Return the writer and contents, without a footer, of the DUMP payload for seed `family`."""
     chance = Random(family)
     writer = Writer(chance, chance.choice(LIES))
     kind, value = writer.value()
@@ -173,7 +173,7 @@ def dump_value(family: int) -> tuple[Writer, bytes]:
 
 @lru_cache(maxsize=1)
 def log_files(family: int) -> dict[str, bytes]:
-    """The log of the only shard, or of one of two."""
+    """Return an AOF's files by name. For an odd seed `family`, it belongs to shard 0 of 2."""
     chance = Random(family)
     text = FACTS[f"{NAME}.manifest"].encode()
     writer = Writer(chance)
@@ -186,7 +186,7 @@ def log_files(family: int) -> dict[str, bytes]:
 
 
 def commands(chance: Random) -> bytes:
-    """An increment: what servers log, now and then something else that there is a command for."""
+    """Return an incr file's contents: typical logged writes, and occasionally a random command."""
     logged = []
     for _ in range(chance.choice([1, 3, 10])):
         if chance.random() < 0.9:
@@ -213,7 +213,7 @@ class Tester:
         self.directory = directory
         self.loop = asyncio.new_event_loop()
         self.shard, self.copy = Shard(), Shard()
-        self.shard.executor.answers.unread_bytes_max = 1 << 62  # as nobody says what has been read
+        self.shard.executor.answers.unread_bytes_max = 1 << 62  # no worker acknowledges replies
         self.scripts = ShardScripts(self.shard.executor.runner, LUA_BYTES_MAX)
         self.scripts.join(self.shard.executor)
         self.add_libraries = partial(restore_libraries, self.scripts.functions.restore, b"REPLACE")
@@ -233,13 +233,13 @@ class Tester:
         return log
 
     async def agree(self, message: dict[str, Any]) -> dict[str, Any] | None:
-        """What the router answers if the other shard's log is empty."""
+        """Reply to a shard's recovery message as the router would if the other AOF were empty."""
         if message["op"] == "recover":
             return {"lead": 2, "debts": []}
         return {"generation": None, "released": False, "scan": True, "owed": [], "aborted": []}
 
-    # One file of each kind, by its family and its number in there. Whether it was loaded; False:
-    # the answer was an error, and the file was damaged.
+    # One loader per KIND. `family` seeds the original file, which is damaged unless `member` is 0.
+    # Each returns True if the file loaded, and False if it was damaged and rejected.
 
     def rdb(self, chance: Random, family: int, member: int) -> bool:
         writer, content = rdb_file(family)
@@ -301,17 +301,17 @@ class Tester:
             slot_files.read_slot_map(self.directory)
             slot_files.read_began(self.directory)
             slot_files.trim_history(self.directory, 1_700_000_000)
-            if chance.random() < 0.01:  # it looks at all slots
+            if chance.random() < 0.01:  # slow, since it visits every slot
                 slot_files.roll_back_map(self.directory, 1_700_000_000)
         except (ManifestError, LayoutError):
             assert member, "a whole manifest is refused"
             return False
         return True
 
-    # What has become of it
+    # Checking the loaded data
 
     def use(self, chance: Random) -> None:
-        """Read and change all that there is; save it, and load that."""
+        """Read and modify every key, then save the data and load it into the second shard."""
         shard, keyspace = self.shard, self.shard.keyspace
         assert keyspace.used_memory < DATA_BYTES_MAX
         for database in range(DATABASES):
@@ -335,7 +335,7 @@ class Tester:
             assert self.copy.keyspace.size(database) == keyspace.size(database)
 
     def forget(self) -> None:
-        """Have all as it was."""
+        """Delete all keys of both shards, and all function libraries."""
         for shard in (self.shard, self.copy):
             for database in range(DATABASES):
                 if shard.keyspace.size(database):
@@ -345,31 +345,31 @@ class Tester:
 
 
 def in_words(chance: Random, use: str, key: bytes) -> list[Word]:
-    """A command of USES."""
+    """Turn a template from USES into a command, filling in `key` and random arguments."""
     drawn = {"key": key, "word": chance.choice(WORDS), "other": chance.choice(WORDS)}
     drawn["number"] = b"%d" % chance.randrange(5)
     return [drawn.get(word, word) for word in use.split()]
 
 
 def load(shard: Shard, content: bytes, **options: Any) -> None:
-    """Raises RdbError."""
+    """Load the contents of an RDB file into a shard. Raises RdbError."""
     loader = RdbLoader(shard.keyspace, content, **options)
     while not loader.step(10**6):
         pass
 
 
 def strings(reply: bytes) -> list[bytes]:
-    """The strings in an array's reply."""
+    """Return the bulk strings in an array reply."""
     return [element.partition(b"\r\n")[2][:-2] for element in elements(reply) or []]
 
 
 def main(kind: str, first: int, count: int, note: Path) -> None:
-    """Exits with an error at a file that was neither refused nor sound."""
+    """Load `count` files, and fail at the first that is neither rejected nor consistent."""
     logging.getLogger("shardis").setLevel(logging.CRITICAL)
     if not SANITIZED:
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     faulthandler.enable()
-    faulthandler.register(signal.SIGPROF, chain=True)  # says where, and lets the process end
+    faulthandler.register(signal.SIGPROF, chain=True)  # print the stack, then die
     descriptor = os.open(note, os.O_WRONLY | os.O_CREAT)
     loaded = 0
     with TemporaryDirectory() as directory:
@@ -379,7 +379,7 @@ def main(kind: str, first: int, count: int, note: Path) -> None:
         tester.forget()
         for number in range(first, first + count):
             os.pwrite(descriptor, b"%20d" % number, 0)
-            signal.setitimer(signal.ITIMER_PROF, SECONDS_MAX)  # at whose end the process does
+            signal.setitimer(signal.ITIMER_PROF, SECONDS_MAX)  # SIGPROF kills the process
             chance = Random(number)
             found = load_one(chance, *divmod(number, FAMILY))
             loaded += found

@@ -118,7 +118,7 @@ def _stream(draw: Random, key: bytes, size: int, release: str) -> Iterator[Comma
 
 
 def ask(client: RespClient, *command: bytes | str | int) -> Any:
-    """A reply as bytes and lists."""
+    """Run a command, assert that it succeeds, and return its reply as bytes and nested lists."""
     reply = client.call(*command)
     assert not reply.startswith(b"-"), (command, reply)
     return _plain(parse(reply))
@@ -133,7 +133,7 @@ def _pairs(words: list[Any]) -> dict[bytes, Any]:
 
 
 def contents(server: Server) -> dict[Any, Any]:
-    """Every key's value and expiry times, and the functions."""
+    """Return each key's value and expiry times by (database, key), plus the function libraries."""
     with server.client(60) as client:
         libraries = ask(client, "FUNCTION", "LIST", "WITHCODE")
         found: dict[Any, Any] = {"functions": {_pairs(one)[b"library_code"] for one in libraries}}

@@ -1,9 +1,9 @@
-"""The shape of COMMAND DOCS: everything in it that is an interface, and none of the prose.
+"""The shape of COMMAND DOCS: the parts of its reply that are an interface, without the prose.
 
-Summaries, complexities, histories and replacements are told in our own words, so of these only
-counts here that they are there, and the versions. Names, types, tokens, flags, key specs and
-versions of arguments have to be those of Redis 7.2. tests/data/command-docs-7.2.json holds a digest
-of each command's shape, taken from a redis-server 7.2 without and one with --sentinel:
+Our summaries, complexities, history notes and replacements have their own wording, so only their
+presence and the history's versions are compared. The names, types, tokens, flags, key specs and
+versions of arguments must match Redis 7.2. tests/data/command-docs-7.2.json has a digest of each
+command's shape, taken from two redis-server 7.2 processes, the second with --sentinel:
 
     python -m tests.support.docs_shape PORT PORT > tests/data/command-docs-7.2.json
 """
@@ -22,7 +22,7 @@ DIGEST_CHARACTERS = 16
 
 
 def plain(node: Node) -> Any:
-    """A reply as values that JSON has; sets become sorted lists."""
+    """Convert a reply to JSON-compatible values. Sets become sorted lists."""
     if node.kind == "%":
         return {
             plain(name): plain(value)
@@ -39,7 +39,7 @@ def plain(node: Node) -> Any:
 
 
 def as_of_72(docs: dict[str, Any]) -> dict[str, Any]:
-    """Leave out the arguments that later versions have added."""
+    """Return a command's docs without the arguments that were added after Redis 7.2."""
     if "arguments" not in docs:
         return docs
     kept = [as_of_72(one) for one in docs["arguments"] if one.get("since", "") < "7.3"]

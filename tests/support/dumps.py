@@ -1,4 +1,4 @@
-"""Taking DUMP payloads apart: enough of the RDB format to see a structure's own bytes."""
+"""Parse DUMP payloads, with just enough of the RDB format to extract listpacks and intsets."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ LIST_QUICKLIST_2 = 18
 SET_INTSET = 11
 HASH_LISTPACK = 16
 ZSET_LISTPACK = 17
-PLAIN, PACKED = 1, 2  # the containers of a quicklist's nodes
-LZF = 3  # of the special string encodings the only one that is compressed
+PLAIN, PACKED = 1, 2  # container types of quicklist nodes
+LZF = 3  # the special string encoding for compressed data; the others are integers
 
 
 def dump(client: RespClient, key: bytes) -> bytes:
-    """The payload of a key that is there."""
+    """Return the DUMP payload of an existing key."""
     return bulk(client.call(b"DUMP", key))
 
 
@@ -28,7 +28,7 @@ def bulk(reply: bytes) -> bytes:
 
 @dataclass
 class Payload:
-    """A reader of one payload; the version and checksum at its end are left alone."""
+    """Reads a DUMP payload sequentially. It ignores the trailing version and checksum."""
 
     data: bytes
     at: int = 0
@@ -43,7 +43,7 @@ class Payload:
         return self.data[self.at - n : self.at]
 
     def length(self) -> int:
-        """A length; -1 minus the encoding for a special string."""
+        """Read an RDB length. For a specially encoded string, return -1 minus its encoding."""
         first = self.byte()
         if first >> 6 == 0:
             return first
@@ -67,13 +67,13 @@ class Payload:
 
 
 def single(payload: bytes) -> tuple[int, bytes]:
-    """The type and bytes of a value that is one string: intsets and listpacks."""
+    """Return the RDB type and raw bytes of a value stored as one string: an intset or listpack."""
     reader = Payload(payload)
     return reader.byte(), reader.string()
 
 
 def nodes(payload: bytes) -> list[tuple[int, bytes]]:
-    """(container, bytes) of a quicklist's nodes."""
+    """Return (container type, raw bytes) for each node of a dumped quicklist."""
     reader = Payload(payload)
     assert reader.byte() == LIST_QUICKLIST_2
     return [(reader.length(), reader.string()) for _ in range(reader.length())]

@@ -1,4 +1,4 @@
-"""Servers that write their data to a directory which outlives them."""
+"""Servers whose data directory outlives them, so that a test can restart on the same files."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LOGGED = ("--appendonly", "yes")
 
 
 class KeptOracle(Oracle):
-    """redis-server on the files of a directory."""
+    """A redis-server that keeps its data in the given directory."""
 
     def __init__(self, directory: Path, *options: str) -> None:
         super().__init__()
@@ -24,7 +24,7 @@ class KeptOracle(Oracle):
 
 @contextmanager
 def started(server: Server) -> Iterator[Server]:
-    """A server until the end of the block, where it is killed with all its processes."""
+    """Start a server, and kill all its processes at the end of the block."""
     try:
         yield server.start()
     finally:
@@ -32,12 +32,12 @@ def started(server: Server) -> Iterator[Server]:
 
 
 def ours(directory: Path, *options: str, shards: int = 1, workers: int = 2) -> Shardis:
-    """Our server on the files of a directory."""
+    """Return a shardis server, not yet started, that keeps its data in `directory`."""
     extra = ("--dir", str(directory), *options)
     return Shardis(Configuration(shards=shards, workers=workers, extra=extra))
 
 
 def digest(server: Server) -> bytes:
-    """DEBUG DIGEST: equal for equal data."""
+    """Return the reply to DEBUG DIGEST, which is equal for equal data."""
     with server.client(timeout=60.0) as client:
         return client.call("DEBUG", "DIGEST")

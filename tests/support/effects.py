@@ -1,7 +1,7 @@
-"""What redis-server tells of its commands: keyspace events, and what it sends to a replica.
+"""Record the side effects of commands on redis-server: keyspace events and replicated commands.
 
-Commands are sent with a PUBLISH after each, which comes back in both: what is between two of
-them belongs to the command between.
+Each command is followed by a PUBLISH, which appears as a marker in both streams. Everything between
+two markers belongs to one command.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Logged = tuple[int, tuple[bytes, ...]]  # database, arguments; MULTI and EXEC ar
 
 @dataclass
 class Told:
-    """What one command had for effects."""
+    """One command's reply, its keyspace events, and the commands that it sent to replicas."""
 
     reply: bytes = b""
     events: list[Event] = field(default_factory=list)
@@ -37,7 +37,7 @@ class Told:
 
 
 class Reader:
-    """Replies from a socket, as nested lists of bytes."""
+    """A connection that reads replies either as raw bytes or as lists of strings."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=SECONDS)
@@ -53,7 +53,7 @@ class Reader:
         return line[:-2]
 
     def raw(self) -> bytes:
-        """The bytes of one reply."""
+        """Read one reply and return its raw bytes."""
         line = self.line() + b"\r\n"
         kind, rest = line[:1], line[1:-2]
         if kind in b"$=!" and rest != b"-1":
@@ -65,7 +65,7 @@ class Reader:
         return line
 
     def words(self) -> list[bytes]:
-        """An array of bulk strings and integers."""
+        """Read an array of bulk strings and integers, and return its elements as bytes."""
         line = self.line()
         assert line[:1] == b"*", line
         found = []
@@ -83,7 +83,7 @@ class Reader:
 
 
 class Stream:
-    """Turns a stream of commands with SELECT among them into commands with their database."""
+    """Follows the SELECTs in a replication stream, and pairs other commands with their database."""
 
     def __init__(self) -> None:
         self.database = 0
@@ -97,7 +97,7 @@ class Stream:
 
 
 class Witness:
-    """Clients of a redis-server: one that sends commands, one that hears events, and a replica."""
+    """Three connections to a redis-server: a client, a keyspace event subscriber and a replica."""
 
     def __init__(self, server: Server) -> None:
         assert server.port is not None
@@ -128,7 +128,7 @@ class Witness:
             reader.close()
 
     def run(self, commands: Sequence[Sequence[bytes]]) -> list[Told]:
-        """What each command is answered, and its effects."""
+        """Run commands, and return the reply and side effects of each."""
         data = b"".join(
             encode(*args) + encode("PUBLISH", MARKER, b"%d" % number)
             for number, args in enumerate(commands)

@@ -1,6 +1,7 @@
-"""The messages between workers and shards, read and written apart from the code under test.
+"""Encode and decode the messages between workers and shards, independently of the code under test.
 
-The layout is that of protocol/envelope.pxd.
+protocol/envelope.pxd defines the layout. A run is one client's consecutive commands for one shard,
+and a part is a chunk of the replies to a run.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ FORWARD = struct.Struct("=qIIIB3x")  # time, length of the channel, of the messa
 
 
 def bulk_number(ordinal):
-    """The wire's number for a link's nth bulk message. Run and Part hold n, or 0 for none."""
+    """Return the wire number of a connection's nth bulk message. Run and Part hold n (0: none)."""
     return (COUNTER_START + ordinal) % 2**32 if ordinal else 0
 
 
@@ -54,7 +55,7 @@ def bulk_ordinal(number, has_bulk):
 
 @dataclass(slots=True)
 class Run:
-    """A stretch of commands of one client, and their raw bytes."""
+    """One client's consecutive commands for one shard: their headers and raw bytes."""
 
     client: int = 0
     sequence: int = 0
@@ -80,7 +81,7 @@ class Run:
 
 @dataclass(slots=True)
 class Part:
-    """A piece of the answer to a run."""
+    """A chunk of a shard's replies to a Run."""
 
     client: int
     sequence: int
@@ -89,7 +90,7 @@ class Part:
     status: int = PART_DONE
     bulk: int = 0
     unblocked: bool = False  # by CLIENT UNBLOCK
-    elsewhere: bool = False  # to be run by the worker
+    elsewhere: bool = False  # returned unexecuted, for the worker to run
 
     def packed(self) -> bytes:
         head = PART.pack(
@@ -102,7 +103,7 @@ class Part:
 
 
 def read_run(data: bytes, at: int) -> tuple[Run, int]:
-    """The run at this place, and where it ends."""
+    """Decode the Run at offset `at`, and return it with the offset of its end."""
     client, sequence, size, bulk, _, client_id, count, database, flags, resp, watches = (
         RUN.unpack_from(data, at)
     )
@@ -123,7 +124,7 @@ def read_run(data: bytes, at: int) -> tuple[Run, int]:
 
 
 def read_requests(data: bytes) -> tuple[int, list[Run]]:
-    """The epoch and runs of a request message."""
+    """Decode a worker's request message, and return its shard epoch and runs."""
     kind, epoch, count = REQUEST_HEADER.unpack_from(data)
     assert kind == MESSAGE_RUNS
     at = REQUEST_HEADER.size
@@ -136,23 +137,23 @@ def read_requests(data: bytes) -> tuple[int, list[Run]]:
 
 
 def requests(epoch: int, runs: Sequence[Run]) -> bytes:
-    """A request message."""
+    """Encode a worker's request message."""
     head = REQUEST_HEADER.pack(MESSAGE_RUNS, epoch, len(runs))
     return head + b"".join(run.packed() for run in runs)
 
 
 def bytes_read(data: bytes) -> int | None:
-    """How much of the shard's replies this message says was read; None: it is another one."""
+    """Return the reply bytes that a MESSAGE_READ acknowledges, or None for other messages."""
     return READ.unpack(data)[2] if data[0] == MESSAGE_READ else None
 
 
 def have_read(epoch: int, size: int) -> bytes:
-    """A worker's message that so much of the replies was read."""
+    """Encode a worker's acknowledgment that it has read another `size` bytes of replies."""
     return READ.pack(MESSAGE_READ, epoch, size)
 
 
 def read_replies(data: bytes) -> tuple[int, list[Part]]:
-    """The epoch and parts of a reply message."""
+    """Decode a shard's reply message, and return its shard epoch and reply chunks."""
     kind, _, epoch, count, _ = REPLY_HEADER.unpack_from(data)
     assert kind == MESSAGE_REPLIES
     at = REPLY_HEADER.size
@@ -172,27 +173,27 @@ def read_replies(data: bytes) -> tuple[int, list[Part]]:
 
 
 def replies(epoch: int, parts: Iterable[Part], durable: int = 0) -> bytes:
-    """A reply message."""
+    """Encode a shard's reply message. `durable` is how far the shard's AOF is on disk."""
     packed = [part.packed() for part in parts]
     return REPLY_HEADER.pack(MESSAGE_REPLIES, 1, epoch, len(packed), durable) + b"".join(packed)
 
 
 def cancelled(data: bytes) -> int | None:
-    """The client that this message says has gone; None: it is another one."""
+    """Return the client that a MESSAGE_CANCEL refers to, or None for other messages."""
     return CANCEL.unpack(data)[3] if data[0] == MESSAGE_CANCEL else None
 
 
 def cancel(epoch: int, client: int, action: int = CANCEL_GONE, sequence: int = 0) -> bytes:
-    """A worker's message that a client has gone, or that its blocked command is to end."""
+    """Encode a worker's message that a client has disconnected or its blocked command must end."""
     return CANCEL.pack(MESSAGE_CANCEL, action, epoch, client, sequence)
 
 
 def flushed(transaction: int) -> Part:
-    """What a shard tells a worker when all shards lose their keys."""
+    """Return the invalidate-all notice that a shard sends when `transaction` flushes all shards."""
     return Part(INVALIDATIONS, 0, INVALIDATION.pack(0, transaction, 0, 0, INVALID_ALL), 0)
 
 
 def forward(epoch: int, channel: bytes, message: bytes) -> bytes:
-    """What a shard sends a worker of what was published there."""
+    """Encode the message by which a shard forwards a pub/sub message to a worker."""
     entry = FORWARD.pack(0, len(channel), len(message), 0, 0)
     return FORWARD_HEADER.pack(MESSAGE_FORWARD, epoch) + entry + channel + message

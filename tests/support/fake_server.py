@@ -1,4 +1,4 @@
-"""The router process with small workers and shards (integration/fakes.py), as a subprocess."""
+"""Run the real router with fake workers and shards (tests/integration/fakes.py) as a subprocess."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PATIENCE_SECONDS = 10.0
 
 
 def alive(pid: int) -> bool:
-    """Whether a process runs; a zombie does not."""
+    """Return whether a process is running. A zombie does not count."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
     except OSError:

@@ -70,7 +70,10 @@ def _files(directory: Path) -> list[Path]:
 
 
 class FaultyDisk:
-    """One machine's disk and boot id. `control` must be outside the data directory."""
+    """Simulates one machine's disk and boot ID.
+
+    `control` is a directory for the simulation's own files. It must be outside the data directory.
+    """
 
     def __init__(self, control: Path) -> None:
         control.mkdir(parents=True, exist_ok=True)
@@ -79,7 +82,7 @@ class FaultyDisk:
 
     @property
     def prefix(self) -> list[str]:
-        """Put this before a command line to run it on this disk."""
+        """The arguments to put before a command line so that it runs on this disk."""
         preload = ":".join(filter(None, [os.environ.get("LD_PRELOAD"), _library()]))
         return ["env", f"LD_PRELOAD={preload}", f"FAULTY_DISK={self._control}"]
 
@@ -126,7 +129,7 @@ class FaultyDisk:
         return [one for one in latest if one.kind == "begin" and processes.is_alive(one.pid)]
 
     def synced_sizes(self, directory: Path) -> dict[Path, int]:
-        """How much of each file is durable: all of it, unless a process on this disk wrote it."""
+        """Return each file's durable size. Files not written through this disk count as synced."""
         synced: dict[int, int] = {}
         for kind, file_id, size, *_ in self._events():
             if kind == "size":
@@ -143,9 +146,10 @@ class FaultyDisk:
     def cut_power(
         self, server: Server, directory: Path, keep: Random | Keep | None = None
     ) -> dict[Path, int]:
-        """Kill the server, truncate its files and reboot. Returns the bytes that each file lost.
+        """Kill the server, truncate its files and reboot. Return the bytes that each file lost.
 
-        By default nothing unsynced survives. With a `Random`, none, some or all of each file does.
+        By default, all unsynced data is lost. If `keep` is a Random, each file keeps none, some or
+        all of its unsynced data. If it is a function, it chooses each file's size.
         """
         while pids := server.pids():
             for number in (signal.SIGSTOP, signal.SIGKILL):  # none may react to another's death
@@ -171,7 +175,7 @@ class FaultyDisk:
         return lost
 
     def reboot(self) -> None:
-        """Change the boot id, end any delay and count all files as synced. No server may run."""
+        """Change the boot ID, end any delay and mark all files synced. The server must be down."""
         (self._control / "boot_id").write_text(f"{uuid.uuid4()}\n")
         (self._control / "journal").write_bytes(b"")
         self.set_delay(0)

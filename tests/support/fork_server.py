@@ -45,7 +45,7 @@ def serve(channel: socket.socket) -> dict[str, Any]:
 
 
 def become_router(request: dict[str, Any], parent: int) -> None:
-    """Give this process the state that executing the request's command line would."""
+    """Set up this forked process as if it had been started with the request's command line."""
     os.setsid()
     die_with_parent(signal.SIGKILL, parent)
     with open(request["log"], "ab") as log:

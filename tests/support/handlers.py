@@ -1,4 +1,7 @@
-"""One client of a shard that records effects: `run("LPUSH", "k", "v") == b":1\\r\\n"`."""
+r"""Run commands on an in-process shard and record their side effects.
+
+For example, `Handlers().run("LPUSH", "k", "v") == b":1\r\n"`.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +10,12 @@ from protocol.replies import elements, replies
 from tests.support.shard import START_MS as START_MS
 from tests.support.shard import TABLE, Shard, Word
 
-# Events of the keyspace itself, not of handlers.
+# Events that the keyspace raises by itself, rather than a command handler.
 IMPLICIT = (b"new", b"keymiss", b"expired")
 
 
 class Recorder:
-    """An effects listener."""
+    """Records a shard's keyspace events and the commands that it propagates."""
 
     def __init__(self) -> None:
         self.changes: list[tuple[bytes, bytes, int, int]] = []  # event, key, database, count
@@ -31,7 +34,10 @@ def split(data: bytes) -> list[list[bytes]]:
 
 
 class Handlers:
-    """The clock stands still except for `wait`. Effects are those of the last command."""
+    """A client of an in-process shard, whose clock advances only in `wait`.
+
+    The event properties and `propagated` describe the last command only.
+    """
 
     def __init__(self, resp: int = 2) -> None:
         self.shard = Shard()
@@ -43,7 +49,7 @@ class Handlers:
         self.context.effects.attach(self.recorder)
 
     def run(self, *words: Word) -> bytes:
-        """The raw reply. A command that fails must have changed nothing."""
+        """Run a command and return its raw reply. Asserts that a failed one changes nothing."""
         args = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         self.recorder.changes, self.recorder.logged = [], []
         if error := refusal(args):
@@ -69,17 +75,17 @@ class Handlers:
 
     @property
     def events(self) -> list[tuple[bytes, bytes]]:
-        """(event, key)"""
+        """The last command's keyspace events, as (event, key)."""
         return [(event, key) for event, key, _, _ in self.recorder.changes]
 
     @property
     def located_events(self) -> list[tuple[bytes, bytes, int]]:
-        """(event, key, database)"""
+        """The last command's keyspace events, as (event, key, database)."""
         return [change[:3] for change in self.recorder.changes]
 
     @property
     def counted_events(self) -> list[tuple[bytes, bytes, int]]:
-        """(event, key, what it added to the dirty count)"""
+        """The last command's keyspace events, as (event, key, increase of the dirty count)."""
         return [(event, key, count) for event, key, _, count in self.recorder.changes]
 
     @property
@@ -93,7 +99,7 @@ class Handlers:
 
 
 def refusal(args: list[bytes]) -> bytes:
-    """The error for a call that a worker would not send to a shard; empty if it would."""
+    """Return a worker's error for an unknown subcommand or wrong arity, or b"" if there is none."""
     declared = TABLE.table[args[0].decode().upper()]
     if declared.subcommands and len(args) > 1:
         name = f"{declared.name}|{args[1].decode('latin-1').upper()}"

@@ -6,7 +6,7 @@ HEADER = struct.Struct("=QQIIB7x")
 
 
 def entries(data):
-    """(kind, changed by, transaction, key, client IDs) of each entry."""
+    """Return (kind, changing client's ID, transaction, key, client IDs) for each entry."""
     found, at = [], 0
     while at < len(data):
         changed_by, transaction, length, clients, kind = HEADER.unpack_from(data, at)

@@ -6,7 +6,7 @@ from tests.support.json_model import Below, Where, children, dumps, path_text
 
 NAMES = ["a", "b", "c", "name", "é", "two words"]
 SCALARS = [None, True, False, 0, 1, 2, -7, 100, 0.5, -2.25, "", "a", "b", "naïve", 'q"\\\n']
-# On both sides of each boundary in the native layout.
+# Values on both sides of each size boundary in the native JSON representation.
 EDGES = [(1 << 47) - 1, 1 << 47, -(1 << 47), -(1 << 47) - 1, -(1 << 63), (1 << 63) - 1, 1 << 63]
 EDGES += [(1 << 64) - 1, -0.0, 0.1 + 0.2, "x" * 254, "x" * 255, "é" * 200, "\0\x1f\x7f😀"]
 LONG_NAMES = ["", "n" * 254, "n" * 255]
@@ -16,7 +16,11 @@ READS = ["GET", "GET", "TYPE", "STRLEN", "ARRLEN", "OBJLEN", "OBJKEYS", "ARRINDE
 
 
 def random_value(rng, depth=2, *, edges=False):
-    """With `edges`, it also has unusual numbers, long strings and objects with an index."""
+    """Return a random JSON value, nested up to `depth` levels.
+
+    With `edges`, it may contain boundary numbers, long strings and objects large enough to have an
+    index.
+    """
     kind = rng.random()
     if depth == 0 or kind < 0.3:
         return rng.choice(EDGES if edges and rng.random() < 0.3 else SCALARS)
@@ -28,7 +32,7 @@ def random_value(rng, depth=2, *, edges=False):
 
 
 def random_steps(rng, value):
-    """A path that usually matches something in the value."""
+    """Return the steps of a random path that usually matches something in `value`."""
     steps = []
     while rng.random() < (0.8 if children(value) else 0.08):
         parts = children(value)
@@ -82,7 +86,7 @@ def call_of(name, key, steps, operands, *, is_legacy=False):
 
 
 def random_call(rng, key, document=None, names=(*WRITES, *READS)):
-    """A command on one key. Its path is made for the document, or for a random one."""
+    """Return a random JSON command on `key`, with a path that fits `document` or a random one."""
     name = rng.choice(names)
     steps = random_steps(rng, random_value(rng) if document is None else document)
     return call_of(name, key, steps, random_operands(rng, name), is_legacy=rng.random() < 0.3)

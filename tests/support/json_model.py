@@ -19,14 +19,17 @@ class RefusedError(Exception):
 
 @dataclass(frozen=True)
 class Below:
-    """`..step`. Other steps are names, indexes, slices, tuples (unions), `...` (`*`) and Where."""
+    """The recursive descent `..step` in a path.
+
+    Other path steps are names, indexes, slices, tuples (unions), `...` (for `*`) and Where.
+    """
 
     step: object
 
 
 @dataclass(frozen=True)
 class Where:
-    """`[?(@.name symbol literal)]`; without a name it tests the child itself."""
+    """The filter `[?(@.name symbol literal)]`. If `name` is None, it tests the child itself."""
 
     name: str | None
     symbol: str
@@ -110,7 +113,7 @@ def merged(target, patch):
 
 
 class Model:
-    """One key. `top` holds its document, or nothing."""
+    """The model of one JSON key. The list `top` holds its document, if it has one."""
 
     def __init__(self):
         self.top = []
@@ -171,7 +174,7 @@ class Model:
 
 
 def changed(name, value, operands):
-    """A value after a write."""
+    """Return `value` after applying the write command `name` to it."""
     match name, TYPES[type(value)]:
         case "SET", _:
             value = operands[0]

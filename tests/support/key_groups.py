@@ -1,4 +1,4 @@
-"""Keys that key groups move between shards, and a check that a server has exactly those."""
+"""Sample keys whose shard depends on the key group rules, and a check that a server has them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def fill(server: Server, data: Data) -> None:
 
 
 def check(server: Server, data: Data) -> None:
-    """Every key is on the shard that its commands go to, and there are no others."""
+    """Assert that the server returns every value in `data` and has no other keys."""
     server.wait_until_loaded()
     with server.client() as client:
         values = client.pipeline(("GET", key) for key in data)
@@ -37,7 +37,7 @@ def rules_of(server: Server) -> str:
 
 
 def random_groups(chance: Random) -> KeyGroups:
-    """Rules of every form for keys such as q:1:2, q.1.2 and user_1_2."""
+    """Return up to three random key group rules for keys such as q:1:2, q.1.2 and user_1_2."""
     rules = [
         *(Rule(b"q:", depth) for depth in (1, 2)),
         Rule(b"q.", 2, b"."),

@@ -11,6 +11,6 @@ REPORT = ROOT / "build" / "knobs"
 
 
 def shrunk(seed: object) -> str:
-    """The variable's value for a seed. Items from the test run's own environment override it."""
+    """Return the SHARDIS_KNOBS value for a seed. Items already in that variable take precedence."""
     REPORT.mkdir(parents=True, exist_ok=True)
     return f"seed={seed},report={REPORT},{os.environ.get(VARIABLE, '')}".rstrip(",")

@@ -1,8 +1,8 @@
-"""Start server processes. Imports are most of the cost of ours, so it is forked where possible.
+"""Start server processes. Imports dominate the startup of shardis, so it is forked if possible.
 
-`python -m router.main`, with or without an `env NAME=VALUE ...` prefix, comes from fork_server.py.
-Any other command is executed. So is a server with a variable that this module does not know, and
-every server of a test marked `fresh_interpreter` or `slow`.
+`python -m router.main`, with or without an `env NAME=VALUE ...` prefix, is forked from
+fork_server.py. Any other command is executed normally. So is a server with an environment variable
+that this module does not know, and every server of a test marked `fresh_interpreter` or `slow`.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ ORPHAN_SECONDS = 10.0
 
 
 def _end_with_parent() -> None:
-    """Let the kernel kill a server whose tests were killed: nothing else would end it.
+    """Make the kernel kill this server if the test process dies, since nothing else would.
 
-    Holds for the thread that starts it, so servers are started by the main thread only.
+    The signal is tied to the starting thread, so only the main thread may start servers.
     """
     LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
@@ -67,7 +67,7 @@ def _fixed_variables(environment: dict[str, str]) -> dict[str, str]:
 
 
 class ForkServer:
-    """The test process's end of a fork server."""
+    """Starts a fork server (fork_server.py) and sends requests to it."""
 
     def __init__(self, environment: dict[str, str]) -> None:
         self._channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -89,7 +89,10 @@ class ForkServer:
             )
 
     def ask(self, **request: Any) -> Any:
-        """Raises OSError if the fork server has exited or does not reply."""
+        """Send a request and return its result.
+
+        Raises OSError if the fork server has exited or does not reply.
+        """
         with self.lock:
             wanted = next(self._ids)
             self._channel.send(json.dumps({"id": wanted, **request}).encode())
@@ -100,7 +103,10 @@ class ForkServer:
         raise ConnectionError(f"the fork server exited with code {self.process.wait()}")
 
     def wait_for_orphans(self) -> None:
-        """A fork is so quick that it could find a killed server's port or directory still held."""
+        """Wait until the children of killed routers have exited.
+
+        A forked server starts so quickly that they could still hold its port or directory.
+        """
         while self.killed:
             processes.wait_gone(processes.tree(self.killed.pop()), ORPHAN_SECONDS)
 
@@ -155,7 +161,7 @@ Process = subprocess.Popen[bytes] | Forked
 
 
 class Launcher:
-    """A pytest plugin. Outside pytest, it executes every command."""
+    """A pytest plugin that starts servers. Outside pytest, it never uses a fork server."""
 
     def __init__(self) -> None:
         self._usual: dict[str, str] | None = None  # the environment before any test changes it

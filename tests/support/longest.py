@@ -1,13 +1,14 @@
-"""The longest single commands while a collection grows to many elements and shrinks to none.
+"""Find the slowest single commands while a collection grows large and then shrinks again.
 
     python -m tests.support.longest hash 1000000 [threshold in us]
 
-A life is a sequence of commands: of growing, of probing at each stage, and of shrinking. Each one
-is executed by itself by a shard's executor, over links in memory, and its thread CPU time is taken.
-A step that took more than the threshold is measured again in further lives from the start, which
-are the same command by command; the least time counts, as anything else was the machine's doing.
-Each life is in a process of its own, whose heap holds nothing but that life: a second one in the
-same heap would find its pages there, and hide what it costs to get them.
+A "life" is a deterministic sequence of commands that grows a collection, probes it at various
+sizes, and shrinks it. An in-process shard executes the commands one at a time, and the thread CPU
+time of each is measured. If any step exceeds the threshold, the life is repeated from the start.
+Only a step's shortest time counts, since anything more is noise from the machine.
+
+Each life runs in a new process. In a reused heap, its pages would already be mapped, which would
+hide the cost of getting them.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ from tests.support.shard import Shard, Word, run
 
 LIMIT_US = 1000.0
 REPEATS = 5
-STAGES = 60  # at which a life is probed, beside the small sizes
-SMALL = 1200  # beyond every limit of a small encoding
+STAGES = 60  # evenly spaced sizes at which a collection is probed, besides the small sizes
+SMALL = 1200  # larger than every size limit of a compact encoding
 SMALL_STEP = 8
-ENDINGS_COUNT = 20_000  # elements of a collection that ends in all ways
-TAGS = 2048  # slots that spread keys are in
-HOLE = b"\xff" * 8  # what a template's words have in place of a member
+ENDINGS_COUNT = 20_000  # bounds the size at which a collection is freed in every way in ENDINGS
+TAGS = 2048  # hash tags for the keys of the "spread" life
+HOLE = b"\xff" * 8  # the placeholder for a member in a template
 REPLY_AT = REPLY_HEADER.size + PART.size
 
 Template = tuple[bytes, ...]
@@ -41,22 +42,22 @@ Life = Generator[Step, bytes, None]
 
 
 def message(*words: Word) -> bytes:
-    """The request message of one command."""
+    """Encode one command as a worker's request message."""
     return requests(1, [run([words])])
 
 
 def template(*words: Word) -> Template:
-    """A message to be joined with a member of 8 bytes, wherever HOLE was."""
+    """Encode a command and split it at each HOLE, so that `member.join(...)` fills in 8 bytes."""
     return tuple(message(*words).split(HOLE))
 
 
 def text(n: int) -> bytes:
-    """A member; also an integer, which all encodings know."""
+    """Return the nth 8-byte member that is an integer, and so also a valid score or stream ID."""
     return b"%d" % (10_000_000 + n)
 
 
 def word(n: int) -> bytes:
-    """A member that is not an integer."""
+    """Return the nth 8-byte member that is not an integer."""
     return b"m%07d" % n
 
 
@@ -71,12 +72,13 @@ class Driver(Shard):
     def __init__(self) -> None:
         super().__init__()
         self.keyspace.start_reaper()
-        self.executor.answers.unread_bytes_max = 1 << 62  # it never hears what was read
+        self.executor.answers.unread_bytes_max = 1 << 62  # no worker acknowledges replies
 
     def execute(self, message: bytes, refused: bool = False) -> tuple[int, bytes]:
-        """Thread CPU time in nanoseconds, and the first reply message: no error, unless it may be.
+        """Run a request, and return its thread CPU time in nanoseconds and first reply message.
 
-        After a large reply another message says that this was the last.
+        An error reply raises AssertionError unless `refused` is true. Further messages, such as
+        those that follow a large reply, are discarded.
         """
         clock, which = time.clock_gettime_ns, time.CLOCK_THREAD_CPUTIME_ID
         link = self.links[0]
@@ -95,20 +97,20 @@ class Driver(Shard):
         return spent, reply
 
     def wait_for_reaper(self) -> None:
-        """Its thread's work is not the shard's; but the allocator's locks are both's."""
+        """Wait for the lazy-free thread. It is not timed, but contends for allocator locks."""
         while self.keyspace.lazyfree_pending:
             time.sleep(0.001)
 
 
 def stages(count: int) -> Iterator[tuple[int, bool]]:
-    """Each size up to `count`, and whether the collection is to be probed there."""
+    """Yield each size below `count`, with whether to probe the collection at that size."""
     step = max(count // STAGES, 1)
     for n in range(count):
         yield n, n % step == 0 or (n < SMALL and n % SMALL_STEP == 0) or n == count - 1
 
 
 def probe(probes: list[bytes | Callable[[bytes], Life]]) -> Life:
-    """Run fixed messages, and SCANs that go on from the last one's cursor."""
+    """Yield the steps of `probes`, each of which is a request message or a result of `scan`."""
     for one in probes:
         if isinstance(one, bytes):
             yield one, True
@@ -117,7 +119,7 @@ def probe(probes: list[bytes | Callable[[bytes], Life]]) -> Life:
 
 
 def scan(*words: Word) -> Callable[[bytes], Life]:
-    """A few pages of an SCAN command, from the start."""
+    """Return a probe that runs four iterations of a SCAN-like command, filling in "cursor"."""
 
     def pages(cursor: bytes) -> Life:
         for _ in range(4):
@@ -158,9 +160,10 @@ ENDINGS: list[list[Word]] = [
 
 
 def endings(driver: Driver, several: bool) -> Life:
-    """The ways in which a large collection, or a database that has one, goes.
+    """Yield steps that free a copy of the collection by deletion, overwriting, expiry and so on.
 
-    That takes a copy for each, so the largest one goes in a few ways only.
+    Each way needs a new copy, which is slow for the largest collections. If `several` is false,
+    only a few ways are used.
     """
     for ending in ENDINGS if several else ENDINGS_OF_ALL:
         yield message("COPY", "key", "{key}2", "REPLACE"), False
@@ -177,7 +180,7 @@ def endings(driver: Driver, several: bool) -> Life:
         if ending[0] == "FLUSHDB":
             yield message("SWAPDB", 0, 2), False
         driver.wait_for_reaper()
-        # What was freed is in the allocator's hands: it may have to sort it for the next ones.
+        # Time the next allocations too: the allocator may first have to sort the freed blocks.
         for size in (10, 30, 100, 300, 1000, 3000, 10_000):
             yield message("SET", "{key}4", "x" * size), True
     yield message("DEL", "{key}2", "{key}3", "{key}4"), False
@@ -191,7 +194,10 @@ def simple(
     probes: list[bytes | Callable[[bytes], Life]],
     remove: list[Template],
 ) -> Life:
-    """Grow member by member, go in all ways, and shrink in an order that is not that of growing."""
+    """Yield a life that adds `count` members, frees copies, and removes them in a different order.
+
+    The templates in `add` and in `remove` take turns, and `member(n)` is the nth member.
+    """
     for n, staged in stages(count):
         yield member(n * 7919 % count).join(add[n % len(add)]), True
         if staged:
@@ -263,7 +269,7 @@ def set_life(driver: Driver, count: int) -> Life:
 
 
 def intset_life(driver: Driver, count: int) -> Life:
-    """The members are integers; shrunk by chance, which leaves SPOP's order to the shard."""
+    """Yield the life of a set of integers, which shrinks by SPOP."""
     add, pop = template("SADD", "key", HOLE), message("SPOP", "key")
     yield from simple(driver, count, [add], text, set_probes(), [(pop,)])
 
@@ -352,12 +358,15 @@ def list_life(driver: Driver, count: int, size: int = -2, depth: int = 0) -> Lif
 
 
 def compressed_life(driver: Driver, count: int) -> Life:
-    """The largest nodes, all but the ends compressed."""
+    """Yield the life of a list with the largest node size, compressed except at its ends."""
     yield from list_life(driver, count, -5, 1)
 
 
 def stream_life(driver: Driver, count: int) -> Life:
-    """Every entry is delivered once and stays pending; then all are acknowledged, and deleted."""
+    """Yield the life of a stream whose entries are all delivered and stay pending while it grows.
+
+    They are then acknowledged, and finally deleted or trimmed.
+    """
     probes: list[bytes | Callable[[bytes], Life]] = [
         message("XLEN", "key"),
         message("XRANGE", "key", "-", "+", "COUNT", 10),
@@ -402,13 +411,13 @@ def stream_life(driver: Driver, count: int) -> Life:
         yield text(n * 2).join(delete), True
         if staged:
             yield from probe(probes)
-    # Whole nodes go by approximate trimming, a few with each entry that is added.
+    # Approximate trimming removes whole nodes, a few per command.
     for n in range(count // 200):
         yield message("XTRIM", "key", "MAXLEN", "~", count // 2 - n * 100, "LIMIT", 200), True
 
 
 def bitmap_life(driver: Driver, count: int) -> Life:
-    """A string that grows by 8 bytes at a time, by a bit and by an APPEND in turn."""
+    """Yield the life of a string that grows 8 bytes at a time, by SETBIT and APPEND in turn."""
     for n, staged in stages(count):
         if n & 1:
             yield message("SETBIT", "key", n * 64 + 63, 1), True
@@ -432,7 +441,7 @@ def bitmap_life(driver: Driver, count: int) -> Life:
 
 
 def log_life(driver: Driver, count: int) -> Life:
-    """A HyperLogLog, which becomes dense on its way."""
+    """Yield the life of a HyperLogLog, which changes from sparse to dense as it grows."""
     add = template("PFADD", "key", HOLE)
     for n, staged in stages(count):
         yield text(n).join(add), True
@@ -441,7 +450,7 @@ def log_life(driver: Driver, count: int) -> Life:
 
 
 def keyspace_life(driver: Driver, count: int, tags: int) -> Life:
-    """Keys with a TTL, in so many slots."""
+    """Yield a life that creates keys with `tags` hash tags, changes TTLs and deletes the keys."""
     names = [b"{%d}" % tag for tag in range(tags)]
     changes = [
         [template(words[0], name + HOLE, *words[1:]) for name in names]
@@ -514,14 +523,17 @@ LIVES: dict[str, Callable[[Driver, int], Life]] = {
 
 
 def shown(message: bytes) -> str:
-    """The command of a message, for people."""
+    """Return the abbreviated command in a request message, for reports."""
     words = message[message.index(b"*") :].split(b"\r\n")[2::2]
     return " ".join(word[:20].decode("latin-1") for word in words[:6])
 
 
 def live(name: str, count: int, threshold_us: float,
          steps_max: int = sys.maxsize) -> dict[int, tuple[float, str]]:  # fmt: skip
-    """One life, or its first steps: those above the threshold, with their times."""
+    """Run a life for at most `steps_max` steps, and return those that exceeded the threshold.
+
+    The result maps each step's number to its time in microseconds and its command.
+    """
     driver = Driver()
     steps = LIVES[name](driver, count)
     threshold = int(threshold_us * 1000)
@@ -530,7 +542,7 @@ def live(name: str, count: int, threshold_us: float,
     one, counts = next(steps)
     while number < steps_max:
         spent, reply = driver.execute(one)
-        if counts and number and spent > threshold:  # the first one copies the parent's pages
+        if counts and number and spent > threshold:  # step 0 pays for copy-on-write faults
             found[number] = spent / 1000, shown(one)
         number += 1
         try:
@@ -542,7 +554,10 @@ def live(name: str, count: int, threshold_us: float,
 
 def longest(name: str, count: int,
             threshold_us: float = LIMIT_US) -> dict[int, tuple[float, str]]:  # fmt: skip
-    """The steps that took longer in each of some lives: their number, least time and command."""
+    """Repeat a life, and return the steps that exceeded the threshold every time.
+
+    The result maps each step's number to its shortest time in microseconds and its command.
+    """
 
     def once(*args: int) -> dict[int, tuple[float, str]]:
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as alone:
@@ -555,12 +570,12 @@ def longest(name: str, count: int,
         again = once(max(found) + 1)
         found = {
             step: min(found[step], again[step]) for step in found.keys() & again.keys()
-        }  # a step that was quick once costs no more than that
+        }  # keep only the steps that were slow both times
     return found
 
 
 def measure(names: list[str], count: int, threshold_us: float = LIMIT_US) -> list[str]:
-    """`longest` of some lives in a process of their own; a line for each step."""
+    """Run `longest` for the named lives in a subprocess, and return a line for each slow step."""
     words = [sys.executable, "-m", __name__, ",".join(names), str(count), str(threshold_us)]
     done = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True)
     found: list[str] = json.loads(done.stdout)

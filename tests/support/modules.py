@@ -14,7 +14,7 @@ def module_list(resp):
 
 
 def without_modules(reply):
-    """A reply with exactly these modules, or their ACL categories, taken out."""
+    """Remove the exact list of built-in modules, or of their ACL categories, from a reply."""
     categories = b"$4\r\njson\r\n$6\r\nsearch\r\n$5\r\nbloom\r\n"
     categories += b"$6\r\ncuckoo\r\n$3\r\ncms\r\n$4\r\ntopk\r\n$7\r\ntdigest\r\n"
     categories += b"$10\r\ntimeseries\r\n$9\r\nvectorset\r\n"

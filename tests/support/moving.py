@@ -1,4 +1,4 @@
-"""Clients that notice when slots that change their shard cost them anything; and who moves them."""
+"""Helpers that migrate slots between shards, and clients that detect any visible effect of that."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ PATIENCE_SECONDS = 60.0
 
 
 class Load:
-    """Threads with a connection each, which know at any moment what they must be answered.
+    """Client threads that know the exact reply that each of their commands must get.
 
-    `clients`: with 6, nobody listens, who would have to subscribe again after a reconnection.
-    `seed`: two loads with different ones use different keys.
+    Each of the `clients` threads runs one kind of workload. The seventh is pub/sub, so pass 6 if
+    connections may be closed: the subscriber would not resubscribe. Loads with the same `clients`
+    and different seeds use different keys.
     """
 
     def __init__(self, server: Server, clients: int = 7, seed: int = 1) -> None:
@@ -68,7 +69,7 @@ class Load:
         assert reply == wanted, (command, wanted, reply)
 
     def count(self, number: int, chance: Random) -> None:
-        """Each counter is as high as it was counted."""
+        """Increment counters, and check that no INCR is lost or repeated."""
         counts = [0] * 200
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():
@@ -77,7 +78,7 @@ class Load:
                 self.expect(client, b":%d\r\n" % counts[at], "INCR", f"count:{number}:{at}")
 
     def push(self, number: int, chance: Random) -> None:
-        """A list has all that was pushed, in its order."""
+        """Push to lists, and check each list's length and last element."""
         lengths = [0] * 50
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():
@@ -89,7 +90,7 @@ class Load:
                 self.expect(client, b"$%d\r\n%b\r\n" % (len(last), last), "LINDEX", key, -1)
 
     def transact(self, number: int, chance: Random) -> None:
-        """Both counters of a transaction over two slots are always alike."""
+        """Increment two counters in different slots with MULTI, and check that they stay equal."""
         counts = [0] * 50
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():
@@ -101,7 +102,7 @@ class Load:
                 self.expect(client, b"*2\r\n:%d\r\n:%d\r\n" % (counts[at], counts[at]), "EXEC")
 
     def write_many(self, number: int, chance: Random) -> None:
-        """MGET finds what MSET has set, in slots of all shards."""
+        """MSET keys in random slots, and check that MGET returns the new values."""
         turn = 0
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():
@@ -114,7 +115,7 @@ class Load:
                 self.expect(client, b"*5\r\n" + one * 5, "MGET", *keys)
 
     def wait(self, number: int, chance: Random) -> None:
-        """Whoever waits for a key gets what is pushed there, wherever it is by then."""
+        """Block in BLPOP, and check that a later push is received even if the key has migrated."""
         turn = 0
         with self.server.client(PATIENCE_SECONDS) as client, self.server.client() as other:
             while not self.ends.is_set():
@@ -130,7 +131,7 @@ class Load:
                 assert reply == wanted, (keys, wanted, reply)
 
     def script(self, number: int, chance: Random) -> None:
-        """A script is run once."""
+        """Increment counters from a script, and check that each call runs exactly once."""
         counts = [0] * 50
         text = "return redis.call('INCR', KEYS[1])"
         with self.server.client(PATIENCE_SECONDS) as client:
@@ -141,7 +142,7 @@ class Load:
                 self.expect(client, b":%d\r\n" % counts[at], "EVAL", text, 1, key)
 
     def publish(self, number: int, chance: Random) -> None:
-        """Each message is heard once, whether a client publishes it or a script in some shard."""
+        """Publish directly and from scripts, and check that each message arrives exactly once."""
         turn = 0
         text = "return redis.call('PUBLISH', ARGV[1], ARGV[2])"
         channel = f"channel:{number}".encode()
@@ -163,7 +164,7 @@ class Load:
 
 
 def move(server: Server, slots: str, shard: int) -> dict[str, Any]:
-    """Have slots in a shard; what shardctl would know of it in the end."""
+    """Move slots to a shard, wait for the job to end, and return its SHARDIS MOVES entry."""
     with server.client(PATIENCE_SECONDS) as client:
         reply = client.call("SHARDIS", "MOVE", shard, slots)
         assert reply.startswith(b":"), reply
@@ -171,7 +172,7 @@ def move(server: Server, slots: str, shard: int) -> dict[str, Any]:
 
 
 def job_of(client: RespClient, number: int) -> dict[str, Any]:
-    """How far it is."""
+    """Return the SHARDIS MOVES entry of the job with this ID."""
     found = json.loads(client.call("SHARDIS", "MOVES").partition(b"\r\n")[2])
     (job,) = (job for job in found if job["id"] == number)
     return dict(job)
@@ -185,7 +186,7 @@ def finished(client: RespClient, number: int) -> dict[str, Any]:
 
 
 def all_keys(client: RespClient) -> list[bytes]:
-    """What a SCAN finds, some keys twice maybe."""
+    """Return the keys that a complete SCAN finds, possibly with duplicates."""
     found: list[bytes] = []
     cursor = b""
     while cursor != b"0":
@@ -196,7 +197,7 @@ def all_keys(client: RespClient) -> list[bytes]:
 
 
 def die_at_once(server: Server) -> None:
-    """The whole server is killed; its files stay."""
+    """Kill the router, and wait for the other processes to die with it. The files remain."""
     assert server.process is not None
     pids = [pid for pid in server.pids() if pid != server.pid]
     server.process.kill()
@@ -205,7 +206,10 @@ def die_at_once(server: Server) -> None:
 
 
 class Counters:
-    """A client that counts, whoever dies: no answer is lost, and nothing happens twice."""
+    """A client thread that increments counters and reconnects after crashes.
+
+    It checks that no acknowledged INCR is lost, and that none is applied twice.
+    """
 
     def __init__(self, server: Server, name: str, seed: int) -> None:
         self.server = server
@@ -247,7 +251,7 @@ class Counters:
                 time.sleep(0.02)
 
     def look(self, client: RespClient, key: str) -> None:
-        """The last one was not answered: it has happened once, or not at all."""
+        """After a reconnect, check that the last INCR of `key` was applied at most once."""
         while (reply := client.call("GET", key)).startswith(b"-"):
             time.sleep(0.01)
         found = 0 if reply == b"$-1\r\n" else int(reply.split(b"\r\n")[1])
@@ -257,10 +261,10 @@ class Counters:
         self.counts[key] = found
 
     def check(self) -> None:
-        """All that was counted is there."""
+        """Assert that the thread saw no problem and that every counter has its expected value."""
         assert not self.problems, self.problems
         with self.server.client(PATIENCE_SECONDS) as client:
             for key, count in self.counts.items():
                 reply = client.call("GET", key)
-                wanted = b"%d" % count if count else b""  # whose first INCR was not executed
+                wanted = b"%d" % count if count else b""  # no key if its only INCR never ran
                 assert reply.split(b"\r\n")[1] == wanted, (key, count, reply)

@@ -20,10 +20,11 @@ def attempts(
     pause_seconds: float | None = None,
     progress: Callable[[], int] = lambda: 0,
 ) -> Iterator[None]:
-    """Yield once per attempt, and fail at the limit. The caller leaves the loop when it is done.
+    """Yield once per attempt, and fail after `seconds`. The caller leaves the loop on success.
 
-    `what` goes into the failure message. If it is callable, it is called then. The limit starts
-    again whenever `progress` grows.
+    `what` goes into the failure message; if it is callable, its result does. The pause between
+    attempts grows unless `pause_seconds` is given. The time limit restarts whenever the result of
+    `progress` increases.
     """
     started, furthest = time.monotonic(), 0
     while True:

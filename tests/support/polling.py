@@ -1,4 +1,7 @@
-"""Waiting for a descriptor. select() fails from 1,024 on, which uncollected garbage can reach."""
+"""Wait for a descriptor with poll().
+
+select() fails for descriptors from 1,024 up, which uncollected sockets and files can cause.
+"""
 
 import select
 

@@ -1,12 +1,12 @@
-"""What a power failure may leave of files whose writing was traced (tests/probes/disk_trace).
+"""Simulate what a power failure leaves of files whose I/O was traced (tests/probes/disk_trace).
 
-`Disk` follows a trace up to some point. `lose` then makes a directory as it may be left:
+`Disk` replays a trace up to some point. `Disk.lose` then writes one possible state after a failure:
 
-    a file      has what was synced, and of later writes those up to some point, maybe cut in two
-    a name      (made, renamed, deleted) is as at the last sync of its directory, or as after
-                some of the later changes of that directory, in their order
+    a file      keeps its synced data and a prefix of its later writes, the last perhaps in part
+    a directory keeps its entries as of its last sync, and a prefix of the later creations,
+                renames and deletions
 
-`load` brings the logs of all shards to life again, each in a shard of this process.
+`Loaded` recovers the AOFs of all shards from such a state, into shards in this process.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ SETTINGS: dict[str, Any] = {
 
 @dataclass
 class File:
-    """One inode."""
+    """One inode: its synced contents, its current contents, and the changes in between."""
 
     synced: bytes = b""
     content: bytes = b""
-    changes: list[tuple[int, bytes | None]] = field(default_factory=list)  # offset; None: cut there
-    begun: int = 0  # of these, when the sync under way began
+    changes: list[tuple[int, bytes | None]] = field(default_factory=list)  # None truncates
+    begun: int = 0  # how many of `changes` the sync in flight covers
 
     def change(self, offset: int, data: bytes | None) -> None:
         self.changes.append((offset, data))
@@ -74,7 +74,7 @@ def changed(content: bytes, offset: int, data: bytes | None) -> bytes:
 
 
 class Disk:
-    """Files and names after the first records of a trace."""
+    """The state of the files and directories after a prefix of a trace."""
 
     def __init__(self) -> None:
         self.names: dict[str, File] = {}  # as processes see them
@@ -90,7 +90,7 @@ class Disk:
         self.pending.setdefault(os.path.dirname(path), []).append((path, file))
 
     def take(self, record: Entry) -> None:
-        """One record more."""
+        """Apply the next record of the trace."""
         kind, path, offset, data = record
         file = self.names.get(path)
         match kind:
@@ -121,7 +121,7 @@ class Disk:
                 del changes[: self.begun[path]]
 
     def lose(self, source: Random, root: Path, target: Path) -> None:
-        """What is there when power is back; paths below `root` are put below `target`."""
+        """Copy the files below `root` to `target`, as a random power failure could leave them."""
         names = dict(self.synced)
         for changes in self.pending.values():
             apply(names, changes[: source.randint(0, len(changes))])
@@ -148,14 +148,14 @@ def apply(names: dict[str, File], changes: Sequence[tuple[str, File | None]]) ->
 
 
 class Loaded:
-    """The data of a directory in shards of this process; `call` finds the one of its key."""
+    """In-process shards that load a directory's AOFs. `call` routes a command by its first key."""
 
     def __init__(self, directory: Path, shards: int, policy: str) -> None:
         # The router activates the stored key groups before it starts the shards.
         read = partial(manifest.read, name=SETTINGS["appendfilename"])
         use_groups(groups_of_logs(directory, SETTINGS["appenddirname"], shards, read))
         self.shards = [Shard() for _ in range(shards)]
-        for shard in self.shards:  # logs may have scripts
+        for shard in self.shards:  # an AOF may contain scripts
             ShardScripts(shard.executor.runner, LUA_BYTES_MAX).join(shard.executor)
         recovery = Recovery(shards)
         self.logs = []
@@ -179,7 +179,7 @@ class Loaded:
             self.logs.append(log)
 
     async def load(self) -> None:
-        """Raises LoadError."""
+        """Recover and load the AOFs of all shards. Raises LoadError."""
         await asyncio.gather(*(log.load() for log in self.logs))
 
     def close(self) -> None:

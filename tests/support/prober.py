@@ -1,7 +1,7 @@
-"""Measure the latency of PING and GET from a process of its own, until standard input closes.
+"""Measure the latency of PING and GET from a separate process, until standard input closes.
 
-Run as `python -m tests.support.prober PORT KEY`. The process that moves large values is busy
-itself, and would measure its own waiting. Prints one JSON list of seconds.
+Run as `python -m tests.support.prober PORT KEY`. It prints a JSON list of seconds. A test process
+that is busy transferring large values would measure its own delays as well.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PAUSE_SECONDS = 0.001
 
 
 def probe(port: int, key: str) -> list[float]:
-    """Latencies of PING and GET in turn, a pause between them; of PING alone without a key."""
+    """Alternate between GET and PING, and return the latencies. An empty `key` means only PING."""
     seconds = []
     with RespClient(port, timeout=60.0) as client:
         number = 0
@@ -38,7 +38,7 @@ def probe(port: int, key: str) -> list[float]:
 
 
 class Latencies(list[float]):
-    """Latencies in seconds, filled when the measuring has ended."""
+    """A list of latencies in seconds."""
 
     @property
     def p99(self) -> float:
@@ -53,7 +53,7 @@ class Latencies(list[float]):
 
 @contextlib.contextmanager
 def latencies(port: int, key: str = "probe") -> Iterator[Latencies]:
-    """Probe a server while the body runs; the list is full after it."""
+    """Probe a server for the duration of the block. The yielded list is filled on exit."""
     found = Latencies()
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.support.prober", str(port), key],

@@ -1,4 +1,4 @@
-"""The processes of a server: what /proc tells of them, and how to stop one for a while."""
+"""Inspect a server's processes through /proc, and stop them temporarily."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ STAT_BYTES_MAX = 4096
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """One line of the process table."""
+    """The fields of /proc/PID/stat that tests use."""
 
     pid: int
     name: str
@@ -28,7 +28,7 @@ class Process:
 
     @property
     def is_alive(self) -> bool:
-        """A zombie holds its sockets and file locks until its other threads have exited."""
+        """Whether any thread is left. A zombie with threads still holds sockets and file locks."""
         return self.state not in "ZX" or self.threads > 1
 
 
@@ -54,7 +54,7 @@ def process(pid: int) -> Process | None:
 
 
 def _user_processes() -> Iterator[Process]:
-    """Most processes are kernel threads. They are in session 0, which is cheap to check."""
+    """Yield all processes, skipping the many kernel threads by a cheap check for session 0."""
     may_skip = os.getsid(0) != 0
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
         with contextlib.suppress(OSError):
@@ -65,9 +65,10 @@ def _user_processes() -> Iterator[Process]:
 
 
 def tree(pid: int) -> list[int]:
-    """The living processes that descend from `pid`, or belong to the session it leads.
+    """Return the living processes among `pid`, its descendants and the session that it leads.
 
-    The session catches a child whose parent has died. Zombies don't count: they hold nothing.
+    The session includes children whose parent has died. Zombies do not count, since they hold no
+    resources.
     """
     children: dict[int, list[int]] = {}
     members: set[int] = set()
@@ -93,7 +94,7 @@ def is_alive(pid: int) -> bool:
 
 
 def wait_gone(pids: list[int], seconds: float) -> list[int]:
-    """Wait until none of these processes lives; the ones that still do at the end."""
+    """Wait up to `seconds` for processes to exit, and return those that are still alive."""
     deadline = time.monotonic() + seconds
     while True:
         left = [pid for pid in pids if is_alive(pid)]
@@ -109,7 +110,7 @@ def command_line(pid: int) -> str:
 
 
 def memory_bytes(pids: list[int], field: str = "Rss") -> int:
-    """The sum over processes of a field of smaps_rollup: Rss, or Pss, which shares fairly."""
+    """Sum a smaps_rollup field over processes: Rss, or Pss, which counts shared pages only once."""
     total = 0
     for pid in pids:
         with contextlib.suppress(OSError):
@@ -120,7 +121,7 @@ def memory_bytes(pids: list[int], field: str = "Rss") -> int:
 
 
 def peak_bytes(pid: int) -> int:
-    """The most memory that was resident since the last `reset_peak`."""
+    """Return a process's peak resident memory since the last `reset_peak`."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmHWM:"):
             return int(line.split()[1]) * 1024
@@ -128,7 +129,7 @@ def peak_bytes(pid: int) -> int:
 
 
 def reset_peak(pid: int) -> int:
-    """Let `peak_bytes` begin anew; what is resident now."""
+    """Reset a process's peak resident memory, and return its current resident bytes."""
     Path(f"/proc/{pid}/clear_refs").write_text("5")
     return peak_bytes(pid)
 
@@ -139,7 +140,7 @@ def cpu_seconds(pids: list[int]) -> float:
 
 @contextlib.contextmanager
 def stopped(pid: int) -> Iterator[None]:
-    """The process doesn't run in the body, in which it may be killed."""
+    """Stop a process with SIGSTOP for the duration of the block, which may also kill it."""
     os.kill(pid, signal.SIGSTOP)
     try:
         yield
@@ -149,6 +150,6 @@ def stopped(pid: int) -> Iterator[None]:
 
 
 def loaded_code(pids: list[int]) -> str:
-    """The executable mappings of these processes. Files that are only pinned are not among them."""
+    """Return the executable mappings of processes. Files mapped only to pin them are excluded."""
     maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in pids)
     return "\n".join(line for line in maps.splitlines() if " r-xp " in line)

@@ -1,10 +1,10 @@
-"""Random scripts and EXEC blocks that fit no batch, and whose outcome Redis must share."""
+"""Random scripts and MULTI blocks that cannot be batched, for comparing results with Redis."""
 
 from random import Random
 
 UNBATCHABLE = "redis.call('move', 'nothing', 1) "
 KEYS = 12
-"""Of each type."""
+"""The number of keys of each type."""
 
 # `i` is the loop counter and `v` the last value that was read. S, L, T and Z name keys by number.
 PRELUDE = f"""
@@ -80,7 +80,7 @@ def fill(rng: Random):
 
 
 def expand(rng: Random, text: str) -> str:
-    """Replace each # by a constant, and each @ by any number."""
+    """Replace each # with a random constant, and each @ with a random numeric Lua expression."""
     numbers = "#", "#", "i", "(i + #)", "v", "math.random(9)"
     text = "".join(rng.choice(numbers) if letter == "@" else letter for letter in text)
     return "".join(str(rng.randrange(KEYS)) if letter == "#" else letter for letter in text)
@@ -115,7 +115,7 @@ def command(rng: Random) -> list[str]:
 
 
 def request(rng: Random) -> list[tuple]:
-    """The commands of one script, function or block."""
+    """Return the commands that run one random script, function or MULTI block."""
     keys = [f"s{n}" for n in range(rng.choice([0, 1, 4]))]
     draw = rng.random()
     if draw < 0.55:

@@ -1,8 +1,8 @@
-"""RDB files of every version, written by hand, in which a number may be a lie.
+"""An independent writer of random RDB files up to version 11, optionally with wrong numbers.
 
-With `lies` 0 all is as a redis-server of that version writes it. Otherwise so large a part of the
-numbers is wrong: lengths and counts of strings, collections, listpacks and ziplists, offsets, ids.
-All else around such a number is right, so that a reader gets as far as to believe it.
+The numbers include offsets, stream IDs, and the lengths and counts of strings, collections,
+listpacks and ziplists. Everything around a wrong number is valid, so that a loader gets far enough
+to use it.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from persistence.files.crc64 import checksum
 from tests.probes.packed import compress
 
 Value = tuple[int, bytes]
-"""An RDB type, and what follows it."""
+"""An RDB type and the encoded value."""
 
 VERSIONS = 11
 LENGTHS = [1, 2, 63, 64, 255, 16383, 16384, 65535, 1 << 20, (1 << 31) - 1, 1 << 31, (1 << 32) - 1]
 LENGTHS += [1 << 32, (1 << 60) + 1, 1 << 61, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]
-"""Of elements and bytes that are not there, or that overflow when they are multiplied."""
+"""Wrong lengths, which exceed the actual data or overflow when multiplied."""
 NUMBERS = [0, 5, 12, 13, 127, 128, -1, -128, 300, 4095, -4096, 32767, 70_000, -8_388_608, 1 << 30]
 NUMBERS += [-(1 << 31), 1 << 40, (1 << 63) - 1, -(1 << 63)]
-"""Of all widths that listpacks, ziplists and intsets know."""
+"""Integers of every width that listpacks, ziplists and intsets can encode."""
 WORDS = [b"", b"a", b"ab", b"A\xff\0", b"-0", b"007", b"nan", b"x" * 63, b"y" * 64, b"z" * 300]
 WORDS += [b"%d" % number for number in NUMBERS]
 SCORES = [b"0", b"1", b"1", b"2.5", b"-3", b"1e300", b"inf", b"-inf", b"3.0000000000000004"]
 SINCE = {9: 2, 10: 2, 11: 2, 12: 2, 13: 4, 5: 8, 14: 7, 15: 9, 16: 10, 17: 10, 18: 10, 19: 10}
 SINCE |= {20: 11, 21: 11}
-"""The version of a type; those of the first one are not named."""
+"""The RDB version that introduced each type. The types of version 1 are omitted."""
 AUX = [b"redis-ver", b"ctime", b"used-mem", b"aof-base", b"aof-preamble", b"%tool", b"other"]
 AUX_VALUES = [b"1", b"7.2.4", b"1700000000", b"\xff\n", b"9" * 400, b"9" * 5000]
 LIBRARY = b"#!lua name=%b\nredis.register_function('%b', function(keys) return 1 end)"
@@ -40,12 +40,12 @@ END_MS = 4_000_000_000_000
 
 
 def sealed(data: bytes) -> bytes:
-    """With its checksum."""
+    """Return `data` with its CRC64 appended."""
     return data + pack("<Q", checksum(data))
 
 
 def integer(word: bytes) -> int | None:
-    """The number that a word is, as Redis would store it."""
+    """Return the integer that Redis would store for this string, or None if it stays a string."""
     if len(word) > 20 or not word.removeprefix(b"-").isdigit():
         return None
     number = int(word)
@@ -53,7 +53,10 @@ def integer(word: bytes) -> int | None:
 
 
 def packed(number: int, forms: Sequence[tuple[int, int]], least: int = 0) -> bytes:
-    """A number in the first form (mark, size) of more than `least` bytes that it fits."""
+    """Encode a number in the first of `forms` that fits it and has more than `least` bytes.
+
+    Each form is (marker byte, size in bytes).
+    """
     mark, size = next(
         (mark, size)
         for mark, size in forms
@@ -63,7 +66,10 @@ def packed(number: int, forms: Sequence[tuple[int, int]], least: int = 0) -> byt
 
 
 class Writer:
-    """See the module."""
+    """Generates random RDB values and files.
+
+    `lies` is the probability that any one number is wrong. With 0, the output is valid.
+    """
 
     def __init__(self, chance: Random, lies: float = 0.0) -> None:
         self.chance = chance
@@ -71,7 +77,7 @@ class Writer:
         self.version = VERSIONS
 
     def number(self, true: int, size: int = 8) -> int:
-        """It, or one that is wrong, in so many bytes."""
+        """Return `true`, or with probability `lies` a wrong number, truncated to `size` bytes."""
         if self.lies and self.chance.random() < self.lies:
             wrong = true + self.chance.choice([1, -1, 2, -2, 8, *LENGTHS])
             true = self.chance.choice([wrong, wrong, wrong - true, self.chance.getrandbits(16)])
@@ -90,7 +96,7 @@ class Writer:
         return b"\x81" + pack(">Q", number)
 
     def string(self, data: bytes) -> bytes:
-        """In any of the forms that it fits."""
+        """Encode a string in a random form that fits it: integer, LZF or raw."""
         number = integer(data)
         if number is not None and -(1 << 31) <= number < 1 << 31 and self.chance.random() < 0.7:
             return packed(number, STRING_INTEGERS)
@@ -109,7 +115,7 @@ class Writer:
     def id(self, ms: int, sequence: int) -> bytes:
         return pack(">QQ", self.number(ms), self.number(sequence))
 
-    # Structures that lie in one string
+    # Structures that are stored as a single string
 
     def listpack(self, words: Sequence[bytes]) -> bytes:
         entries = b"".join(map(self.listpack_entry, words))
@@ -120,7 +126,7 @@ class Writer:
         number = integer(word)
         n = len(word)
         if number is not None:
-            # A number may be wider than it need be.
+            # With `lies`, an integer may get a wider encoding than it needs.
             least = self.number(0, 1)
             if 0 <= number < 128 and not least:
                 entry = bytes([number])
@@ -185,11 +191,11 @@ class Writer:
     # Values
 
     def kind(self, *kinds: int) -> int:
-        """One of these types that the version has."""
+        """Choose one of these RDB types that exists in the current version."""
         return self.chance.choice([kind for kind in kinds if SINCE.get(kind, 1) <= self.version])
 
     def words(self) -> list[bytes]:
-        """Some, each once."""
+        """Return up to 20 distinct random strings."""
         count = self.chance.choice([1, 2, 3, 5, 8, 20])
         return self.chance.sample(WORDS, min(count, len(WORDS)))
 
@@ -253,7 +259,7 @@ class Writer:
         return kind, self.string(pack_pairs(flat))
 
     def stream(self) -> Value:
-        """Nodes of a few entries, some of them deleted; groups whose consumers have read some."""
+        """Return a stream with small nodes, deleted entries and groups with pending entries."""
         kind = self.kind(15, 19, 21)
         ids = [(ms, self.chance.randrange(3)) for ms in range(5, 5 + self.chance.choice([1, 3, 9]))]
         nodes = [ids[at : at + 4] for at in range(0, len(ids), 4)]
@@ -266,7 +272,7 @@ class Writer:
         last = ids[-1]
         content += self.length(len(live)) + self.length(last[0]) + self.length(last[1])
         if kind != 15:
-            numbers = [*live[0], 5, 0, len(ids)]  # the first, the last deleted, all ever added
+            numbers = [*live[0], 5, 0, len(ids)]  # first ID, max deleted ID, entries added
             content += b"".join(map(self.length, numbers))
         groups = [b"group", b"g2"][: self.chance.randrange(3)]
         content += self.length(len(groups))
@@ -278,7 +284,7 @@ class Writer:
         return kind, content
 
     def stream_node(self, ids: Sequence[tuple[int, int]]) -> tuple[bytes, list[tuple[int, int]]]:
-        """A listpack, and the ids of those that are not deleted."""
+        """Return a stream node's listpack, and the IDs of its entries that are not deleted."""
         base = ids[0]
         entries: list[int | bytes] = []
         live = []
@@ -297,12 +303,12 @@ class Writer:
         return self.listpack(node), live
 
     def signed(self, true: int) -> int:
-        """The same for a number in a listpack."""
+        """Like `number`, but return a signed 64-bit integer for a listpack."""
         number = self.number(true)
         return number - (1 << 64) if number >> 63 else number
 
     def pending(self, ids: Sequence[tuple[int, int]], kind: int) -> bytes:
-        """What a group has delivered, and to whom."""
+        """Encode a consumer group's pending entries list and its consumers."""
         content = self.length(len(ids))
         for ms, sequence in ids:
             content += self.id(ms, sequence) + pack("<Q", self.number(END_MS)) + self.length(1)
@@ -315,7 +321,7 @@ class Writer:
         return content
 
     def value(self) -> Value:
-        """Any."""
+        """Return a value of a random type that exists in the current version."""
         kinds: list[Callable[[], Value]] = [self.text, self.list, self.set, self.zset, self.hash]
         if self.version >= SINCE[15]:
             kinds += [self.stream] * 2
@@ -324,13 +330,13 @@ class Writer:
     # Files
 
     def seal(self, content: bytes, checked: bool = True) -> bytes:
-        """With the checksum that its version has, if any; or with that for "not computed"."""
+        """Append the checksum if the version has one. Without `checked`, it is 0 (not computed)."""
         if self.version < 5:
             return content
         return sealed(content) if checked else content + bytes(8)
 
     def file(self, keys: int) -> bytes:
-        """One of any version with so many keys in a database, without its checksum."""
+        """Choose a version, and return a file with `keys` keys per database and no checksum."""
         chance = self.chance
         version = self.version = chance.randint(1, VERSIONS)
         content = [b"REDIS%04d" % version]

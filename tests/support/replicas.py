@@ -16,7 +16,7 @@ from tests.support.servers import Configuration, Server, Shardis
 PATIENCE_SECONDS: Final = 60.0
 OK: Final = b"+OK\r\n"
 PROMPT: Final = ("--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "3600")
-"""Syncs start at once, and only writes move the offset."""
+"""Options that make full syncs start at once, and keep PINGs from advancing the offset."""
 
 
 @contextlib.contextmanager
@@ -70,7 +70,7 @@ def full_syncs(server: Server) -> int:
 
 
 def pid_of(server: Server, name: str) -> int:
-    """Of "shard0", "worker1" or "replicator"."""
+    """Return the PID of a server's process, named as in INFO: "shard0", "worker1", "replicator"."""
     pid = int(re.findall(r"pid=(\d+)", info(server, "everything")[name])[0])
     assert pid in server.pids()
     return pid
@@ -93,14 +93,17 @@ def restart(server: Server, *flags: str, wait: bool = True) -> None:
 
 
 class ManualReplica:
-    """Reads and acknowledges only when told to. `offset` counts what it has read."""
+    """A fake replica that reads and acknowledges only when the test tells it to.
+
+    `offset` is the replication offset up to which it has read.
+    """
 
     def __init__(self, server: Server, *options: str | int) -> None:
         self._client = server.client(PATIENCE_SECONDS)
         assert self._client.call("REPLCONF", "capa", "psync2", *options) == OK
         self._input = self._client.socket.makefile("rb")
         self.replid, self.offset = "?", -2
-        self.after_psync = b""  # sent in the same packet
+        self.after_psync = b""  # bytes to send in the same write as PSYNC
 
     def __enter__(self) -> ManualReplica:
         return self
@@ -113,7 +116,7 @@ class ManualReplica:
         self._client.socket.sendall(data)
 
     def psync(self, replid: str = "?", offset: int = -2) -> str:
-        """The first word of the answer."""
+        """Send PSYNC, and return the first word of the reply, such as "+FULLRESYNC"."""
         self.request_psync(replid, offset)
         return self.read_psync_reply()
 
@@ -142,7 +145,7 @@ class ManualReplica:
             tail = tail[-len(marker) :] + data
 
     def read_through(self, name: bytes) -> list[list[bytes]]:
-        """The commands up to the next one of this name."""
+        """Read and return the replicated commands, up to and including the next `name` command."""
         commands: list[list[bytes]] = []
         while not commands or commands[-1][0].upper() != name:
             count = int(self._line()[1:])

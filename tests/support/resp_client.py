@@ -1,8 +1,8 @@
-"""A RESP client over a plain blocking socket that hands out replies as the raw bytes received.
+"""A RESP client on a plain blocking socket that returns replies as raw bytes.
 
-Tests compare bytes, so nothing here decodes a reply unless asked to (`parse`). What is found out
-about the input is only where one reply ends, in RESP2 and RESP3, also when it arrives in pieces:
-`ReplySplitter` never looks at a byte twice, apart from the line it is waiting to complete.
+Tests compare bytes, so replies are decoded only on request (`parse`). The client only determines
+where each RESP2 or RESP3 reply ends, even if it arrives in pieces. `ReplySplitter` never scans a
+byte twice, except in a line that is still incomplete.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ LINE_TYPES = b"+-:_#,("
 BULK_TYPES = b"$!="
 AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2, ord("|"): 2}
 
-# What is sent without a look at what comes back, and at once.
+# A write larger than UNREAD_BYTES_MAX is sent in chunks, and replies are read in between.
 UNREAD_BYTES_MAX = 1 << 16
 SEND_BYTES = 1 << 18
-TLS_SEND_BYTES = 1 << 14  # one record: a partly sent one would wait
+TLS_SEND_BYTES = 1 << 14  # one TLS record, since sending part of one would block
 
-# An inline command or a length line longer than this is no reply of any server.
+# A reply line longer than this is treated as malformed.
 LINE_BYTES_MAX = 1 << 20
 
 
 class MalformedReplyError(Exception):
-    """The bytes can't be a RESP reply; the server is wrong, or the test lost its place."""
+    """The bytes are not a valid RESP reply: the server is wrong, or the test is out of sync."""
 
 
 def encode(*args: bytes | str | int) -> bytes:
@@ -47,13 +47,13 @@ class ReplySplitter:
 
     def __init__(self) -> None:
         self._data = bytearray()
-        self._position = 0  # all before it belongs to the reply under way
-        self._bulk_left = -1  # bytes of a bulk body, its CR LF included; -1: not in one
-        self._open = 1  # replies still needed to complete the one under way
+        self._position = 0  # bytes of the current reply that are already scanned
+        self._bulk_left = -1  # size of the current bulk body with its CRLF; -1 outside one
+        self._open = 1  # elements still needed to complete the current reply
         self._ready: deque[bytes] = deque()
 
     def feed(self, data: bytes) -> None:
-        """Take bytes as they came; complete replies are then in `take`."""
+        """Add received bytes. `take` then returns the replies that they complete."""
         self._data += data
         while self._advance():
             pass
@@ -72,7 +72,7 @@ class ReplySplitter:
         return bytes(self._data)
 
     def drain(self) -> bytes:
-        """Take all bytes, complete replies or not."""
+        """Remove and return all buffered bytes, including those of an incomplete reply."""
         everything = b"".join([*self._ready, bytes(self._data)])
         self.__init__()  # type: ignore[misc]
         return everything
@@ -130,7 +130,7 @@ class Node(NamedTuple):
     value: Any
 
     def dump(self) -> bytes:
-        """The reply's bytes again."""
+        """Encode the reply as RESP again."""
         kind = self.kind.encode()
         if self.kind in "+-:_#,(":
             line: bytes = kind + self.value + b"\r\n"
@@ -144,7 +144,7 @@ class Node(NamedTuple):
 
 
 def parse(raw: bytes) -> Node:
-    """The tree of one complete raw reply."""
+    """Parse exactly one complete reply into a tree of nodes."""
     node, end = _parse_at(raw, 0)
     if end != len(raw):
         raise MalformedReplyError(raw[:80])
@@ -184,11 +184,11 @@ class RespClient:
     ) -> None:
         """Connect to a port, with TLS if a context is given, or to the unix socket at `path`."""
         self.timeout = timeout
-        self.closed = False  # the server has ended the connection
+        self.closed = False  # whether the server has closed the connection
         self.splitter = ReplySplitter()
         if path:
             self.socket = socket.socket(socket.AF_UNIX)
-            # Blocking: with a timeout, a full backlog is an error at once on a unix socket.
+            # Connect before setting the timeout, with which a full backlog would fail at once.
             self.socket.connect(path)
             self.socket.settimeout(timeout)
             return
@@ -208,21 +208,21 @@ class RespClient:
 
     def end_sending(self) -> None:
         """Close our sending side; what the server still sends can be read."""
-        # Not SSLSocket's own, which forgets the keys.
+        # Bypass SSLSocket.shutdown, which discards the TLS state that reading needs.
         with contextlib.suppress(OSError):  # the server may have closed already
             socket.socket.shutdown(self.socket, socket.SHUT_WR)
 
     def abort(self) -> None:
-        """Close with a reset instead of an orderly end."""
+        """Close the connection with a TCP reset instead of an orderly shutdown."""
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         self.socket.close()
 
     def send(self, data: bytes, cuts: Sequence[int] = (), *, receive: bool = True) -> None:
-        """Send bytes, in several writes when `cuts` names offsets.
+        """Send bytes, split into separate writes at the offsets in `cuts`.
 
-        Replies that come meanwhile are taken in, so that a server that waits for its replies to
-        be read before it reads on is no deadlock; `receive=False` leaves them to another thread.
-        A connection that the server has closed is no error here: the reader sees it.
+        During large writes, incoming replies are buffered, to avoid a deadlock with a server that
+        stops reading until its replies are read. `receive=False` leaves them to another thread. If
+        the server has closed the connection, only the next read reports that.
         """
         last = 0
         with contextlib.suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
@@ -244,14 +244,17 @@ class RespClient:
             elif not readable:
                 raise TimeoutError(f"the server takes no more input; {len(data)} bytes are left")
             if readable and isinstance(self.socket, ssl.SSLSocket):
-                # What has arrived may be of the protocol itself: tickets are no data.
+                # The bytes may be only TLS session tickets, so do not wait for reply data.
                 with contextlib.suppress(TimeoutError):
                     self._receive(time.monotonic() + 0.001)
             elif readable:
                 self._receive(deadline)
 
     def _poll(self, seconds: float, *, writing: bool = False) -> tuple[bool, bool]:
-        """Whether the socket can be read (or has ended), and written, within a time."""
+        """Wait up to `seconds`, and return (readable or closed, writable) for the socket.
+
+        Writability is checked only with `writing`.
+        """
         if isinstance(self.socket, ssl.SSLSocket) and self.socket.pending():
             seconds = 0
         else:
@@ -260,7 +263,7 @@ class RespClient:
         poll.register(self.socket, select.POLLIN | (select.POLLOUT if writing else 0))
         events = dict(poll.poll(seconds * 1000)).get(self.socket.fileno(), 0)
         if isinstance(self.socket, ssl.SSLSocket) and self.socket.pending():
-            events |= select.POLLIN  # decrypted already, which the kernel doesn't know of
+            events |= select.POLLIN  # poll() cannot see data that is already decrypted
         return bool(events & ~select.POLLOUT), bool(events & select.POLLOUT)
 
     def read_reply(self, timeout: float | None = None) -> bytes:
@@ -278,7 +281,7 @@ class RespClient:
         return [self.read_reply(timeout) for _ in range(count)]
 
     def read_available(self, count: int, timeout: float | None = None) -> list[bytes]:
-        """Up to `count` replies: fewer when the server closes (see `closed`) or time is up."""
+        """Read up to `count` replies, or fewer on a timeout or disconnect (see `closed`)."""
         replies: list[bytes] = []
         with contextlib.suppress(ConnectionError, TimeoutError):
             while len(replies) < count:
@@ -286,7 +289,7 @@ class RespClient:
         return replies
 
     def read_to_end(self, timeout: float | None = None) -> bytes:
-        """All bytes until the server closes. Raises TimeoutError when it doesn't."""
+        """Read all bytes until the server closes. Raises TimeoutError if it does not."""
         deadline = time.monotonic() + (self.timeout if timeout is None else timeout)
         received = bytearray(self.splitter.drain())
         while not self.closed:
@@ -295,7 +298,7 @@ class RespClient:
         return bytes(received)
 
     def read_until_quiet(self, seconds: float) -> bytes:
-        """All bytes until the server closes (see `closed`), or nothing came for that long."""
+        """Read all bytes until none arrive for `seconds` or the server closes (see `closed`)."""
         received = bytearray(self.splitter.drain())
         with contextlib.suppress(TimeoutError):
             while not self.closed and self._poll(seconds)[0]:
@@ -303,7 +306,10 @@ class RespClient:
         return bytes(received)
 
     def read_through(self, marker: bytes) -> bytes:
-        """All bytes received until `marker` is among them. Raises TimeoutError if it never is."""
+        """Read until `marker` arrives or the server closes, and return all bytes received.
+
+        Raises TimeoutError if neither happens.
+        """
         deadline = time.monotonic() + self.timeout
         received = bytearray(self.splitter.drain())
         while marker not in received and not self.closed:
@@ -322,7 +328,7 @@ class RespClient:
         return self.read_replies(len(encoded))
 
     def is_quiet(self, seconds: float) -> bool:
-        """True when nothing arrives, and the server doesn't close, for that long."""
+        """Return whether nothing arrives, and the connection stays open, for `seconds`."""
         if self.splitter.ready or self.closed:
             return False
         return not self._poll(seconds)[0]

@@ -1,4 +1,4 @@
-"""Clients that connect again when their connection has ended, once for each command."""
+"""Clients that reconnect and retry a command, at most once, if their connection fails."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.servers import Server
 
 
 class RetryingClient:
-    """Says a command again, once, if the connection ends before the reply."""
+    """A client that resends a command once on a new connection after a disconnect or timeout."""
 
     def __init__(self, server: Server, timeout: float) -> None:
         self.server = server
@@ -50,7 +50,7 @@ class RetryingClient:
 
 
 class Retrying:
-    """A server whose clients are such."""
+    """Wraps a server so that `client` returns a RetryingClient."""
 
     def __init__(self, server: Server) -> None:
         self.server = server

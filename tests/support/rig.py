@@ -1,4 +1,4 @@
-"""A worker's core without processes: real sessions and dispatcher; a test plays the shards."""
+"""An in-process worker core with real sessions and dispatcher. The test acts as the shards."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TABLE = NativeTable(full_table())
 
 
 class Client:
-    """A session's driver that keeps what the client would receive."""
+    """Stands in for a session's connection, and collects the output that the client would get."""
 
     def __init__(self, rig: Rig, number: int) -> None:
         self.received = b""
@@ -53,17 +53,17 @@ class Client:
 
 
 class Shard:
-    """The test's ends of the links of one incarnation."""
+    """The test's side of the connections between the worker and one fake shard process."""
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
-        self.read: list[int] = []  # what the worker has reported
-        self.gone: list[int] = []  # slots of clients that the worker has said to have gone
+        self.read: list[int] = []  # reply byte counts that the worker has acknowledged
+        self.gone: list[int] = []  # session indexes from the worker's cancel messages
         self.link_of_worker, self.link = MemoryLink.pair("link")
         self.bulk_of_worker, self.bulk = MemoryLink.pair("bulk")
 
     def runs(self) -> list[Run]:
-        """All runs that have come and were not yet taken."""
+        """Return the command runs received since the last call. Also fills `read` and `gone`."""
         found = []
         while (message := self.link.fetch()) is not None:
             if (read := bytes_read(message)) is not None:
@@ -84,28 +84,32 @@ class Shard:
 
 
 def reply_to(run: Run, data: bytes, status: int = PART_DONE, **more: Any) -> Part:
-    """The whole answer to a run."""
+    """Return a reply chunk that answers all commands of `run` with `data`."""
     return Part(run.client, run.sequence, data, len(run.commands), status, **more)
 
 
 class Rig:
-    """It is the dispatcher's host, too: barrier commands wait in `barriers`."""
+    """A dispatcher with fake shards, for which this class stands in as the rest of the worker.
+
+    Barrier commands, which must finish before their client's next command, are not run. They are
+    collected in `barriers`.
+    """
 
     databases = 16
 
     def __init__(self, shards: int = 3) -> None:
         self.settings: dict[str, object] = {}
         self.dispatcher = WorkerDispatcher(TABLE, shards)
-        self.dispatcher.batch_bytes_kept_max = 0  # each tick sends, whatever is unanswered
+        self.dispatcher.batch_bytes_kept_max = 0  # send on every tick; never delay a batch
         self.dispatcher.host = self
         self.confinement = Confinement(TABLE)
         self.reactor = Reactor(self.dispatcher, lambda connection, peer: (1, "", ""))
         self.barriers: list[tuple[Any, Command, list[bytes]]] = []
         self.gone = 0
-        self.flushes_later = 0  # how often a batch has asked for another look
-        self.ended: list[Any] = []  # sessions that send no more while they wait
+        self.flushes_later = 0  # how many delayed flushes the dispatcher has requested
+        self.ended: list[Any] = []  # sessions whose input ended while they were waiting
         self.input_ended = self.ended.append
-        self.broken: list[int] = []  # shards whose messages can't be right
+        self.broken: list[int] = []  # shards that sent a malformed message
         self.shards = [Shard(1) for _ in range(shards)]
         self.dispatcher.set_slots(
             [(SLOTS * i // shards, SLOTS * (i + 1) // shards - 1, i) for i in range(shards)]
@@ -135,7 +139,7 @@ class Rig:
         self.dispatcher.shard_down(shard)
 
     def set_password(self, password: str) -> None:
-        """As CONFIG SET requirepass."""
+        """Set the default user's password, as CONFIG SET requirepass does."""
         self.dispatcher.change_users(password_message(password))
 
     def client(self) -> Client:
@@ -147,12 +151,12 @@ class Rig:
         self.reactor.tick()
 
     def send(self, client: Client, *commands: Sequence[bytes | str | int]) -> None:
-        """One input with all the commands, and a tick."""
+        """Deliver commands to a client's session in a single read, then run one tick."""
         client.session.push(b"".join(encode(*command) for command in commands))
         self.tick()
 
     def key(self, shard: int, number: int = 0) -> bytes:
-        """A key of this shard."""
+        """Return a key that belongs to `shard`. Each `number` gives a different one."""
         return next(key for i, key in enumerate(self.keys(shard)) if i == number)
 
     def keys(self, shard: int) -> Iterator[bytes]:
@@ -166,5 +170,5 @@ class Rig:
         return figures[shard]["bytes_in_flight"]
 
     def taken(self) -> int:
-        """How many slots are taken by sessions."""
+        """Return the number of occupied entries in the dispatcher's session table."""
         return sum(session is not None for session in self.dispatcher.sessions)

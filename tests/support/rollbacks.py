@@ -41,7 +41,10 @@ def new_shard() -> Shard:
 
 
 def run_script(shard: Shard, commands: Sequence[Sequence[Word]], *, commit: bool) -> None:
-    """Run commands in a new script. Without `commit`, it then needs the other shards."""
+    """Run commands in a script that the shard has not seen before.
+
+    Without `commit`, the script ends with DBSIZE. That needs other shards, so it is rolled back.
+    """
     if not commit:
         commands = [*commands, ["DBSIZE"]]
     arguments = [word for command in commands for word in (len(command), *command)]
@@ -51,9 +54,10 @@ def run_script(shard: Shard, commands: Sequence[Sequence[Word]], *, commit: bool
 
 
 def contents(shard: Shard) -> dict[tuple[int, bytes], object]:
-    """Each live key's value, encoding, expiry and usage.
+    """Return each live key's serialized value, encoding, expiry and LRU/LFU state.
 
-    Byte for byte, except for the order within hash tables and the node layout of lists.
+    The results can be compared byte for byte. They omit the order within hash tables and the node
+    layout of lists.
     """
     context = shard.context
     found: dict[tuple[int, bytes], object] = {}

@@ -1,4 +1,4 @@
-"""Asks a server about its search indexes."""
+"""Helpers that create, query and inspect search indexes, on a server or an in-process shard."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def add_documents(server: Server, numbers: range) -> set[bytes]:
 
 
 def found(client: RespClient, query: str = "*", index: str = "docs") -> set[bytes]:
-    options = "NOCONTENT", "LIMIT", 0, 10_000, "TIMEOUT", 60_000  # it may wait for a build
+    options = "NOCONTENT", "LIMIT", 0, 10_000, "TIMEOUT", 60_000  # may wait for indexing
     total, *keys = ask(client, "FT.SEARCH", index, query, *options)
     assert int(total) == len(keys) == len(set(keys))
     return set(keys)
@@ -65,7 +65,10 @@ class SearchShard:
 
 
 def serialized_index(version: int) -> bytes:
-    """RediSearch 2.10's encoding of an index, with the vectors and rule of later versions."""
+    """Return an index as RediSearch 2.10 serializes it, plus later versions' vector and rule data.
+
+    `version` is the encoding version to follow.
+    """
     return bytes.fromhex(
         "0502690002800008d35b0207050274000200020102000281ffffffffffffffff020004000000000000004005"
         "027500020105027800020102020281ffffffffffffffff020104000000000000f03f05026700020002080242"

@@ -17,7 +17,7 @@ TAGS = ["x", "y", "new york", "a-b"]
 
 
 def random_document(rng):
-    """A hash's fields, without the vector."""
+    """Return the fields of a random hash, without the vector field."""
     document = {
         "title": " ".join(rng.choices(WORDS, k=rng.randint(1, 3))),
         "body": " ".join(rng.choices([*WORDS, "the"], k=rng.randint(1, 9))),
@@ -33,7 +33,11 @@ def words_of(document, name):
 
 @dataclass
 class Clause:
-    """A query in dialect 2. `terms` gives what a leaf scores in a document."""
+    """A query clause: its text in dialect 2, and the predicate `matches` on documents.
+
+    For a scored leaf, `terms(document, weight)` returns the (weight, frequency function) pairs that
+    contribute to the document's score.
+    """
 
     text: str
     matches: object
@@ -44,7 +48,10 @@ class Clause:
 
 @functools.cache
 def frequency_of(words, is_inflection=False):
-    """A term, as a function from a document to its frequency in all fields."""
+    """Return a function that counts `words` in a document's text fields.
+
+    The count uses the field weights unless `is_inflection` is true.
+    """
     return lambda document: sum(
         (1 if is_inflection else weight) * sum(word in words for word in words_of(document, name))
         for name, weight in WEIGHTS.items()
@@ -57,7 +64,11 @@ def tag_frequency(tag):
 
 
 def term(text, test, names, stemmed=None):
-    """The first matching word is scored or, for the word `stemmed`, each of its forms."""
+    """Return a clause that matches if a word in the fields `names` satisfies `test`.
+
+    Only the alphabetically first matching word is scored. If `stemmed` is given, it is the query
+    word, and each of its forms is scored.
+    """
 
     def terms(document, weight=1):
         found = {word for name in names for word in words_of(document, name) if test(word)}
@@ -145,7 +156,7 @@ def random_query(rng, depth=2):
 
 
 def bm25_scores(query, documents):
-    """The score of each matching key."""
+    """Return the BM25 score of each key in `documents` that matches the query."""
 
     def length(document):
         return sum(weight * len(words_of(document, name)) for name, weight in WEIGHTS.items())

@@ -1,15 +1,15 @@
-"""Start and stop the servers that tests talk to: the oracle (redis-server) and ours.
+"""Start and stop the servers that tests talk to: the oracle (redis-server) and shardis.
 
 Environment:
   SHARDIS_ORACLE        a redis-server 7.2 binary to compare with; else see scripts/oracles.py
-  SHARDIS_TEST_WRAPPER  a prefix for our server's command line, which `make asan` uses
-  SHARDIS_TEST_COMMAND  a command to run instead of ours, with {port} in it: it checks the tests
-                        themselves against a server known to be right. Tests of what only our
-                        server has are then skipped.
+  SHARDIS_TEST_WRAPPER  a prefix for the shardis command line, which `make asan` uses
+  SHARDIS_TEST_COMMAND  a command, containing {port}, that starts a "stand-in" instead of shardis.
+                        This checks the tests themselves against a server known to be correct.
+                        Tests of features that only shardis has are then skipped.
 
-Servers listen on free loopback ports, write their log into a directory of their own, and are in
-a session of their own, so that no process of theirs can be lost from sight. `ServerPool` keeps
-running servers by configuration, because starting one costs far more than emptying it.
+Each server listens on free loopback ports and logs to its own directory. It also runs in its own
+session, so that all its processes can be found. `ServerPool` reuses running servers with the same
+configuration, because starting one costs far more than flushing it.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ ROOT = Path(__file__).resolve().parents[2]
 START_SECONDS = 40.0
 LOADED_SECONDS = 60.0
 STOP_SECONDS = 30.0
-# A start that takes longer than this tells of a machine that is busy with other things.
+# A startup that takes longer than these indicates a busy machine.
 USUAL_START_SECONDS = 0.4
 USUAL_FORK_SECONDS = 0.06
 SLOWNESS_MAX = 8.0
-# Servers kept running by a pool at a time: more would only compete for the processors.
+# The most servers that a pool keeps running. More would only compete for the CPUs.
 POOL_SERVERS_MAX = 3
 HELD_PORTS_MAX = 64
 TRANSPORTS = ("tcp", "tls", "unix")
@@ -61,14 +61,14 @@ INFO_ROLE = re.compile(r"^(shard|worker)_?(\d+)[:_].*?pid[=:](\d+)", re.MULTILIN
 
 
 class ServerError(Exception):
-    """A server did not start, or did not end as it should; the text holds the end of its log."""
+    """A server failed to start or to exit cleanly. The message includes the end of its log."""
 
 
 def _hold(port: int) -> None:
-    """Keep other tests off a port: they may run beside this one, and look for ports as it does.
+    """Reserve a port, so that tests running in parallel do not choose it too.
 
-    A port is held until long after its server listens, by UDP, which is in no server's way.
-    Raises OSError when another test holds it.
+    The reservation is a UDP socket, which does not conflict with a server's TCP socket. It lasts
+    for the next HELD_PORTS_MAX reservations. Raises OSError if the port is already reserved.
     """
     holder = socket.socket(type=socket.SOCK_DGRAM)
     try:
@@ -82,7 +82,7 @@ def _hold(port: int) -> None:
 
 
 def free_port() -> int:
-    """A loopback port that is free now, and that no other test is given meanwhile."""
+    """Return a free loopback port, reserved so that no parallel test gets it too."""
     while True:
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -93,9 +93,10 @@ def free_port() -> int:
 
 
 def free_ports(count: int) -> int:
-    """The first of so many loopback ports in a row that are free now, their bus ports included.
+    """Reserve `count` consecutive free loopback ports, and return the first.
 
-    Drawn below the ports that the kernel gives to connections, so that none is taken meanwhile.
+    The cluster bus ports of the first and last are also checked. All are below the kernel's
+    ephemeral range, so that no outgoing connection takes one.
     """
     for _ in range(1000):
         first = random.randrange(10_000, 20_000 - count)  # so no port is another's bus port
@@ -142,10 +143,10 @@ def uses_stand_in() -> bool:
 class Configuration:
     """The options of our server that tests vary."""
 
-    shards: int = 2  # 0: as by default, which for new data is `shards auto`
+    shards: int = 2  # 0 means the server's default, which is `shards auto` without existing data
     workers: int = 2
     extra: tuple[str, ...] = ()
-    transport: str = "tcp"  # of TRANSPORTS: what `client` connects by
+    transport: str = "tcp"  # how `client` connects: one of TRANSPORTS
 
     def __str__(self) -> str:
         name = f"s{self.shards}w{self.workers}-{self.transport}"
@@ -168,7 +169,7 @@ class Server:
         raise NotImplementedError
 
     def start(self, *, wait: bool = True) -> Server:
-        """Start it and, unless told otherwise, wait for the first PONG. Raises ServerError."""
+        """Start the server and, with `wait`, wait for its first PONG. Raises ServerError."""
         started = time.monotonic()
         self.log_path.open("ab").close()
         tracebacks.watch(self.log_path)
@@ -181,7 +182,7 @@ class Server:
             with contextlib.suppress(OSError), RespClient(self.port) as client:
                 if client.call("PING") == b"+PONG\r\n":
                     self.seconds_to_pong = time.monotonic() - started
-                    # A server closes when it no longer counts the client, so tests may begin to.
+                    # Wait for the close, so that this connection is not in a test's client counts.
                     client.call("QUIT")
                     client.read_to_end()
                     return self
@@ -194,16 +195,20 @@ class Server:
 
     @property
     def slowness(self) -> float:
-        """How many times slower than usual all may go: what limits of time are multiplied by.
+        """A factor for time limits, estimated from this server's startup time and the system load.
 
-        Not beyond SLOWNESS_MAX: a limit that grows with whatever is slow would never be reached.
+        It is capped at SLOWNESS_MAX, or a limit could grow with the very slowness that it should
+        detect.
         """
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
         usual = USUAL_FORK_SECONDS if isinstance(self.process, Forked) else USUAL_START_SECONDS
         return min(max(1.0, self.seconds_to_pong / usual, load), SLOWNESS_MAX)
 
     def stop(self) -> None:
-        """End it with SIGTERM. Raises ServerError unless all of it is gone and the code is 0."""
+        """Stop the server with SIGTERM.
+
+        Raises ServerError unless its exit code is 0 and all its processes are gone.
+        """
         running = self._running()
         pids = self.pids()
         problem = ""
@@ -227,7 +232,7 @@ class Server:
             raise ServerError(f"{self.name}: {problem}\n{log}")
 
     def kill(self) -> None:
-        """End every process of it at once, and remove the directory that was made for it."""
+        """Kill all of the server's processes, and remove its temporary directory."""
         if self.process is not None:
             pids = self.pids()
             for pid in pids:
@@ -257,13 +262,13 @@ class Server:
         return self._running().poll() is not None
 
     def answers(self, seconds: float = 0.5) -> bool:
-        """Whether it says PONG in that time."""
+        """Return whether the server replies to PING within `seconds`."""
         with contextlib.suppress(OSError), RespClient(self.port, timeout=seconds) as client:
             return client.call("PING") == b"+PONG\r\n"
         return False
 
     def ends_within(self, seconds: float) -> bool:
-        """Whether it has ended by then; one that answers has not."""
+        """Return whether the server exits within `seconds`. A reply to PING means False at once."""
         deadline = time.monotonic() + seconds
         while not self.ended and time.monotonic() < deadline:
             if self.answers():
@@ -272,7 +277,7 @@ class Server:
         return self.ended
 
     def log(self, lines: int = 40) -> str:
-        """The last lines of what it has logged."""
+        """Return the last lines of the server log."""
         with contextlib.suppress(OSError):
             text = self.log_path.read_text(errors="replace").splitlines()
             return "\n".join(text[-lines:])
@@ -283,7 +288,7 @@ class Server:
         return RespClient(self.port, timeout=timeout)
 
     def client(self, timeout: float = 10.0, *, resp: int = 2) -> RespClient:
-        """A new connection, switched to RESP3 if wanted."""
+        """Open a connection, and switch it to RESP3 if `resp` is 3."""
         client = self.connect(timeout)
         if resp == 3:
             reply = client.call("HELLO", 3)
@@ -291,19 +296,19 @@ class Server:
         return client
 
     def wait_until_loaded(self) -> None:
-        """Return when all shards serve; at the port of one, when that does."""
+        """Wait until all shards have loaded their data. On a shard's port, wait only for it."""
         for _ in attempts(
             LOADED_SECONDS, lambda: f"it does not get ready\n{self.log()}", pause_seconds=0.005
         ):
             with contextlib.suppress(OSError), self.client() as client:
                 if not client.call("DBSIZE").startswith(b"-LOADING"):
-                    client.call("INFO", "clients")  # every worker answers, so all have heard
-                    client.call("QUIT")  # so that nobody counts it any more
+                    client.call("INFO", "clients")  # wait for every worker to catch up
+                    client.call("QUIT")  # keep this connection out of later client counts
                     client.read_to_end()
                     return
 
     def flush(self) -> None:
-        """Empty it, and let keys expire again if a test has kept them from that."""
+        """Delete all keys, and re-enable active expiry in case a test has disabled it."""
         with self.client(timeout=30.0) as client:
             reply = client.call("FLUSHALL")
             assert reply == b"+OK\r\n", reply
@@ -337,7 +342,7 @@ class Oracle(Server):
 
 
 class ClusterOracle(Oracle):
-    """redis-server in cluster mode: the only node, which owns all slots, or one without any."""
+    """A single redis-server in cluster mode. It owns all slots if `owns_all`, or else none."""
 
     def __init__(self, *, owns_all: bool = True) -> None:
         super().__init__()
@@ -345,7 +350,7 @@ class ClusterOracle(Oracle):
         self.owns_all = owns_all
 
     def command(self) -> list[str]:
-        # Since 7.2 a node has one database by itself.
+        # From 7.2 on, cluster mode implies one database even without the option.
         return [*super().command(), "--cluster-enabled", "yes", "--databases", "1"]
 
     def start(self) -> Server:
@@ -369,7 +374,7 @@ class ClusterOracle(Oracle):
 
 
 class Shardis(Server):
-    """Our server with some configuration, or the stand-in for it."""
+    """A shardis server, or the stand-in that SHARDIS_TEST_COMMAND starts instead."""
 
     def __init__(self, configuration: Configuration | None = None) -> None:
         super().__init__("shardis")
@@ -389,7 +394,7 @@ class Shardis(Server):
         return RespClient(self.port, timeout=timeout, path=self.socket_path)
 
     def cli_options(self) -> list[str]:
-        """What redis-cli and redis-benchmark need to connect."""
+        """Return the connection options for redis-cli and redis-benchmark."""
         if self.transport == "unix":
             return ["-s", self.socket_path]
         if self.transport == "tls":
@@ -398,7 +403,7 @@ class Shardis(Server):
         return ["-p", str(self.port)]
 
     def redis_options(self) -> dict[str, object]:
-        """What redis-py needs to connect."""
+        """Return the connection arguments for redis-py."""
         if self.transport == "unix":
             return {"unix_socket_path": self.socket_path}
         if self.transport == "tls":
@@ -427,7 +432,7 @@ class Shardis(Server):
         return self
 
     def _wait_for_all_workers(self) -> None:
-        """The first worker answers PING while the others are still starting."""
+        """Wait for the "Ready" log line, since one worker may answer PING before all are up."""
         deadline = time.monotonic() + START_SECONDS
         while not self.ended:
             _, logs_notices, since = self.log(sys.maxsize).rpartition("shardis is starting")
@@ -438,7 +443,7 @@ class Shardis(Server):
             time.sleep(0.005)
 
     def node(self, shard: int = 0) -> Shardis:
-        """The same server as seen at a shard's own port, for clients only."""
+        """Return a copy of this object whose clients connect to a shard's own cluster port."""
         seen = copy.copy(self)
         seen.port = self.port + 1 + shard
         seen.tls_port = self.tls_port and self.tls_port + 1 + shard
@@ -473,23 +478,26 @@ class Shardis(Server):
         return [*command, *self.configuration.extra]
 
     def shard_pids(self) -> dict[int, int]:
-        """Shard index -> pid. The stand-in is its own only shard."""
+        """Return the PID of each shard by index. A stand-in server counts as one shard."""
         return {0: self.pid} if uses_stand_in() else self._roles("shard")
 
     def worker_pids(self) -> dict[int, int]:
-        """I/O worker index -> pid."""
+        """Return the PID of each I/O worker by index."""
         return {} if uses_stand_in() else self._roles("worker")
 
     def worker_of(self, client: RespClient) -> int:
         """The index of the worker that serves a connection over IPv4."""
-        client.call("PING")  # it has been accepted
+        client.call("PING")  # make sure that a worker has accepted the connection
         ends = client.socket.getpeername()[1], client.socket.getsockname()[1]
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
         inodes = {row[9] for row in rows if (int(row[1][-4:], 16), int(row[2][-4:], 16)) == ends}
         return next(index for index, pid in self.worker_pids().items() if inodes & _sockets(pid))
 
     def _roles(self, role: str) -> dict[int, int]:
-        """By INFO if it names pids, else by process titles, else by who holds the listener."""
+        """Return the PIDs by index of the processes with a role, "shard" or "worker".
+
+        This tries INFO, then the process titles, then which processes hold the listening socket.
+        """
         living = set(self.pids()) - {self.pid}
         found: dict[int, int] = {}
         with contextlib.suppress(OSError):
@@ -536,10 +544,10 @@ def _sockets(pid: int) -> set[str]:
 
 
 class ServerPool:
-    """Running servers of ours by configuration, handed out empty.
+    """Keeps shardis servers running for reuse, one per configuration, and hands them out empty.
 
-    A server that doesn't answer any more, or ended, is replaced; the test that broke it fails by
-    itself. `close` reports every server that did not end cleanly.
+    A server that has exited or stopped replying is replaced; the test that broke it fails on its
+    own. `close` reports every server that did not exit cleanly.
     """
 
     def __init__(self) -> None:
@@ -552,7 +560,7 @@ class ServerPool:
         if key.transport == "tcp":
             key = replace(key, transport=self.transport)
         if uses_stand_in():
-            key = Configuration(extra=key.extra)  # the rest makes no difference to it
+            key = Configuration(extra=key.extra)  # the stand-in ignores the other fields
         server = self._servers.pop(key, None)
         if server is not None:
             try:
@@ -570,7 +578,7 @@ class ServerPool:
         return server
 
     def close(self) -> None:
-        """Stop all. Raises ServerError naming every server that had to be replaced or killed."""
+        """Stop all servers. Raises ServerError, listing any that had to be replaced or killed."""
         while self._servers:
             self._stop(self._servers.popitem()[1])
         if self._problems:

@@ -1,4 +1,4 @@
-"""Servers with `shards auto`: their shape, and resizing them as the policy does."""
+"""Helpers for servers with `shards auto`: read their shard count, and force an automatic resize."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.servers import Server, Shardis
 
 
 def shape_of(server: Server) -> dict[str, Any]:
-    """SHARDIS SHARDS, with the fields of its "shape" at the top level."""
+    """Return the SHARDIS SHARDS report, with the fields of its "shape" copied to the top level."""
     with server.client() as client:
         found = json.loads(parse(client.call("SHARDIS", "SHARDS")).value)
     return {**found, **found["shape"]}
@@ -24,7 +24,7 @@ def summary(server: Server) -> tuple[str, int]:
 
 
 def reshape(server: Server, count: int) -> None:
-    """Resize once nothing is in the way. A resize that starts must also finish."""
+    """Resize to `count` shards, retrying while that is refused. A started resize must not fail."""
     reply, failed = b"", shape_of(server)["failed"]
     with server.client(60) as client:
         for _ in attempts(what=lambda: reply):

@@ -1,7 +1,7 @@
-"""A shard without a process: a real executor over a keyspace of its own; a test plays the workers.
+"""An in-process shard with a real executor and its own keyspace. The test acts as the workers.
 
-`new_executor` is what tests of executors and the simulation build on. Time stands still
-unless they move it, and chance has a seed.
+The executor tests and the simulation build on `new_executor`. Its random numbers are seeded, and
+the clock of a `Shard` advances only when the test changes `now_ms`.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def new_executor(
     keyspace: Keyspace | None = None,
     epoch: int = 1,
 ) -> Executor:
-    """An executor without links, by this clock or the real one."""
+    """Return an executor with no workers connected. Its clock is `now_ms`, or the real one."""
     if keyspace is None:
         keyspace = Keyspace(16, bytes(16), 1)
     context = Context(keyspace, Settings({}), TABLE.table, 16, Random(0))
@@ -55,7 +55,10 @@ def call_in(context: Context, *args: Word) -> bytes:
 
 
 def header(command: Sequence[Word]) -> tuple[int, int, int, int, int]:
-    """A command header as the worker makes it: with the first key."""
+    """Return the header that a worker would build for a command.
+
+    It is (length, key offset, key length, command ID, slot), where the key is the first one.
+    """
     words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
     length = len(encode(*words))
     number = TABLE.lookup(words)
@@ -69,13 +72,13 @@ def header(command: Sequence[Word]) -> tuple[int, int, int, int, int]:
 
 
 def run(commands: Sequence[Sequence[Word]], **more: int) -> Run:
-    """A run of these commands."""
+    """Encode commands as one client's Run. `more` sets other fields of the Run."""
     raw = b"".join(encode(*command) for command in commands)
     return Run(commands=[header(command) for command in commands], raw=raw, **more)
 
 
 class Shard:
-    """An executor and the workers' ends of its links."""
+    """An executor, with the workers' ends of its in-memory connections."""
 
     def __init__(self, workers: int = 1, epoch: int = 1) -> None:
         self.now_ms = START_MS
@@ -94,7 +97,7 @@ class Shard:
         self.links[worker].post(requests(epoch, runs))
 
     def parts(self, worker: int = 0) -> list[Part]:
-        """Let the executor work; all parts that have come back."""
+        """Run the executor, and return the reply chunks that it has sent to a worker."""
         self.executor.service()
         found = []
         while (message := self.links[worker].fetch()) is not None:
@@ -102,7 +105,7 @@ class Shard:
         return found
 
     def call(self, *args: Word, **more: int) -> bytes:
-        """The reply of a command, which does not wait."""
+        """Run a command as if inside MULTI, so that it never blocks, and return its raw reply."""
         self.send(run([list(args)], **{"flags": RUN_MULTI, **more}))
         (part,) = self.parts()
         return part.data

@@ -1,4 +1,4 @@
-"""shardctl as an operator runs it, in a process of its own."""
+"""Run shardctl in a subprocess, as an operator would."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ SECONDS_MAX: Final = 60
 
 
 def command(server: Server | None, *words: object) -> list[str]:
-    """A command line; without a server for what only needs files."""
+    """Return a shardctl command line. `server` is None for commands that only work on files."""
     where = () if server is None else ("--port", str(server.port))
     return [sys.executable, "-m", "shardctl", *map(str, words), *where]
 
 
 def shardctl(server: Server | None, *words: object) -> subprocess.CompletedProcess[str]:
-    """How it has ended, and what it has printed."""
+    """Run shardctl, and return its exit code and output."""
     return subprocess.run(
         command(server, *words),
         cwd=ROOT,
@@ -31,7 +31,7 @@ def shardctl(server: Server | None, *words: object) -> subprocess.CompletedProce
 
 
 def as_json(server: Server, *words: object, code: int = 0) -> Any:
-    """What it says with --json; it ends with this exit code."""
+    """Run shardctl with --json, assert that it exits with `code`, and return the parsed output."""
     done = shardctl(server, *words, "--json")
     assert done.returncode == code, (done, server.log())
     return json.loads(done.stdout)

@@ -1,4 +1,4 @@
-"""Slots on their way between two shards without processes; the test is the router."""
+"""Migrate slots between two in-process shards. The test acts as the router."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ALL = list(range(SLOTS))
 
 
 class Side:
-    """A shard with its part of a move."""
+    """The source or target shard of a slot migration. `owned` has one flag byte per slot."""
 
     def __init__(self, owned: bytes, passage: Passage, number: int = 0) -> None:
         self.shard = Shard()
@@ -45,7 +45,7 @@ class Side:
         return found
 
     def rest(self) -> None:
-        """Do all that was put off."""
+        """Run all callbacks that the shard has scheduled, such as background deletions."""
         while self.soon:
             self.soon.pop(0)()
 
@@ -63,7 +63,7 @@ class Pair:
         self.source.ask("slots-leave", slots=ALL, keys=0)
 
     def copy(self, between: Callable[[], object] = lambda: None) -> None:
-        """Copy until nothing is left; something may happen between two messages."""
+        """Copy until no keys are left, calling `between` between two messages."""
         while True:
             found = self.source.read()
             assert not found["void"]
@@ -82,12 +82,12 @@ class Pair:
         self.target.moving.own(b"\1" * SLOTS)
         self.source.moving.own(bytes(SLOTS))
 
-    # Random commands, as one client sends them
+    # Interleaving a migration with one client's commands
 
     database = 0
 
     def run_some(self, given: Iterator[Sequence[bytes]], count: int) -> bool:
-        """Let the source run the next ones; False: there are none left."""
+        """Run the next `count` commands of `given` on the source. Return False if they run out."""
         some = list(islice(given, count))
         for args in some:
             if args[0].upper() == b"SELECT":
@@ -101,7 +101,7 @@ class Pair:
         return len(some) == count
 
     def copy_some(self, messages: int) -> bool:
-        """False: all has to be copied anew."""
+        """Copy this many messages of keys. Return False if the copy must start over."""
         for _ in range(messages):
             found = self.source.read()
             if found["void"] or not self.target.ask("slots-put", **found):
@@ -114,6 +114,6 @@ class Pair:
         self.target.rest()
 
     def turn(self) -> None:
-        """What was the target has all slots, and is the source of the next move."""
+        """Swap the source and target after a cutover, so that the slots can migrate back."""
         self.source.rest()
         self.source, self.target = self.target, self.source

@@ -1,7 +1,7 @@
 """Seeded CF.*, CMS.*, TOPK.* and TDIGEST.* calls, and the replies that RedisBloom gave to them.
 
 `python -m tests.support.sketch_calls PORT` records them, and flushes the server on that local port.
-Top-K decays always or never here, since RedisBloom's random numbers cannot be repeated.
+The Top-K decay is 1 or nearly 0, since RedisBloom's random numbers cannot be reproduced.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def calls(family, draw, count):
 
 
 def transcript(call, seed):
-    """A line for each call, with long replies abbreviated."""
+    """Run a seed's commands and yield a line for each reply, abbreviating long ones."""
     for family in (cuckoo_calls, count_min_calls, top_k_calls, t_digest_calls):
         call("FLUSHALL")
         call("SET", "s", "text")

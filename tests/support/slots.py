@@ -1,4 +1,4 @@
-"""Hash slots, computed apart from the code under test."""
+"""Hash slots, computed independently of the code under test."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ SLOTS = 16384
 
 
 def slot(key: bytes) -> int:
-    """The slot of a key: CRC16 of the part in the first braces if that is not empty."""
+    """Return a key's slot: the CRC16 of its hash tag, or of the whole key, modulo 16384."""
     start = key.find(b"{")
     if start >= 0:
         end = key.find(b"}", start + 1)

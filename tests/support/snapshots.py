@@ -1,4 +1,4 @@
-"""Snapshots and loads of a keyspace in memory, and what tells whether two keyspaces are alike."""
+"""Save a keyspace as an RDB file in memory, load it again, and compare keyspaces by digest."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.shard import START_MS, Shard
 
 
 def save(keyspace: Keyspace, **options: object) -> bytes:
-    """An RDB file of all that is there now."""
+    """Return the current contents of a keyspace as an RDB file."""
     pieces: list[bytes] = []
     snapshot = Snapshot(keyspace, pieces.append, **options)  # type: ignore[arg-type]
     assert snapshot.step(0)
@@ -17,7 +17,7 @@ def save(keyspace: Keyspace, **options: object) -> bytes:
 
 
 def load(data: bytes, **options: object) -> Shard:
-    """A new shard with what a file holds. Raises RdbError."""
+    """Load the contents of an RDB file into a new shard. Raises RdbError."""
     shard = Shard()
     loader = RdbLoader(shard.keyspace, data, **options)  # type: ignore[arg-type]
     shard.keyspace.now_ms = START_MS
@@ -28,5 +28,5 @@ def load(data: bytes, **options: object) -> Shard:
 
 
 def digest(shard: Shard) -> bytes:
-    """A hash of each database."""
+    """Return a raw reply with a digest of each of the shard's databases."""
     return shard.call("SHARDIS.DIGEST")

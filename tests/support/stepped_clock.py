@@ -1,4 +1,4 @@
-"""Steps a real server's wall clock, and pauses the server for long without waiting."""
+"""Step a real server's wall clock, and simulate long process pauses without waiting for them."""
 
 import contextlib
 import os

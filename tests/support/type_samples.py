@@ -1,4 +1,4 @@
-"""Commands that create and modify a value of each data type, for the contract test."""
+"""Commands that create and modify a value of each data type, for tests that cover all types."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ Command = list[Word]
 class Sample:
     create: Callable[[str, int], list[Command]]
     writes: str
-    """Separated by "; " or newlines. They leave the key in place, and the first changes it."""
+    """Command templates, separated by "; " or newlines. All keep the key; the first changes it."""
     event_class: str
-    """Its letter in notify-keyspace-events; empty if its commands raise no events."""
+    """The type's letter in notify-keyspace-events; empty if its commands raise no events."""
     untested: tuple[str, ...] = ()
     """A module type's write commands that cannot be written as a template."""
 
@@ -39,7 +39,10 @@ class Sample:
 
 
 def expand(template: str, key: str, rng: Random) -> Command:
-    """{n} is an existing element of a large value, and {u} a number that is not used again."""
+    """Turn a template into a command.
+
+    {k} is the key, {n} the index of an element of a large value, and {u} a unique random number.
+    """
     values = {"k": key, "n": rng.randrange(LARGE), "u": rng.getrandbits(60)}
     return [*template.format(**values).split()]
 

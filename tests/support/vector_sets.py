@@ -34,7 +34,7 @@ def gaussian(rng, dimension):
 
 
 def expression(rng, depth=3):
-    """A valid filter."""
+    """Return a random valid FILTER expression."""
     roll = rng.random()
     if depth == 0 or roll < 0.2:
         return rng.choice(OPERANDS)
@@ -44,7 +44,7 @@ def expression(rng, depth=3):
 
 
 def execute(shard, *command, resp=2):
-    """The raw reply, whatever its size."""
+    """Run a command directly on a shard, and return its raw reply however large it is."""
     reply = Reply(resp)
     shard.executor.runner.refresh_time()
     words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
@@ -53,7 +53,7 @@ def execute(shard, *command, resp=2):
 
 
 def plain(raw):
-    """A reply as bytes and lists."""
+    """Parse a raw reply into bytes and nested lists."""
 
     def value(node):
         return [value(one) for one in node.value] if isinstance(node.value, list) else node.value

@@ -1,11 +1,11 @@
-"""Several clients that wait in blocking commands, and what each step of theirs is answered.
+"""Play a scenario of several clients with blocking commands, and record the replies to each step.
 
-A story is a list of steps `(client, words)`, done one after another. Before the next one, all is
-settled: each client has been answered, or is blocked, which INFO tells. `tell` gives, for each
-step, the replies that came, `[(client, raw reply), ...]`, those of waiting clients sorted.
+A story is a list of steps `(client, args)`. After each step, the test waits until every client has
+its reply or is blocked according to INFO. `tell` returns the replies that arrived in each step, as
+a sorted list of `(client, raw reply)`.
 
-Words of its own: ["CLOSE"] closes the client's connection, ["END"] its sending side, and
-["NAP", ms] lets time pass; {N} among the words is client N's CLIENT ID.
+There are three pseudo-commands: ["CLOSE"] closes the client's connection, ["END"] shuts down its
+sending side, and ["NAP", ms] sleeps. An argument {N} stands for the CLIENT ID of client N.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Replies = list[list[tuple[int, bytes]]]
 
 
 class Room:
-    """Clients of one server; what they were not answered yet is known."""
+    """Several clients of one server. `waiting` has the indexes of those that await a reply."""
 
     def __init__(
         self, server: Server, clients: int, resp: int = 2, port: int | None = None
@@ -55,7 +55,10 @@ class Room:
         return int(found[1])
 
     def settle(self) -> list[tuple[int, bytes]]:
-        """Wait until everybody is answered or blocked; the replies that came meanwhile."""
+        """Wait until every client has its reply or is blocked.
+
+        Returns the replies that arrived meanwhile, as sorted (client, reply) pairs.
+        """
         came: list[tuple[int, bytes]] = []
         for _ in attempts(
             SETTLED_SECONDS,
@@ -69,7 +72,7 @@ class Room:
                     came.append((at, reply))
                     self.waiting.discard(at)
             if self.blocked() == len(self.waiting):
-                # Nobody is answered between the two looks, as nobody does anything.
+                # No reply can arrive between the reads and INFO, since no client is active.
                 return sorted(came)
 
     def step(self, at: int, words: Sequence[object]) -> list[tuple[int, bytes]]:
@@ -80,7 +83,7 @@ class Room:
         if words[0] == "END":
             client.end_sending()
             if at in self.waiting:
-                client.is_quiet(SETTLED_SECONDS)  # the server closes it, maybe not at once
+                client.is_quiet(SETTLED_SECONDS)  # wait for the server to close the connection
             return self.settle()
         if words[0] == "CLOSE":
             client.close()

@@ -22,7 +22,7 @@ SCRIPTS = [
 
 
 def next_commands(draw: Draw) -> list[Args]:
-    """A few commands that leave no MULTI open and block for a millisecond at most."""
+    """Return a few random commands that leave no MULTI open and block for at most a millisecond."""
     if draw.chance(0.15):
         queued = [args for _ in range(draw.randint(1, 4)) for args in _idea(draw)]
         return [[b"MULTI"], *queued, [b"EXEC"]]
@@ -39,7 +39,10 @@ def _idea(draw: Draw) -> list[Args]:
 
 
 def _special(draw: Draw) -> Args:
-    """What the differential grammar avoids because it depends on time or chance."""
+    """Return a command of a kind that the differential grammar avoids, such as a short expiry.
+
+    The results of these depend on timing or randomness.
+    """
     a, b, c = (b"n:%d" % draw.randrange(20) for _ in range(3))
     number = draw.randrange(3)
     return draw.choice(
