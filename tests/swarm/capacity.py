@@ -1,4 +1,4 @@
-"""Megabytes of data, and a `maxmemory` that they just fit."""
+"""Swarm features that add megabytes of data, and set a `maxmemory` that it only just fits."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HEADROOM_BYTES = 2 << 20  # a third of the large hash
 
 @feature
 def ballast(group: Group, node: Node, random: Random) -> None:
-    """Incompressible data, which takes saves and syncs past their unshrunk thresholds."""
+    """Add incompressible data, so that saves and syncs exceed even their default thresholds."""
     group.await_replication()
     pairs = ((f"ballast:{n}", random.randbytes(VALUE_BYTES)) for n in range(BALLAST_KEYS))
     with group.primary.client(PROGRESS_SECONDS) as client:
@@ -27,7 +27,7 @@ def ballast(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def tight_memory(group: Group, node: Node, random: Random) -> None:
-    """Operations that add no data cause neither eviction nor OOM errors."""
+    """Check that near `maxmemory`, operations that add no data cause no eviction or OOM error."""
     primary, names = group.primary, group.related_keys("large", 6)
     with group.load.suspended():
         ballast(group, primary, random)
@@ -65,7 +65,7 @@ def _move_slots(group: Group, node: Node, random: Random) -> None:
 
 
 def _resize(group: Group, node: Node, random: Random) -> None:
-    """The server may give up for lack of memory."""
+    """Change the shard count. The server may abort the resize for lack of memory."""
     node.configure("shards", node.shard_count % 4 + 1)
     node.await_resize()
     node.settings["shards"] = node.report("SHARDS")["shards"]

@@ -1,4 +1,4 @@
-"""What must hold whenever the servers have had time to recover."""
+"""The invariants that must hold whenever the servers have had time to recover."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.swarm.values import read_tokens
 
 
 def verify(group: Group, load: Load) -> None:
-    """Clients are served, replication advances, and all servers have the right data and indexes."""
+    """Check that clients are served, replication advances, and all data and indexes are correct."""
     load.await_service()
     group.await_replication()
     load.drain()
@@ -26,7 +26,10 @@ def verify(group: Group, load: Load) -> None:
 
 
 def check_contents(group: Group, node: Node, prefix_from: float = math.inf) -> None:
-    """See `Ledger.check`. No write may be in flight."""
+    """Check a server's tracked writes and search indexes. No write may be in flight.
+
+    See `Ledger.check` for `prefix_from`.
+    """
 
     def read(sent: Tokens) -> Tokens:
         found = read_tokens(client, sent)
@@ -43,7 +46,10 @@ def check_contents(group: Group, node: Node, prefix_from: float = math.inf) -> N
 
 
 def _compare_digests(group: Group) -> None:
-    """Equal offsets mean equal data, at the first attempt. The pause stops expiry."""
+    """Check that each replica has the primary's digest as soon as it reaches the same offset.
+
+    The primary's writes are paused meanwhile, which also stops expiry.
+    """
     primary = group.primary
     primary.insist("CLIENT", "PAUSE", 600_000, "WRITE")
     position = primary.position()

@@ -27,22 +27,22 @@ MISSING = re.compile(
 )
 WAIT_MS = 200
 BACKOFF_FACTOR = 4
-"""A workload that backs off pauses for at least so many times its last latency."""
+"""A workload with `backs_off` extends its pause to about this many times its last latency."""
 BACKOFF_SECONDS_MAX = PROGRESS_SECONDS / 3
 
 
 class RefusedError(Exception):
-    """The server declined a request for a reason that the run may have caused."""
+    """A request failed for a legitimate reason, such as an injected fault or a failover."""
 
 
 class Client:
-    """Stays with a server until that disconnects it or sends it away, as real clients do."""
+    """A client that keeps its connection until the server closes it or redirects the client."""
 
     def __init__(self, group: Group, random: Random) -> None:
         self.group, self.random = group, random
         self._connection: RespClient | None = None
         self._disruptions = 0
-        self._entry: Node | None = None  # the server whose primary-port it uses
+        self._entry: Node | None = None  # the server whose primary-port this client uses
 
     def _connect(self) -> RespClient:
         if not self.group.has_relays:
@@ -59,19 +59,22 @@ class Client:
         self._connection = None
 
     def rebalance(self) -> None:
-        """Between requests, sometimes reconnect, so that new replicas get clients to relay."""
+        """Occasionally reconnect, so that new replicas also get clients on their `primary-port`."""
         if self.group.has_relays and self.random.random() < 0.05:
             self.close()
 
     @property
     def was_disrupted(self) -> bool:
-        """Whether there has been a fault or a role change since it connected."""
+        """Whether there has been a fault or a role change since this client connected."""
         if self._entry and "primary-port" not in self._entry.settings:
             return True
         return bool(self._disruptions % 2) or self._disruptions != self.group.disruptions
 
     def send(self, *commands: Command) -> list[bytes]:
-        """The raw replies, errors included. Raises RefusedError after a legitimate disconnect."""
+        """Pipeline commands, and return the raw replies, including errors.
+
+        Raises RefusedError after a disconnect that a fault or role change explains.
+        """
         try:
             if self._connection is None:
                 self._disruptions = self.group.disruptions
@@ -92,13 +95,16 @@ class Client:
         return replies
 
     def call(self, *commands: Command) -> list[bytes]:
-        """Like `send`, for commands that can fail only by being refused."""
+        """Like `send`, but raise RefusedError for an error in REFUSAL, and fail on other errors."""
         replies = self.send(*commands)
         self._raise_errors(commands, replies)
         return replies
 
     def write(self, write: Write, *commands: Command) -> bytes:
-        """Send one atomic write, sometimes with WAIT, and record its outcome."""
+        """Send one atomic write, sometimes followed by WAIT, and record the outcome in `write`.
+
+        Returns the reply to the last of `commands`.
+        """
         replicas = len(self.group.replicas)
         waits = [("WAIT", replicas, WAIT_MS)] if replicas and self.random.random() < 0.5 else []
         replies = self.send(*commands, *waits)
@@ -112,7 +118,7 @@ class Client:
     def _raise_errors(self, commands: Sequence[Command], replies: list[bytes]) -> None:
         errors = re.findall(rb"^-.*", b"".join(replies), re.MULTILINE)
         if self.was_disrupted and any(map(MISSING.match, errors)):
-            # A crash took the document or index. The checks decide whether it was allowed to.
+            # A crash lost the document or index. Later checks decide whether that was allowed.
             self.close()
             raise RefusedError
         assert all(map(REFUSAL.match, errors)), f"{errors} in reply to {str(commands)[:300]}"
@@ -122,13 +128,16 @@ class Client:
 
 @dataclass(frozen=True)
 class Workload:
-    """Each of `clients` threads calls `request` again and again, with a pause between."""
+    """Each of `clients` threads calls `request` in a loop, with a pause between calls.
+
+    If `surges` is true, the pause is skipped during a traffic surge.
+    """
 
     request: Callable[[Client], None]
     clients: int
     pause_seconds: float
     surges: bool
-    backs_off: bool = False  # outside surges, it must not saturate a slow machine
+    backs_off: bool = False  # pause longer after slow requests, to spare a slow machine
 
 
 class Load(contextlib.ExitStack):
@@ -149,7 +158,7 @@ class Load(contextlib.ExitStack):
         self.callback(self._end)
 
     def set(self, active: Collection[str], *, surge: bool = False) -> None:
-        """Run only these workloads. In a surge, they do not pause between requests."""
+        """Run only the workloads in `active`. With `surge`, they skip their pauses if allowed."""
         with self._changed:
             self._active, self._is_surging = active, surge
             self._changed.notify_all()

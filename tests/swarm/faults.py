@@ -16,7 +16,7 @@ STOP_SECONDS = (0.3, 1.0, 2.0, 7.0)  # the last exceeds the health grace period
 
 
 class DataLostError(Exception):
-    """The fault hit the only copy of the data, so the run continues with an empty server."""
+    """A fault destroyed the only copy of the data, so the run continues with an empty server."""
 
 
 def fault(action: Action) -> Action:
@@ -82,9 +82,9 @@ def cut_links(group: Group, node: Node, random: Random) -> None:
 
 
 def _any_process(node: Node, random: Random, *roles: str) -> int:
-    """Of the first role, in random order, that has a process.
+    """Return the PID of a random process that has one of `roles`, waiting for one if necessary.
 
-    There may be none for a moment: with `appendfsync always`, a full disk makes shards exit.
+    There may briefly be none: with `appendfsync always`, a full disk makes shards exit.
     """
     order = random.sample(roles, len(roles))
 
@@ -95,7 +95,11 @@ def _any_process(node: Node, random: Random, *roles: str) -> int:
 
 
 def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | None:
-    """Return the time after which unconfirmed writes may be lost, or None if none may."""
+    """Return the time after which a crash of `node` may lose unconfirmed writes, or None.
+
+    None means that it must lose nothing: it is a replica, or `is_durable` says that it will recover
+    from its AOF.
+    """
     if node is not group.primary:
         return None
     if is_durable:
@@ -107,7 +111,10 @@ def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | Non
 
 
 def _recover(group: Group, node: Node, random: Random, replicated: float | None) -> None:
-    """After a shard crash. A primary that does not call itself damaged stays the primary."""
+    """Recover from a shard crash, failing over only if the primary reports itself damaged.
+
+    `replicated` is the result of `_prepare_crash`.
+    """
     node.await_loaded()
     if node is not group.primary:
         return

@@ -1,6 +1,6 @@
-"""Features that a step uses, or switches on or off. To add one, decorate a function.
+"""Server features that a swarm step uses, or switches on or off. To add one, decorate a function.
 
-It gets the group, the server that the step aims at, and the step's own random generator.
+The function receives the group of servers, the step's target server, and the step's own RNG.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def failover(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def switchover(group: Group, node: Node, random: Random) -> None:
-    """A role change as failover tools make it, with a pause and a transaction."""
+    """Swap roles as failover tools do, with CLIENT PAUSE and then REPLICAOF inside MULTI."""
     if not (isinstance(group, Standalone) and group.replicas):
         failover(group, node, random)
         return
@@ -73,7 +73,7 @@ def pause(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def save(group: Group, node: Node, random: Random) -> None:
-    """A healthy server may put off a save for another background job, but not for traffic."""
+    """Save or rewrite the AOF. Another background job may delay that, but traffic must not."""
     group.await_replication()
     command = random.choice(["BGSAVE", "SAVE", "BGREWRITEAOF"])
 
@@ -127,7 +127,7 @@ def restart_shard(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def eviction(group: Group, node: Node, random: Random) -> None:
-    """Only keys with a TTL are evicted, so the tracked writes have to survive."""
+    """Briefly lower `maxmemory`. Only keys with a TTL are evicted, so tracked writes survive."""
     primary = group.primary
     used = int(primary.fields("memory")["used_memory"])
     primary.configure("maxmemory-policy", f"volatile-{random.choice(['lru', 'lfu', 'ttl'])}")

@@ -18,9 +18,9 @@ Item = dict[str, Any]
 HASH = "item:"  # key prefix
 PREFIXES = {"hashes": HASH, "documents": DOCUMENT}
 DEFINITIONS = "definitions"
-"""The ledger's place for tokens that name a field of an index in PREFIXES."""
+"""The ledger's pseudo-key for tokens that are stored as field names of the indexes in PREFIXES."""
 VERSIONS = "versions"
-"""A list with a token for each replacement of the index `replaced`, which has the last as alias."""
+"""A list key with a token for each re-creation of the index `replaced`. The last is its alias."""
 COLORS, WORDS = ("red", "green", "blue"), ("fox", "owl", "elk", "bee")
 VECTOR = "6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
 SCHEMAS = {
@@ -40,7 +40,7 @@ QUERIES: dict[str, Callable[[Item], bool]] = {
 
 
 def create_indexes(node: Node) -> None:
-    """Only for an empty server. Nothing else creates them, so a lost definition stays lost."""
+    """Create the indexes on an empty server. They are not recreated, so that a loss is detected."""
     for index, schema in SCHEMAS.items():
         node.insist("FT.CREATE", index, *schema.split())
     for command in replacement("original")[1:]:
@@ -56,7 +56,10 @@ def replacement(version: str) -> list[Command]:
 
 
 def store_item(random: Random, key: str, token: str) -> Command:
-    """Random contents with the tag `token`. The vector is (n, 0)."""
+    """Return a command that stores a random hash or JSON item, tagged with `token`, at `key`.
+
+    Its vector is (n, 0), where n is its numeric field.
+    """
     n, body = random.randrange(100), " ".join(random.sample(WORDS, 2))
     item = {"n": n, "color": random.choice(COLORS), "body": body}
     if key.startswith(DOCUMENT):
@@ -86,7 +89,10 @@ def check_indexes(client: RespClient) -> None:
 
 
 def _check_results(client: RespClient, index: str, prefix: str) -> None:
-    """Nothing is being written, but keys may expire between the two readings of the keyspace."""
+    """Compare an index's query results with a scan of the keys that have `prefix`.
+
+    No writes are running, but keys may expire, so the keys are listed before and after the queries.
+    """
     items = _read_items(client, prefix)
     tags = {item["log"][-1] for item in items.values() if item["log"]} | {"none"}
     queries = QUERIES | {f"@log:{{{'|'.join(tags)}}}": lambda item: bool(tags & {*item["log"]})}

@@ -1,7 +1,7 @@
-"""What clients were told about their writes, and whether the data agrees.
+"""Record the outcome that clients saw for each write, and check the data against it.
 
-Every tracked write pushes a unique token into one or more lists, JSON documents, Bloom filters or
-index schemas. Lost, repeated and torn writes therefore all show at the end, whatever came after.
+Every tracked write adds a unique token to one or more lists, JSON documents, Bloom filters or index
+schemas. Later writes never overwrite it, so lost, repeated and torn writes all remain visible.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 Place = tuple[str, ...]
 """The keys in which a token may be. There are several if consumers move it."""
 Tokens = dict[str, list[str]]
-"""By key."""
+"""Maps each key to its tokens."""
 
 
 class Outcome(enum.Enum):
@@ -51,7 +51,7 @@ class Ledger:
         return write
 
     def allow_loss(self, since: float) -> None:
-        """An unplanned failover may lose the unconfirmed writes between then and now."""
+        """Allow an unplanned failover to lose the unconfirmed writes from `since` until now."""
         self._failovers.append((since, time.monotonic()))
 
     def check(
@@ -61,9 +61,14 @@ class Ledger:
         *,
         is_copy: bool = False,
     ) -> None:
-        """`read` maps the tokens sent to those present. Except in a copy, expect those from now on.
+        """Assert that no write was lost, repeated, torn, or applied despite being refused.
 
-        A write answered after `prefix_from` may be missing, if all writes sent later are too.
+        `read` takes the tokens sent to each key, and returns those that are present. A write
+        answered after the time `prefix_from` may be missing, if all writes sent after its reply are
+        missing too.
+
+        Later checks expect exactly the tokens found now, unless `is_copy` says that the server is
+        only a copy, such as a restored backup.
         """
         sent = defaultdict(list)
         for write in self.writes:

@@ -1,4 +1,4 @@
-"""One shardis server that can be inspected, harmed and restarted on the same files."""
+"""One shardis server that can be inspected, crashed and restarted on the same files."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.resp_client import parse
 from tests.support.servers import Server
 
 PROGRESS_SECONDS = 45.0
-"""Less than the minute after which a stalled stream is replaced by a full sync."""
+"""The time limit for waits. It is under a minute, after which a full sync would hide a stall."""
 TITLES = {
     "router": "shardis-server",
     "shard": r"shardis-s\d+",
@@ -45,7 +45,10 @@ def until(
 
 
 class Node(Server):
-    """`settings` are the directives of its next start, after those of a file in its directory."""
+    """A server in the swarm.
+
+    `settings` has the directives for its next start. They override a *.conf file in its directory.
+    """
 
     patience = PROGRESS_SECONDS
 
@@ -85,13 +88,13 @@ class Node(Server):
         self.boot()
 
     def ask(self, *words: str | int) -> Any:
-        """The decoded reply. An error keeps its minus sign."""
+        """Run a command and return its decoded reply. An error is a string starting with "-"."""
         with self.client(self.patience) as client:
             reply = parse(client.pipeline([("READONLY",), words])[1])
         return f"-{plain(reply)}" if reply.kind == "-" else plain(reply)
 
     def insist(self, *words: str | int) -> Any:
-        """Repeat a command until it is accepted."""
+        """Retry a command until its reply is not an error, and return that reply decoded."""
         replies = []
 
         def is_accepted() -> bool:
@@ -125,7 +128,7 @@ class Node(Server):
         return fields["master_replid"], int(fields["master_repl_offset"])
 
     def await_position(self, replid: str, offset: int) -> None:
-        """It may get further, since even a paused primary sends PINGs."""
+        """Wait until this server reaches `offset` or beyond. Even a paused primary sends PINGs."""
 
         def has_arrived() -> bool:
             history, reached = self.position()
@@ -152,7 +155,7 @@ class Node(Server):
         return self.report("SHARDS")["shards"] if count == "auto" else count
 
     def some_shard(self, random: Random) -> int:
-        """With `shards auto`, only the first is certain to remain."""
+        """Return a random shard index, or 0 with `shards auto`, which may remove all the others."""
         return 0 if self.settings["shards"] == "auto" else random.randrange(self.shard_count)
 
     @property
@@ -195,7 +198,7 @@ class Node(Server):
         assert not processes.wait_gone(pids, PROGRESS_SECONDS)
 
     def crash_child(self, pid: int) -> None:
-        """kill -9, and wait until the router has noticed."""
+        """kill -9 a child process, and wait until the router has noticed."""
         with contextlib.suppress(ProcessLookupError):  # an unused replicator exits by itself
             os.kill(pid, signal.SIGKILL)
         until(f"{pid} is replaced", lambda: f"pid={pid}," not in self.ask("INFO", "everything"))

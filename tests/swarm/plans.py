@@ -1,7 +1,7 @@
-"""What a seed stands for: a topology, settings, and a schedule over a subset of the features.
+"""Derive a plan from a seed: a topology, settings, and steps that use a subset of the features.
 
-Every choice has a generator of its own, keyed by name. List a new feature, fault or workload in
-FIRST_SEEDS, so that the seeds which have found bugs keep their plans.
+Every choice has its own RNG, keyed by name. List each new feature, fault or workload in
+FIRST_SEEDS with the lowest seed that may use it, so that seeds which found bugs keep their plans.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ REPLACED_STEPS = {
     2552: (slice(7, 9), []),
     209465: (slice(3, 4), ["policy_split"]),
 }
-"""Gives CI's seeds a newer feature, in place of steps that come after their bug."""
+"""Replaces or removes steps of CI seeds, to cover newer features. Their bugs occur earlier."""
 SETTINGS: dict[str, tuple[Any, ...]] = {
     "shards": (1, 2, 2, 3, 3, 4),
     "io-workers": (1, 2, 2, 3),
@@ -56,7 +56,7 @@ class Step:
     target: str  # "primary", or "replica" if there is one
     traffic: str  # during the action: "steady", "surge" or "lull"
     workloads: tuple[str, ...]
-    is_verified: bool  # otherwise the next step meets the servers while they are still recovering
+    is_verified: bool  # if False, the next step starts while the servers are still recovering
 
     def __str__(self) -> str:
         then = ", then verify" * self.is_verified
@@ -84,7 +84,7 @@ class Plan:
         self.has_eager_policy = self.settings["shards"] == "auto" and any(
             step.action == "policy_split" for step in self.steps
         )
-        # Whatever has happened, the busy server can still save, and has lost nothing.
+        # Finally, check that the server can still save under load, and has lost nothing.
         self.steps.append(Step("save", "primary", "surge", tuple(self.workloads), is_verified=True))
 
     def random(self, *names: object) -> Random:
@@ -95,7 +95,7 @@ class Plan:
         return is_known and self.random(*names).random() < probability
 
     def _add_setup(self) -> None:
-        """The server starts alone, and gets its replicas and perhaps its AOF under load."""
+        """Add the initial steps, which give the single server replicas and an AOF under load."""
         random = self.random("setup")
         actions = ["replicas"] * random.choice([0, 1, 1, 1, 2])
         if self.settings["appendonly"] == "no" and random.random() < 0.5:
@@ -111,7 +111,7 @@ class Plan:
             _, action = max((self.random(number, name).random(), name) for name in subset)
             step = self._step(action)
             if action in FAULTS and self._has(0.35, "evacuate", number):
-                # Operators move away from a server that has just misbehaved.
+                # Operators often fail over right after a server has misbehaved.
                 self.steps += [replace(step, is_verified=False)]
                 step = replace(self._step("failover"), is_verified=True)
             self.steps.append(step)

@@ -27,7 +27,11 @@ tokens: set[bytes] = set()
 
 @contextlib.contextmanager
 def library_client(client: Client) -> Iterator[redis.Redis]:
-    """A connection to the primary. A fault or role change meanwhile excuses any result."""
+    """Yield a redis-py connection to the primary.
+
+    Error replies become RefusedError. So do failed assertions and disconnects, if there was a fault
+    or role change during the block.
+    """
     group = client.group
     disruptions = group.disruptions
     options = {"socket_timeout": PROGRESS_SECONDS, "retry": Retry(NoBackoff(), 0)}
@@ -79,6 +83,9 @@ def unique_ids(client: Client) -> None:
 
 @workload(pause_seconds=1.5, backs_off=True)
 def slow_scripts(client: Client) -> None:
-    """Holds up one shard, while cross-shard reads pin the time of the commands that wait for it."""
+    """Stall a shard with a slow script, then send a cross-shard read.
+
+    The read fixes the time that is seen by the commands that wait for it.
+    """
     keys = some_keys(client, "id", 3)
     client.call(("EVAL", contenders.SPIN, 1, keys[0], 100), ("MGET", *keys))

@@ -1,4 +1,4 @@
-"""`shards auto`: splits and merges under load, followed by replicas and backups, or interrupted."""
+"""Swarm steps for `shards auto`: splits and merges under load, with replicas, backups or faults."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def reshape_with_follower(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def policy_split(group: Group, node: Node, random: Random) -> None:
-    """The policy itself samples the traffic and splits, once requests have one key each."""
+    """Merge to one shard, then send single-key traffic until the policy splits it by itself."""
     primary = group.primary
     if EAGER_POLICY not in primary.knobs or primary.report("SHARDS")["shape"]["max"] == 1:
         reshape(group, node, random)
@@ -54,7 +54,7 @@ def policy_split(group: Group, node: Node, random: Random) -> None:
 
 @fault
 def interrupted_reshape(group: Group, node: Node, random: Random) -> None:
-    """With the AOF nothing may be lost, and the server finishes the resize by itself."""
+    """Inject a fault during a resize. The AOF must prevent any loss, and the resize must resume."""
     primary = group.primary
     if not primary.has_aof:
         aof(group, primary, random)
@@ -68,9 +68,12 @@ def interrupted_reshape(group: Group, node: Node, random: Random) -> None:
 
 
 def _prepare(group: Group, random: Random) -> int:
-    """Turn the policy on everywhere, and choose another count. Two CPUs allow a replica four."""
+    """Enable `shards auto` on all servers, and return a new shard count for the primary.
+
+    The count is at most four, which a replica can follow even with only two CPUs.
+    """
     group.await_replication()
-    with group.load.suspended("maintenance"):  # a slot move in flight would turn it off again
+    with group.load.suspended("maintenance"):  # a manual slot move would turn it off again
         for member in (group.primary, *group.replicas):
             member.configure("shards", "auto")
     _await_shape(group)
@@ -83,7 +86,7 @@ def _force(node: Node, count: int) -> bool:
 
 
 def _begin(node: Node, count: int) -> bool:
-    """The resize goes on without its client."""
+    """Request a resize and disconnect, which does not stop it. Return whether it has started."""
 
     def is_begun() -> bool:
         return node.report("SHARDS")["shape"]["target"] == count

@@ -90,7 +90,10 @@ def _take_step(plan: Plan, number: int, step: Step, group: Group, load: Load) ->
 
 @contextlib.contextmanager
 def _traffic(step: Step, load: Load) -> Iterator[None]:
-    """Some bugs need a server that is never idle, and others one whose clients are all silent."""
+    """Apply the step's traffic pattern during the block: a lull, a surge or steady load.
+
+    Some bugs need a server that is never idle, and others one whose clients are all silent.
+    """
     if step.traffic == "lull":
         load.drain()
         yield

@@ -26,7 +26,7 @@ DATA_FILE = re.compile(r"\.(aof|rdb|manifest|slots)\b")
 
 @fault
 def power_failure(group: Group, node: Node, random: Random) -> None:
-    """Several in a row, since each start must also survive the next failure."""
+    """Cut the power up to three times, since the recovered state must survive another failure."""
     for _ in range(random.randint(1, 3)):
         group.load.begin_surge()
         time.sleep(0.3)
@@ -74,7 +74,11 @@ def _delay_syncs(node: Node, random: Random, delay: float, seconds: float) -> No
 
 @feature
 def copied_directory(group: Group, node: Node, random: Random) -> None:
-    """Each file is from another moment. The server may refuse such a copy, but must say why."""
+    """Copy the live data directory file by file, and start a server on the copy.
+
+    The files are from different moments, so the server may refuse them, but it must name the bad
+    file.
+    """
     durable, pause = _persist(group, random), random.choice([0, 0.02, 0.2])
     with _scratch_server(group, random) as scratch:
         copy_live(group.primary.data, scratch.data, lambda _: time.sleep(pause), random)
@@ -92,7 +96,10 @@ def copied_directory(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def backup(group: Group, node: Node, random: Random) -> None:
-    """Restore a backup, or start on it directly. Emptying that server must not harm the source."""
+    """Back up, then start a server on the restored backup or directly on its folder.
+
+    Flushing that server must not affect the primary's files.
+    """
     primary = group.primary
     if not primary.has_aof:
         aof(group, primary, random)
@@ -128,7 +135,7 @@ def continuous_backup(group: Group, node: Node, random: Random) -> None:
 
 @contextlib.contextmanager
 def restored_from_follower(group: Group, random: Random) -> Iterator[None]:
-    """Follow the primary under load, and restore a second that comes after the block."""
+    """Run a continuous backup during the block, then restore to a later time and check the data."""
     group.await_replication()
     with _scratch_server(group, random) as scratch:
         folder = scratch.directory / "archive"
@@ -171,7 +178,7 @@ def _persist(group: Group, random: Random) -> float:
 
 @contextlib.contextmanager
 def _scratch_server(group: Group, random: Random) -> Iterator[Node]:
-    """A standalone server that is not started yet. It may have to reshard what it loads."""
+    """Yield a standalone server, not yet started. Its shard count may differ from the primary's."""
     source = group.primary.settings
     shards = random.choice([source["shards"], random.randint(1, 3)])
     settings = {"shards": shards, "io-workers": 1, "appendonly": source["appendonly"], "save": ""}

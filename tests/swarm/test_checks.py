@@ -47,7 +47,7 @@ def test_lost_writes_and_wrong_indexes_are_noticed() -> None:
     [("a", ""), ("ab", ""), ("ac", ""), ("abcd", ""), ("", "lost: a"), ("abd", "gap .*: c")],
 )
 def test_only_a_prefix_of_the_history_may_survive(present, problem):
-    """a is durable, b and c are concurrent, and d follows them."""
+    """Write a is durable, writes b and c are concurrent, and write d follows them."""
     ledger = Ledger()
     for token, sent, answered in (("a", 0, 1), ("b", 2, 4), ("c", 3, 5), ("d", 6, 7)):
         ledger.writes.append(Write(token, (("key",),), Outcome.ACKNOWLEDGED, sent, answered))

@@ -1,8 +1,8 @@
-"""A primary, a replica and three sentinels carry BullMQ through each fault, with no operator.
+"""A primary, a replica and three sentinels keep BullMQ running through each fault, unattended.
 
 The servers start from the config file that `make serve` uses. Once the fault begins, the test sends
-only commands that read. It ends a fault as the machine would: the process continues, the disk has
-space again, or a service manager restarts the server.
+only read commands. It ends a fault as the machine would: the process continues, the disk has space
+again, or a service manager restarts the server.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.swarm.nodes import Node, until
 
 pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
 Fault = Callable[[Node], contextlib.AbstractContextManager[None]]
-JOBS = 20  # that show progress
+JOBS = 20  # this many more jobs count as progress
 
 
 def stop(role: str, node: Node) -> contextlib.AbstractContextManager[None]:

@@ -26,7 +26,7 @@ from tests.swarm.plans import Plan
 from tests.swarm.runs import run
 from tests.swarm.workloads import WORKLOADS
 
-# Each has found a bug. After a change to what seeds mean, check that they still would.
+# Seeds and the bugs that they found. After a change to plans.py, check that they still find them.
 CI_SEEDS = {
     67: "an earlier script stalls the first replica's stream",
     177: "multi-key reads starve saves",

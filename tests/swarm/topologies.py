@@ -18,7 +18,7 @@ from tests.swarm.nodes import Node, until
 if TYPE_CHECKING:
     from tests.swarm.clients import Load
 
-FAILOVER_SECONDS = 5  # after which a manual cluster failover is abandoned
+FAILOVER_SECONDS = 5  # the server abandons a manual cluster failover after this long
 
 
 class Group(contextlib.ExitStack):
@@ -43,7 +43,7 @@ class Group(contextlib.ExitStack):
         self.primary = self._launch()
 
     def _launch(self) -> Node:
-        """The first server has the planned shape, and the others a random one."""
+        """Start a server. All but the first get random shard and worker counts."""
         shape = {"shards": self._random.randint(1, 3), "io-workers": self._random.randint(1, 2)}
         settings = self._settings | (shape if self.nodes else {})
         if self.has_relays:
@@ -74,7 +74,10 @@ class Group(contextlib.ExitStack):
         self.replicas = tuple(one for one in self.replicas if one is not node)
 
     def await_replication(self) -> float:
-        """Wait until a new write reaches all replicas. They have all writes before the result."""
+        """Wait until a new write reaches all replicas, and return the time just before it was sent.
+
+        The replicas then have all writes that were acknowledged before that time.
+        """
         began, marker = time.monotonic(), str(next(self._markers))
         self.primary.insist("SET", "marker", marker)
         for node in self.replicas:
@@ -91,7 +94,7 @@ class Group(contextlib.ExitStack):
             self.follow(replica)
 
     def related_keys(self, name: str, count: int) -> list[str]:
-        """Keys that one command may use together."""
+        """Return `count` keys with the prefix `name` that one command may use together."""
         raise NotImplementedError
 
     def join(self, node: Node) -> None:
@@ -99,11 +102,11 @@ class Group(contextlib.ExitStack):
         raise NotImplementedError
 
     def follow(self, node: Node) -> None:
-        """Point a member, which may be down, at the primary."""
+        """Make a server of this group, which may be down, a replica of the current primary."""
         raise NotImplementedError
 
     def fail_over(self, node: Node) -> None:
-        """Swap roles in the way that loses no acknowledged write."""
+        """Promote the replica `node` by a coordinated failover, losing no acknowledged write."""
         raise NotImplementedError
 
     def take_over(self, node: Node) -> None:
@@ -138,7 +141,7 @@ class Standalone(Group):
 
 
 class Cluster(Group):
-    """One primary has all slots. It cannot be outvoted, so only the test changes roles."""
+    """A cluster with one primary. Automatic failover is off, so only the test changes roles."""
 
     def start(self) -> None:
         self._settings = self._settings | {
@@ -161,7 +164,7 @@ class Cluster(Group):
         self._await_recognition(node)
 
     def _await_recognition(self, node: Node) -> None:
-        """Nodes ignore the failover requests of one that they do not know as a replica."""
+        """Wait until the primary knows `node` as a replica, which CLUSTER FAILOVER requires."""
         ours, theirs = (one.insist("CLUSTER", "MYID") for one in (node, self.primary))
         until(
             f"{node.name} is known as a replica",

@@ -19,7 +19,7 @@ def new_document(*tokens: str, is_large: bool = False) -> str:
 
 
 def document_edits(key: str, token: str) -> list[Command]:
-    """Each adds the token once."""
+    """Return alternative commands, each of which adds `token` once to the document at `key`."""
     return [
         ("JSON.ARRAPPEND", key, "$.log", f'"{token}"'),
         ("JSON.ARRINSERT", key, ".log", 0, f'"{token}"'),
@@ -30,12 +30,15 @@ def document_edits(key: str, token: str) -> list[Command]:
 
 
 def filter_items(token: str) -> list[str]:
-    """A token is present if all its items are, which makes false positives negligible."""
+    """Return the Bloom filter items for a token. Using three makes false positives negligible."""
     return [f"{token}:{number}" for number in range(3)]
 
 
 def read_tokens(client: RespClient, tokens: dict[str, list[str]]) -> dict[str, list[str]]:
-    """The tokens in each key. A filter can only be asked for those that were sent to it."""
+    """Return the tokens present in each key, given the `tokens` that were sent to each.
+
+    A Bloom filter cannot be listed, so it is only probed for the tokens sent to it.
+    """
     replies = read(client, [_query(key, sent) for key, sent in tokens.items()])
     return {
         key: _tokens(key, sent, reply)
@@ -44,7 +47,7 @@ def read_tokens(client: RespClient, tokens: dict[str, list[str]]) -> dict[str, l
 
 
 def read(client: RespClient, commands: list[Command]) -> list[Any]:
-    """The decoded replies, of which none may be an error."""
+    """Pipeline commands, assert that none fails, and return the decoded replies."""
     replies = client.pipeline(commands)
     for command, reply in zip(commands, replies, strict=True):
         assert not reply.startswith(b"-"), f"{reply} in reply to {str(command)[:300]}"

@@ -1,4 +1,4 @@
-"""What the clients do. To add a workload, decorate a function that makes one request."""
+"""The swarm's client workloads. To add one, decorate a function that makes one request."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def transactions(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def scripts(client: Client) -> None:
-    """An undeclared key or a keyspace command makes the server roll back the writes and rerun."""
+    """Push from a script. An undeclared key or DBSIZE makes the server roll back and rerun it."""
     *declared, other = some_keys(client, "script", 3)
     ending, keys = client.random.choice(
         [
@@ -88,7 +88,7 @@ def queue(client: Client) -> None:
 
 @workload(pause_seconds=0.04)
 def short_ttls(client: Client) -> None:
-    """Keys expire all the time. One that is created again afterwards has to stay."""
+    """Keep keys expiring. A key that is recreated without a TTL after it expired must survive."""
     random = client.random
     key, ttl_ms = f"ttl:{random.randrange(300)}", random.choice([20, random.randrange(1, 6000)])
     names = (f"lease:{number}" for number in random.sample(range(3000), 8))
@@ -104,7 +104,7 @@ def short_ttls(client: Client) -> None:
 
 @workload(pause_seconds=0.1, surges=False)
 def cache(client: Client) -> None:
-    """The only large values. They have a TTL, so that they can be evicted."""
+    """Write strings of up to 100 KB. They have a TTL, so that they can be evicted."""
     value = client.random.randbytes(client.random.choice([50, 5000, 50_000])).hex()
     client.call(("SET", f"cache:{client.random.randrange(60)}", value, "EX", 600))
 
@@ -120,7 +120,7 @@ def multi_key_reads(client: Client) -> None:
 
 @workload(pause_seconds=0.15)
 def random_commands(client: Client) -> None:
-    """All data types. Only the digests check the results."""
+    """Send random commands for all data types. Only the replicas' digests check the results."""
     commands = next_commands(Draw(client.random.random()))
     if not AFFECT_OTHER_CLIENTS & {word.upper() for command in commands for word in command}:
         client.send(*commands)
@@ -132,7 +132,7 @@ def random_commands(client: Client) -> None:
 
 @workload(pause_seconds=0.06)
 def json_writes(client: Client) -> None:
-    """The first of each group of related documents is large."""
+    """Add tokens to JSON documents. The first of each group of related documents is large."""
     random, ledger = client.random, client.group.ledger
     related = client.group.related_keys(f"{DOCUMENT}{random.randrange(2)}", 4)
     *keys, other = random.sample(related, 3)
@@ -160,7 +160,10 @@ def json_writes(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def bloom_additions(client: Client) -> None:
-    """The first of each group of related filters is large. The others keep adding layers."""
+    """Add tokens to Bloom filters.
+
+    The first of each group of related filters is large. The others keep adding layers.
+    """
     random = client.random
     related = client.group.related_keys(f"{FILTER}{random.randrange(2)}", 4)
     *keys, other = random.sample(related, 3)
@@ -188,7 +191,7 @@ def bloom_additions(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def searches(client: Client) -> None:
-    """Indexed keys change, expire and disappear. A query finds the write just before it."""
+    """Change, expire and delete indexed keys, and check that a query sees the preceding write."""
     random = client.random
     if random.random() < 0.08:
         _change_definition(client)
@@ -230,17 +233,17 @@ def _change_definition(client: Client) -> None:
 
 @workload(pause_seconds=1.0, surges=False)
 def maintenance(client: Client) -> None:
-    """Background jobs for the faults to interrupt. The server may decline them."""
+    """Start background jobs for the faults to interrupt. The server may refuse them."""
     first = client.random.randrange(14_000)
     move = "SHARDIS", "MOVE", client.random.randrange(3), f"{first}-{first + 2000}"
     command = client.random.choice([("BGSAVE",), ("BGREWRITEAOF",), move])
-    if command != move or client.group.primary.settings["shards"] != "auto":  # it would end that
+    if command != move or client.group.primary.settings["shards"] != "auto":  # a move ends auto
         client.send(command)
 
 
 @workload(clients=8, pause_seconds=0.4)
 def multi_key_writes(client: Client) -> None:
-    """Keeps cross-shard transactions in flight. No reader may see half of one."""
+    """Keep cross-shard MSETs in flight, and check that MGET never sees half of one."""
     random = client.random
     keys = client.group.related_keys(f"pair{random.randrange(20)}", 3)
     if random.random() < 0.8:
@@ -253,6 +256,9 @@ def multi_key_writes(client: Client) -> None:
 
 @workload(clients=8, pause_seconds=2.0, backs_off=True)
 def slow_reads(client: Client) -> None:
-    """One shard falls many messages behind. Without the padding, a worker would send only one."""
+    """Make one shard fall many messages behind, with slow LCS commands.
+
+    The padding makes a worker send each request at once, instead of batching them into one message.
+    """
     padding = "LPOS", "{slow}padding", "x" * 9000
     client.call(("SET", "slow", "ab" * 1200, "NX"), ("LCS", "slow", "slow", "LEN"), padding)
