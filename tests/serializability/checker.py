@@ -1,24 +1,30 @@
-"""Whether a history of list appends and reads is strictly serializable, and if not, why.
+"""Check whether a history of list appends and reads is strictly serializable, and if not, why.
 
-A list tells in which order its elements were appended, so the longest read of a key is the order of
-its versions, and every other read has to be a prefix of it. From these follow the edges of a graph
-of transactions (Adya's dependencies):
+A list shows the order in which its elements were appended. The longest read of a key therefore
+gives its version order, and every other read must be a prefix of it. This determines the edges
+A -> B of a graph of transactions (Adya's dependencies):
 
-    ww  who wrote the next version
-    wr  who read what was written
-    rw  who wrote what a reader did not see yet
-    rt  who began when the other had been answered, or was pipelined behind it
+    ww  B wrote the version after A's
+    wr  B read the version that A wrote
+    rw  B wrote the version after the one that A read
+    rt  B began after A got its reply, or was pipelined behind A
 
-A history is strictly serializable when this graph has no cycle. `rt` would be quadratic; so each
-end of a transaction is a node of its own, these are chained by their time, and a transaction hangs
-on the last end before its start. All is O(n log n) in operations and in elements read, as long as
-nothing is wrong.
+A history is strictly serializable if this graph has no cycle. To avoid a quadratic number of rt
+edges, each transaction's end is a separate node. These nodes are chained in time order, and each
+transaction gets an edge from the last end before its start. For a correct history, the check is
+O(n log n) in the operations and the elements read.
 
-The names are Adya's and those of "Elle" (Kingsbury, Alvaro, 2020): G0 is a cycle of ww edges, G1a
-a read of what was aborted, G1b one of a state inside a transaction, G1c a cycle of ww and wr,
-G-single one with a single rw (lost updates, read skew), G2 one with more (write skew). `-realtime`
-is added when the cycle needs an rt edge: some order of the transactions explains it all, but not
-the order in which clients saw them happen.
+The anomaly names come from Adya and "Elle" (Kingsbury and Alvaro, 2020):
+
+    G0        a cycle of ww edges
+    G1a       a read of an aborted write
+    G1b       a read of a transaction's intermediate state
+    G1c       a cycle of ww and wr edges
+    G-single  a cycle with one rw edge (lost update, read skew)
+    G2        a cycle with several rw edges (write skew)
+
+`-realtime` is appended if the cycle needs an rt edge: a serial order may exist, but it contradicts
+the order that the clients observed.
 """
 
 from __future__ import annotations
@@ -34,13 +40,13 @@ from tests.serializability.history import Append, Outcome, Transaction
 
 WW, WR, RW, RT = range(4)
 KINDS = ("ww", "wr", "rw", "rt")
-CYCLES_MAX = 10  # told of a history; there may be as many as transactions
-SEARCHES_MAX = 200  # for a cycle with a single rw edge, in one component
+CYCLES_MAX = 10  # reported per history, which may have as many cycles as transactions
+SEARCHES_MAX = 200  # path searches for a G-single cycle in one component
 
 
 @dataclass(frozen=True, slots=True)
 class Anomaly:
-    """One thing that no strictly serializable server does."""
+    """A violation of strict serializability."""
 
     kind: str
     text: str
@@ -50,7 +56,7 @@ class Anomaly:
 
 
 def check(history: Sequence[Transaction]) -> list[Anomaly]:
-    """All that is wrong with a history, the worst first; of cycles at most CYCLES_MAX."""
+    """Return a history's anomalies. Cycles come last, and at most CYCLES_MAX are reported."""
     return _Check(history).run()
 
 
@@ -64,7 +70,7 @@ class _Check:
         self.reads: dict[str, list[tuple[int, tuple[int, ...]]]] = defaultdict(list)
         self.versions: dict[str, tuple[int, ...]] = {}
         self.end = [transaction.end for transaction in history]
-        # The first n nodes are the transactions, the others the ends. to << 2 | kind
+        # Each node's edges, as target << 2 | kind. The transactions come first, then their ends.
         self.edges: list[list[int]] = []
 
     def run(self) -> list[Anomaly]:
@@ -93,7 +99,7 @@ class _Check:
     # --- One transaction --------------------------------------------------------------------
 
     def _look_inside(self, number: int, transaction: Transaction) -> None:
-        """Each read must fit to what the same transaction did and read before."""
+        """Check a transaction's reads against its own earlier operations, and record them."""
         own: dict[str, list[int]] = defaultdict(list)
         known: dict[str, tuple[int, ...]] = {}
         for operation in transaction.operations:
@@ -151,16 +157,20 @@ class _Check:
                 previous = writer
 
     def _find_lost(self) -> set[tuple[str, int]]:
-        """Appends that happened, and are not where they must be seen. Narrows the ends, too."""
+        """Return the (key, value) of each append that took effect but appears in no read.
+
+        Reports an anomaly if a later read should have seen it. Also narrows `end` for transactions
+        with an unknown outcome whose writes were read.
+        """
         seen: set[tuple[str, int]] = set()
         observed: set[int] = set()
         for key, versions in self.versions.items():
             for value in versions:
                 seen.add((key, value))
                 observed.add(self.writer.get((key, value), -1))
-        # Who has been observed has happened by the end of its first observer.
+        # A transaction with an unknown outcome took effect by the end of the first read to see it.
         for key, reads in self.reads.items():
-            first: dict[int, float] = {}  # length -> the earliest end of a read so long
+            first: dict[int, float] = {}  # length -> the earliest end of a read of that length
             for number, values in reads:
                 length = len(values)
                 first[length] = min(first.get(length, math.inf), self.end[number])
@@ -209,7 +219,7 @@ class _Check:
                     self._connect(writer, number, WR)
                 if length < len(writers) and (writer := writers[length]) is not None:
                     self._connect(number, writer, RW)
-        # What no read has shown came after all that was shown.
+        # An append that no read saw comes after all the versions that were read.
         for key, value in unseen:
             number = self.writer[key, value]
             last = last_writers.get(key)
@@ -248,7 +258,10 @@ class _Check:
             self._tell(kind, cycle)
 
     def _targets(self, kinds: int, among: set[int] | None = None) -> Callable[[int], list[int]]:
-        """The neighbours of a node over edges of these kinds, a bit each."""
+        """Return a function that lists a node's successors along edges in the bit mask `kinds`.
+
+        If `among` is given, only successors in that set are listed.
+        """
 
         def targets(node: int) -> list[int]:
             return [
@@ -260,7 +273,7 @@ class _Check:
         return targets
 
     def _worst_cycle(self, component: list[int]) -> tuple[str, list[int]]:
-        """The cycle with the fewest kinds of edges, and what it is called."""
+        """Return the anomaly name and nodes of the cycle that needs the fewest kinds of edges."""
         among = set(component)
         for suffix, more in (("", 0), ("-realtime", 1 << RT)):
             for name, kinds in (("G0", 1 << WW), ("G1c", 1 << WW | 1 << WR)):
@@ -285,7 +298,7 @@ class _Check:
 
     @staticmethod
     def _cycle(nodes: Iterable[int], targets: Callable[[int], list[int]]) -> list[int]:
-        """A short cycle, or nothing."""
+        """Return the nodes of a short cycle, or an empty list if there is no cycle."""
         for component in components(nodes, targets):
             start = component[0]
             paths = (shortest_path(after, start, targets) for after in targets(start))
@@ -309,9 +322,9 @@ class _Check:
 
 
 def components(nodes: Iterable[int], targets: Callable[[int], list[int]]) -> Iterator[list[int]]:
-    """The strongly connected components of more than one node. O(nodes + edges).
+    """Yield the strongly connected components of more than one node. O(nodes + edges).
 
-    Tarjan's algorithm, with a stack of its own instead of recursion.
+    This is Tarjan's algorithm, with an explicit stack instead of recursion.
     """
     index: dict[int, int] = {}
     low: dict[int, int] = {}
@@ -350,7 +363,7 @@ def components(nodes: Iterable[int], targets: Callable[[int], list[int]]) -> Ite
 
 
 def shortest_path(start: int, goal: int, targets: Callable[[int], list[int]]) -> list[int]:
-    """The nodes from start to goal, both included; empty when there is no way."""
+    """Return a shortest path including `start` and `goal`, or an empty list if there is none."""
     came_from = {start: start}
     queue = deque([start])
     while queue:

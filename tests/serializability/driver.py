@@ -1,13 +1,14 @@
-"""Many clients in one thread, each a generator that yields what it sends and is sent the replies.
+"""Run many clients in one thread. Each is a generator that yields commands and receives replies.
 
     def client(number: int) -> Client:
         replies = yield [("MULTI",), ("INCR", "a"), ("EXEC",)]
 
-All that a client yields is sent in one write, and its replies are handed over together. With `Wait`
-a client lets time pass. When its connection ends, ConnectionLost is raised in the generator at the
-`yield`, and the next thing it yields goes over a new connection. So the requests of different
-clients overlap at the server as those of different programs do, while each of their times is taken
-by one clock: before the first byte is sent, and after the last one has come.
+The commands of one `yield` are sent in one write, and their replies are returned together. A client
+sleeps by yielding `Wait`. If its connection closes, ConnectionLost is raised at the `yield`, and
+its next commands use a new connection.
+
+The requests of different clients overlap at the server as if they came from separate programs. Yet
+all clients share one clock, which they read before sending and after the last reply has arrived.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from dataclasses import dataclass, field
 from tests.support.resp_client import ReplySplitter, encode
 
 Call = tuple[bytes | str | int, ...]
-REPLY_SECONDS = 60.0  # who is not answered for so long would not be for ever
+REPLY_SECONDS = 60.0  # a reply that takes longer is assumed never to arrive
 RECEIVE_BYTES = 1 << 16
 
 
 class ConnectionLost(Exception):
-    """The connection ended before all replies had come; `replies` are those that did."""
+    """The connection closed before all replies arrived. `replies` has the ones that did."""
 
     def __init__(self, replies: Sequence[bytes]) -> None:
         super().__init__(f"the connection ended after {len(replies)} replies")
@@ -37,7 +38,7 @@ class ConnectionLost(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Let so much time pass."""
+    """A client yields this to sleep for `seconds`."""
 
     seconds: float
 
@@ -56,9 +57,9 @@ class _Connection:
 
 
 class Driver:
-    """Runs clients against a server until all have ended.
+    """Runs clients against a server until all have finished.
 
-    `drive` raises what a client raises, and TimeoutError when one is not answered.
+    `drive` propagates a client's exceptions, and raises TimeoutError if a reply does not arrive.
     """
 
     def __init__(self, port: int) -> None:
@@ -69,7 +70,7 @@ class Driver:
         self._ticket = 0
 
     def drive(self, clients: Iterable[Client], each: Callable[[], None] = lambda: None) -> None:
-        """Run them all; `each` is called now and then, some times in a second at least."""
+        """Run the clients to completion, calling `each` at least several times per second."""
         connections = [_Connection(client) for client in clients]
         self._running = len(connections)
         try:
@@ -99,7 +100,7 @@ class Driver:
                 raise TimeoutError(f"{key.data.expected} replies have not come")
 
     def _advance(self, connection: _Connection, replies: list[bytes] | None) -> None:
-        """Hand a client its replies, and send what it wants next. None begins it."""
+        """Resume a client with `replies`, or start it if that is None, and send what it yields."""
         try:
             sends = next(connection.client) if replies is None else connection.client.send(replies)
             self._begin(connection, sends)
@@ -129,7 +130,7 @@ class Driver:
         except BlockingIOError:
             sent = 0
         except OSError:
-            return  # reading tells
+            return  # the next read detects the disconnect
         connection.unsent = connection.unsent[sent:]
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if connection.unsent else 0)
         if self._selector.get_key(connection.socket).events != events:
@@ -160,7 +161,7 @@ class Driver:
         awaited = connection.expected
         self._disconnect(connection)
         if not awaited:
-            return  # it waits for its time, and will connect anew
+            return  # the client is sleeping, and will reconnect when it next sends
         try:
             self._begin(connection, connection.client.throw(ConnectionLost(replies)))
         except StopIteration:

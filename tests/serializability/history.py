@@ -1,4 +1,4 @@
-"""What clients did and were answered: the transactions that a checker looks at."""
+"""The record of what clients sent and received, which the checker takes as input."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 
 class Outcome(enum.Enum):
-    """What the client knows of its transaction."""
+    """A transaction's outcome, as far as its client knows."""
 
     COMMITTED = "committed"
-    ABORTED = "aborted"  # the server said that nothing of it happened
-    UNKNOWN = "unknown"  # the connection ended before the answer
+    ABORTED = "aborted"  # the server replied that none of it was executed
+    UNKNOWN = "unknown"  # the connection closed before the reply
 
 
 class Append(NamedTuple):
@@ -27,7 +27,7 @@ class Append(NamedTuple):
 
 
 class Read(NamedTuple):
-    """A whole list as it was read."""
+    """A read of a whole list, with the values that it returned."""
 
     key: str
     values: tuple[int, ...]

@@ -1,14 +1,14 @@
-"""Whether reads and writes of one register are linearizable, when each write has its own value.
+"""Check whether a register's reads and writes are linearizable. Written values must be unique.
 
-Gibbons and Korach ("Testing shared memories", 1997): the operations of one value, its write and the
-reads that found it, must all lie beside each other in the order. The value must be there from the
-first answer to one of them (the earliest end) to the last time that one began (the latest start).
-Is the first before the second, nothing else fits in between, a *forward* zone; else they may all
-happen at one moment of the *backward* zone. So the register is linearizable if and only if no
-value is read before it is written, no two forward zones overlap, and no backward zone lies within a
-forward one. O(n log n).
+This follows Gibbons and Korach ("Testing shared memories", 1997). A value's write and the reads
+that returned it must be adjacent in the serial order. Take the earliest end and the latest start of
+these operations. If that end comes first, the register must hold the value for the whole interval
+between them, a *forward* zone. Otherwise the operations can all take effect at one instant in that
+interval, a *backward* zone. The register is linearizable if and only if no value is read before it
+is written, no two forward zones overlap, and no backward zone lies within a forward one.
+O(n log n).
 
-What stands for a register here may be several keys that are only ever written together.
+A register may consist of several keys that are always written together.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 
 class Access(NamedTuple):
-    """A write of a value, or a read that found it; in seconds. Unanswered: the end is infinity."""
+    """A write or read of `value`. Times are in seconds, and `end` is infinite without a reply."""
 
     start: float
     end: float
@@ -37,10 +37,10 @@ class _Zone(NamedTuple):
 
 
 def violations(accesses: Sequence[Access]) -> list[str]:
-    """What shows that the register is not linearizable; nothing when it is.
+    """Return a description of each linearizability violation.
 
-    A read without a write is one of the state before all; that state is written at minus infinity.
-    A write without an answer that nobody has read may not have happened, and is left out.
+    A value that is read but never written counts as the initial state, written at minus infinity. A
+    write that got no reply and was never read may not have happened, so it is ignored.
     """
     of_value: dict[Hashable, list[Access]] = defaultdict(list)
     for access in accesses:

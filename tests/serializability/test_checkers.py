@@ -1,4 +1,4 @@
-"""The checkers find each kind of anomaly, and none where there is none."""
+"""The checkers find each kind of anomaly, and report none in correct histories."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def done(
 
 
 def at_once(*operations: Operation, outcome: Outcome = Outcome.COMMITTED) -> Transaction:
-    """A transaction beside all others, so that only data tells of an order."""
+    """Return a transaction that overlaps all others made here, so only data can order them."""
     return done(0.0, 100.0, *operations, outcome=outcome)
 
 
@@ -51,7 +51,7 @@ def test_nothing_is_wrong_with_a_good_history() -> None:
 
 
 def test_g0_is_found() -> None:
-    """Two transactions, each before the other."""
+    """Two transactions write x in one order and y in the opposite order."""
     found = kinds(
         at_once(Append("x", 1), Append("y", 1)),
         at_once(Append("x", 2), Append("y", 2)),
@@ -73,7 +73,7 @@ def test_g1b_is_found() -> None:
 
 
 def test_g1c_is_found() -> None:
-    """Each sees what the other wrote."""
+    """Each of two transactions reads the other's write."""
     found = kinds(
         at_once(Append("x", 1), Read("y", (1,))),
         at_once(Append("y", 1), Read("x", (1,))),
@@ -83,7 +83,7 @@ def test_g1c_is_found() -> None:
 
 
 def test_a_lost_update_is_found() -> None:
-    """Both read the same state, and wrote by it."""
+    """Two transactions read the same version of x, and both append to it."""
     found = kinds(
         at_once(Read("x", ()), Append("x", 1)),
         at_once(Read("x", ()), Append("x", 2)),
@@ -93,7 +93,7 @@ def test_a_lost_update_is_found() -> None:
 
 
 def test_read_skew_is_found() -> None:
-    """One half of a transaction is seen: this is what a torn MSET looks like."""
+    """A reader sees only one of a transaction's two writes, as with a torn MSET."""
     found = kinds(
         at_once(Append("x", 1), Append("y", 1)),
         at_once(Read("x", (1,)), Read("y", ())),
@@ -112,7 +112,7 @@ def test_write_skew_is_found() -> None:
 
 
 def test_two_readers_who_disagree_are_found() -> None:
-    """Each transaction of a single key; the order of the two writes differs by who looks."""
+    """Two readers see two independent single-key writes in opposite orders."""
     found = kinds(
         at_once(Append("x", 1)),
         at_once(Append("y", 1)),
@@ -126,7 +126,7 @@ def test_two_readers_who_disagree_are_found() -> None:
 def test_a_stale_read_is_found() -> None:
     history = [done(0, 1, Append("x", 1)), done(2, 3, Read("x", ())), last(Read("x", (1,)))]
     assert kinds(*history) == {"G-single-realtime"}
-    history[1].start = 0.5  # it may have been first
+    history[1].start = 0.5  # the read now overlaps the write, so it may come first
     assert not check(history)
 
 
@@ -147,7 +147,7 @@ def test_a_half_of_an_unanswered_transaction_is_found() -> None:
     assert not kinds(unknown, last(Read("x", ()), Read("y", ())))
     assert not kinds(unknown, last(Read("x", (1,)), Read("y", (1,))))
     assert "G-single" in kinds(unknown, last(Read("x", (1,)), Read("y", ())))
-    # Who has been seen has happened, so that later reads must see all of it.
+    # Once a read has seen one of its writes, later reads must see all of them.
     assert "torn" in kinds(unknown, done(1, 2, Read("x", (1,))), last(Read("y", ())))
 
 
@@ -170,11 +170,11 @@ def test_what_is_not_even_a_list_is_found() -> None:
     assert "internal" in kinds(one, at_once(Read("x", ()), Read("x", (1,))), last(Read("x", (1,))))
 
 
-# --- Against all orders there are ---------------------------------------------------------------
+# --- Comparison with a brute-force search -------------------------------------------------------
 
 
 def some_order_explains(history: Sequence[Transaction]) -> bool:
-    """Whether any order of all transactions that time allows gives each its reads."""
+    """Return whether some serial order that respects real time produces every read."""
 
     def explains(rest: frozenset[int], state: dict[str, tuple[int, ...]]) -> bool:
         if not rest:
@@ -199,7 +199,7 @@ def some_order_explains(history: Sequence[Transaction]) -> bool:
 
 @st.composite
 def small_histories(draw: st.DrawFn) -> list[Transaction]:
-    """A few transactions in some order, with times that may not fit it, and reads that may not."""
+    """Generate a short serial history, in which some reads are stale and some times are shifted."""
     state: dict[str, list[int]] = {"x": [], "y": []}
     history = []
     for number in range(draw(st.integers(2, 5))):
@@ -235,9 +235,9 @@ def test_the_verdict_is_that_of_trying_all_orders() -> None:
 
 
 def serial_history(count: int, seed: int, *, clients: int = 20) -> list[Transaction]:
-    """Transactions over 12 lists at a time that took effect one after another.
+    """Return a correct history of `count` transactions, with 12 lists in use at any time.
 
-    Those of a client follow each other; those of different clients overlap.
+    One client's transactions are sequential, while those of different clients overlap.
     """
     draw = random.Random(seed)
     lists: dict[str, list[int]] = {}
@@ -261,7 +261,7 @@ def serial_history(count: int, seed: int, *, clients: int = 20) -> list[Transact
                 operations.append(Read(names[place], tuple(values)))
         history.append(Transaction(client, moment - 0.4, moment + 0.05, tuple(operations)))
         free[client] = moment + 0.05
-    # Ends move to where the client's next begins, so that much overlaps.
+    # Create overlaps by delaying each end, at most until the client's next transaction starts.
     later = [math.inf] * clients
     for transaction in reversed(history):
         transaction.end = min(
@@ -301,7 +301,7 @@ def test_one_stale_read_among_thousands_is_found(seed: int) -> None:
 
 
 def test_two_appends_that_changed_places_are_found() -> None:
-    """In all reads alike, so that only the order in time is broken."""
+    """Two elements of one list are swapped in every read that is long enough to contain both."""
     history = serial_history(2_000, 5)
     one, other = "k3", 50
 

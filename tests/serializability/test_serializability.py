@@ -1,7 +1,8 @@
-"""Strict serializability as clients see it: seconds with every test, minutes in the soak.
+"""Check that clients observe strict serializability, briefly in normal runs and longer in the soak.
 
 `make soak TESTS=tests/serializability ARGS=-s` runs all workloads in turn for SHARDIS_SOAK_SECONDS
-(600), while shards and workers are stopped and continued at random and workers are killed.
+(600). Meanwhile, shards and workers are stopped and continued at random, workers are killed, and
+slots are migrated.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ SOAK_SECONDS = float(os.environ.get("SHARDIS_SOAK_SECONDS", "600"))
 SEED = int(os.environ.get("SHARDIS_SOAK_SEED", "1"))
 MOVE_CHANCE = 0.1
 CLIENTS = 24
-DONE_MIN = 50  # transactions in a run that means anything, on however slow a machine
+DONE_MIN = 50  # a run must complete more transactions than this to be meaningful
 Kind = Callable[..., Workload]
-# What clients do, and whether they use MULTI.
+# Each case is a workload, and whether it uses MULTI.
 CASES: list[tuple[Kind, bool]] = [
     *((kind, False) for kind in (Registers, AllOrNothing, Rings, Queues)),
     *((kind, True) for kind in (Appends, Scripts, CompareAndSet, Registers, AllOrNothing)),
@@ -48,7 +49,7 @@ CASES: list[tuple[Kind, bool]] = [
 ]
 SHAPES = [(2, 2), (3, 1)]
 SOAK_SHARDS = 3
-SOAK_PART_SECONDS = 15.0  # one workload, before the next has its turn
+SOAK_PART_SECONDS = 15.0  # the longest that one workload runs before the next takes over
 STOPPED_SECONDS_MAX = 0.7
 SPARED_SECONDS = 0.1  # between two stops, or a shard would count as stuck and cause -LOADING
 QUIET_SECONDS_MAX = 0.5
@@ -80,7 +81,7 @@ def test_nothing_is_torn_lost_or_out_of_order(
 
 @pytest.mark.usefixtures("ours_only")
 def test_without_multi_the_checker_finds_what_is_wrong(server_pool: ServerPool) -> None:
-    """The same operations in pipelines that yield to other clients at each change of shard."""
+    """Negative control: without MULTI, clients interleave wherever a pipeline changes shard."""
     server = server_pool.get(Configuration(shards=4, extra=("--pipeline-order", "strict")))
     for seed in range(120):  # anomalies are rare when the processes seldom run in parallel
         server.flush()
@@ -100,7 +101,7 @@ class Troublemaker:
     def __init__(self, server: Shardis, seed: int) -> None:
         self.server = server
         self.draw = random.Random(seed)
-        self.stopped: dict[int, float] = {}  # pid -> when it goes on
+        self.stopped: dict[int, float] = {}  # pid -> when to resume it
         self.spared: dict[int, float] = {}  # pid -> when it may be stopped again
         self.next = time.monotonic()
         self.stops = 0
@@ -132,7 +133,7 @@ class Troublemaker:
             self.stops += 1
 
     def rest(self) -> None:
-        """Continue all that is stopped."""
+        """Resume all stopped processes."""
         for pid in self.stopped:
             self._signal(pid, signal.SIGCONT)
         self.stopped.clear()
@@ -144,7 +145,7 @@ class Troublemaker:
             self.moves += reply.startswith(b":")
 
     def _processes(self, role: str) -> list[int]:
-        """By name: INFO would come from processes that may be stopped."""
+        """Return a role's PIDs by process name, since a stopped process would stall INFO."""
         found = map(processes.process, self.server.pids())
         return [one.pid for one in found if one and one.name.startswith(f"shardis-{role[0]}")]
 

@@ -1,8 +1,8 @@
-"""The order checker for keys with TTLs.
+"""A strict serializability checker for histories in which keys have TTLs.
 
-It searches for a serial order, and for one instant per request between its start and its end, that
-explain every reply. The order keeps each client's requests in sequence and respects real time, and
-no key may see time go backwards.
+It searches for a serial order that explains every reply, with one instant per request between its
+start and its end. The order must keep each client's requests in sequence and respect real time. The
+instants of the requests that use any one key must never decrease.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Request:
 
 
 class Keys:
-    """The keyspace as one request sees it. A hash stands for its only field."""
+    """A model of the keyspace at one instant, `now_ms`. A hash is modeled as its only field."""
 
     def __init__(self, entries, now_ms):
         self.entries = dict(entries)  # key -> value, deadline
@@ -99,7 +99,12 @@ class Keys:
 
 
 def outcomes(request, entries, times, watched):
-    """The possible states after a request, each with the earliest instant that leads to it."""
+    """Yield each (entries, times, watched) state that can follow a request, given its replies.
+
+    `entries` has each key's value and deadline, `times` the last instant at which each key was
+    used, and `watched` the entries that the client watches. Each resulting keyspace is yielded
+    once, for the earliest instant that leads to it.
+    """
     if request.replies is None:
         yield entries, times.items(), ()
         return
@@ -119,9 +124,13 @@ def outcomes(request, entries, times, watched):
 
 
 def unexplained(clients: list[list[Request]]) -> list[Request]:
-    """Nothing if the history is legal; otherwise the requests at which the best order ends."""
+    """Return an empty list if the history is legal, or else the requests that have no explanation.
+
+    These are each client's next request after the longest valid partial order. `clients` has each
+    client's requests in sequence.
+    """
     furthest = start = (0,) * len(clients)
-    failed = {}  # the keys' times with which a state was tried; later ones cannot do better
+    failed = {}  # state -> the key times already tried with it; later times cannot do better
 
     def pending(done):
         return {n: clients[n][at] for n, at in enumerate(done) if at < len(clients[n])}

@@ -1,7 +1,7 @@
-"""What clients do to show that transactions are transactions, and what then must hold.
+"""Client workloads that test the atomicity and isolation of transactions.
 
-A workload makes the clients for a `Driver`, writes down what they did, and says in the end what was
-wrong. All run until `ends` and leave nothing on the server that another would stumble over.
+A workload creates the clients for a `Driver`, records what they did, and reports any violations at
+the end. Its clients run until the time `ends`. It expects an empty server.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.support.resp_client import Node, parse
 from tests.support.slots import SLOTS, slot
 
 LISTS = 12
-ELEMENTS_MAX = 48  # of a list; then another takes its place, so that reads stay short
+ELEMENTS_MAX = 48  # a list of this length is replaced by a new key, so that reads stay short
 PROBLEMS_MAX = 20
 OK = b"+OK\r\n"
 QUEUED = b"+QUEUED\r\n"
@@ -30,7 +30,7 @@ NIL = (b"*-1\r\n", b"_\r\n")
 
 
 def spread(shards: int, count: int, name: str) -> list[str]:
-    """So many keys, neighbours in different shards."""
+    """Return `count` keys with the prefix `name`, assigned to the shards in round-robin order."""
     found: list[str] = []
     for number in itertools.count():
         key = f"{name}{number}"
@@ -47,7 +47,7 @@ def in_multi(calls: Sequence[Call]) -> list[Call]:
 
 @dataclass
 class Workload:
-    """The clients of one run. `transactions`: MULTI and EXEC may be used."""
+    """The clients of one test run. `transactions` says whether they may use MULTI and EXEC."""
 
     shards: int
     seed: int
@@ -55,13 +55,13 @@ class Workload:
     transactions: bool = True
     problems: list[str] = field(default_factory=list)
     done: int = 0  # transactions that were acknowledged
-    lost: int = 0  # connections that ended with a transaction under way
+    lost: int = 0  # connections that closed with a transaction in flight
 
     def __post_init__(self) -> None:
         self.prepare()
 
     def prepare(self) -> None:
-        """What a workload has of its own."""
+        """Initialize the subclass's own state."""
 
     def setup(self) -> Client:
         """One client that runs before all others."""
@@ -75,7 +75,7 @@ class Workload:
         yield from ()
 
     def judge(self) -> None:
-        """Look at what was written down."""
+        """Check the recorded operations, and report violations with `say`."""
 
     def say(self, text: str) -> None:
         if len(self.problems) < PROBLEMS_MAX:
@@ -90,9 +90,9 @@ class Workload:
         each: Callable[[], None] = lambda: None,
         rest: Callable[[], None] = lambda: None,
     ) -> list[str]:
-        """All of it; what was wrong, or nothing.
+        """Run the setup, the clients and the final checks, and return the problems found.
 
-        `each` is called now and then while the clients run, `rest` before the last looks.
+        `each` is called periodically while the clients run, and `rest` once before the final reads.
         """
         Driver(driver.port).drive([self.setup()])
         self.ends = time.monotonic() + seconds
@@ -112,7 +112,10 @@ class Workload:
         return time.monotonic() < self.ends
 
     def results(self, replies: Sequence[bytes]) -> list[Node] | None:
-        """What the commands between MULTI and EXEC were answered; None when EXEC says nil."""
+        """Return the elements of EXEC's reply, given all replies from MULTI to EXEC.
+
+        Returns None if EXEC was aborted, or after reporting unexpected replies.
+        """
         if replies[0] != OK or any(reply != QUEUED for reply in replies[1:-1]):
             self.say(f"unexpected replies {replies}")
             return None
@@ -125,7 +128,7 @@ class Workload:
         return list(node.value)
 
 
-# --- Lists, and the graph -----------------------------------------------------------------------
+# --- List appends, checked by their dependency graph --------------------------------------------
 
 
 def call_of(operation: Operation) -> Call:
@@ -135,9 +138,9 @@ def call_of(operation: Operation) -> Call:
 
 
 class Appends(Workload):
-    """Transactions of one to four RPUSH and LRANGE. Without `transactions`, no MULTI around them.
+    """Transactions of one to four RPUSH and LRANGE commands, checked by their dependency graph.
 
-    A fifth of them has a read of each key it writes, so that the order of versions is known early.
+    Without `transactions`, the commands are only pipelined, with no MULTI around them.
     """
 
     def prepare(self) -> None:
@@ -168,7 +171,7 @@ class Appends(Workload):
         return operations
 
     def answered(self, operation: Operation, node: Node) -> Operation:
-        """The operation with what it was answered."""
+        """Check the type of an operation's reply, and return the operation with any values read."""
         if isinstance(operation, Append):
             if node.kind != ":":
                 self.say(f"{call_of(operation)} is answered {node}")
@@ -197,7 +200,7 @@ class Appends(Workload):
         return in_multi(calls) if self.transactions else calls
 
     def answers(self, replies: Sequence[bytes]) -> list[Node] | None:
-        """What each operation was answered; None when nothing of them has happened."""
+        """Return each operation's reply, or None if the transaction was aborted."""
         return self.results(replies) if self.transactions else list(map(parse, replies))
 
     def conclude(self, transaction: Transaction, replies: Sequence[bytes]) -> None:
@@ -221,7 +224,7 @@ class Appends(Workload):
 
 
 class Pipelines(Appends):
-    """Several transactions in one write, which must take effect in that order."""
+    """Several transactions pipelined in one write, which must take effect in that order."""
 
     def client(self, number: int, draw: random.Random) -> Client:
         while self.under_way():
@@ -248,9 +251,10 @@ class Pipelines(Appends):
 
 
 class Scripts(Appends):
-    """The same in EVAL, whose keys are declared, in part, or not at all; beside some MULTI.
+    """Appends and reads in EVAL, with all, some or none of the keys declared, mixed with MULTI.
 
-    The server remembers of a script what it has needed, so there are some that it has not seen.
+    The server learns which keys each script needs, so there are many script texts, to include some
+    that it has not seen.
     """
 
     texts = 200
@@ -284,7 +288,7 @@ class Scripts(Appends):
 
 
 class CompareAndSet(Appends):
-    """WATCH, reads, and MULTI with appends that must not happen if what was read has changed."""
+    """WATCH and read keys, then append in a MULTI block that must abort if they have changed."""
 
     def client(self, number: int, draw: random.Random) -> Client:
         while self.under_way():
@@ -299,7 +303,7 @@ class CompareAndSet(Appends):
                 self.answered(Read(key, ()), parse(reply))
                 for key, reply in zip(keys, replies[1:], strict=True)
             ]
-            if draw.random() < 0.1:  # gives up, in one of two ways
+            if draw.random() < 0.1:  # abandon the transaction, by UNWATCH or DISCARD
                 ways: list[list[Call]] = [
                     [("UNWATCH",)],
                     [("MULTI",), ("RPUSH", keys[0], -1), ("DISCARD",)],
@@ -334,7 +338,7 @@ class CompareAndSet(Appends):
             self.done += 1
 
     def _read_only(self, number: int, start: float, end: float, reads: Sequence[Operation]) -> None:
-        """Reads that no EXEC joined: each is a transaction of its own."""
+        """Record reads that no successful EXEC followed, each as a separate transaction."""
         self.history += [Transaction(number, start, end, (read,)) for read in reads]
 
 
@@ -342,7 +346,7 @@ class CompareAndSet(Appends):
 
 
 class Registers(Workload):
-    """All keys are always written together, so that whoever reads some of them finds one value."""
+    """All keys are always written together, so a read of any subset must return a single value."""
 
     keys_count = 10
 
@@ -411,7 +415,7 @@ class Registers(Workload):
 
 
 class AllOrNothing(Workload):
-    """Keys that come and go together, under commands that count keys or are about all of them."""
+    """Keys are created and deleted together, so DBSIZE, KEYS and the like must see all or none."""
 
     keys_count = 6
 
@@ -419,7 +423,7 @@ class AllOrNothing(Workload):
         self.keys = spread(self.shards, self.keys_count, "thing")
 
     def client(self, number: int, draw: random.Random) -> Client:
-        # EXISTS counts a key as often as it is named, so one key would do to be told from half.
+        # Commands that create all the keys, that remove them all, and that count them.
         makes: list[Call] = [("MSET", *itertools.chain(*((key, number) for key in self.keys)))]
         ends: list[Call] = [
             ("DEL", *self.keys),
@@ -453,7 +457,7 @@ class AllOrNothing(Workload):
 
 
 def count_of(node: Node) -> int | None:
-    """How many keys an answer tells of; None when it tells of none."""
+    """Return the number of keys that a reply counts or lists: None for OK, and -1 for an error."""
     if node.kind == ":":
         return int(node.value)
     if node.kind == "*":
@@ -461,11 +465,11 @@ def count_of(node: Node) -> int | None:
     return None if node.value == b"OK" else -1
 
 
-# --- What is moved stays the same ---------------------------------------------------------------
+# --- Moves that must neither lose nor duplicate anything ----------------------------------------
 
 
 class Transfers(Workload):
-    """Money goes from account to account; all of it together stays as it is."""
+    """Money is transferred between accounts, and the total must never change."""
 
     accounts = 7
     start_balance = 1000
@@ -510,7 +514,7 @@ class Transfers(Workload):
 
 
 class Rings(Workload):
-    """Elements go round over lists and over sets; each is always in exactly one place."""
+    """Elements move between lists and between sets, and each must always be in exactly one."""
 
     places = 5
     elements = 20
@@ -585,9 +589,9 @@ class Rings(Workload):
 
 
 class Queues(Workload):
-    """Jobs go from producers over a chain of lists to consumers that block, each to exactly one.
+    """Producers pass jobs through lists and sorted sets to blocking consumers, each job to one.
 
-    Where connections are lost, so may be the element that was under way to each of them.
+    A job may be lost only if it was in flight to a client whose connection closed.
     """
 
     queues = 4
@@ -599,7 +603,7 @@ class Queues(Workload):
         self.scores = spread(self.shards, self.queues, "scores")
         self.values = itertools.count()
         self.pushed: set[int] = set()
-        self.uncertain: set[int] = set()  # pushes without an answer
+        self.uncertain: set[int] = set()  # values whose push got no reply
         self.taken: Counter[int] = Counter()
 
     def client(self, number: int, draw: random.Random) -> Client:
@@ -669,7 +673,7 @@ class Queues(Workload):
         try:
             replies = yield [call]
         except ConnectionLost:
-            self.lost += 2  # COUNT 2
+            self.lost += 2  # a pop with COUNT 2 can lose two jobs
             return
         node = parse(replies[0])
         if node.value is None:
