@@ -1,1 +1,1 @@
-"""Plain-Python models that the kernels and the handlers are checked against."""
+"""Plain-Python reference models for checking the Cython modules and command handlers."""

@@ -1,7 +1,7 @@
-"""Whether a user may run a command, by the definition of it: slow, and without tricks.
+"""A slow, straightforward model of whether ACL rules permit a command.
 
-`sessions/acl/permissions` decides the same in C; tests/property/test_permissions.py compares the
-two.
+`sessions/acl/permissions` is the real implementation, and tests/property/test_permissions.py
+compares the two.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ CHANNELS_OF = {"SUBSCRIBE", "SSUBSCRIBE", "PSUBSCRIBE", "PUBLISH", "SPUBLISH"}
 
 
 def verdict(table: CommandTable, user: User, args: list[bytes]) -> tuple[int, int]:
-    """PERMITTED, or why not and for which argument: the worst reason of all selectors."""
+    """Return (PERMITTED, 0), or a DENIED_* reason and the index of the offending argument.
+
+    If all selectors deny the command, the highest reason is returned.
+    """
     command = table[args[0].decode().upper()]
     if command.subcommands and len(args) > 1:
         command = table[f"{command.name}|{args[1].decode().upper()}"]
@@ -53,12 +56,12 @@ def _by(selector: Selector, command: Command, args: list[bytes]) -> tuple[int, i
 
 
 def keys(command: Command, args: list[bytes]) -> list[tuple[int, int]]:
-    """Where the keys stand, and what the command does to each."""
+    """Return (argument index, required READ and WRITE access) for each of a command's keys."""
     found = []
     for at, spec in key_positions(command, args) or ():
         flags = set(spec.flags.lower().split())
         access = READ * ("access" in flags) | WRITE * bool(flags & {"insert", "delete", "update"})
         if spec.count_at and parse_int64(args[spec.count_at]) is None:
-            access = 0  # as in Redis, which then finds keys in a way that has no flags
+            access = 0  # Redis then falls back to a key lookup that yields no access flags
         found.append((at, access))
     return found
